@@ -1,4 +1,4 @@
-"""Generate the reference of commands, router options and metrics from the code. `make format` runs this script."""
+"""Generate the reference of commands, router options, metrics and findings from the code. `make format` runs it."""
 
 import argparse
 import ast
@@ -8,12 +8,16 @@ from pathlib import Path
 
 import click
 
+from weave.api import codes
+from weave.api.findings import FindingType, join_cause_and_fix
+from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING
 from weave.cli.app import GROUPS, OLDER_SPELLINGS, weave
 from weave.config.options import build_parser
 from weave.router.metrics import KERNEL
 
 ROOT = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by scripts/reference.py. Do not edit. -->"
+SEVERITY_LABELS = {BROKEN: "`BROKEN`", WARNING: "`?`", NOTE: "note"}
 METRIC_TYPES = {
     "_gauge": "gauge",
     "_counter": "counter",
@@ -135,9 +139,48 @@ def _find_metrics(source: str) -> Iterator[tuple[str, str, str]]:
                 yield f"`{name}{suffix}`", kind, text
 
 
+def render_diagnosis() -> Iterator[str]:
+    """Yield the paragraphs of the page of findings. The text above its rules is written by hand."""
+    page = (ROOT / "docs" / "reference" / "diagnosis.md").read_text(encoding="utf-8")
+    yield page.partition("\n## Rules\n")[0].rstrip()
+    yield "## Rules"
+    yield (
+        "A finding has the severity that [its code](#findings-by-code) declares, unless one of these rules applies. "
+        "The first rule that applies decides. `weave check --verbose` and the JSON key `Rule` name that rule."
+    )
+    rules = [(f"`{rule.qualifier}`", rule.condition, SEVERITY_LABELS[rule.severity]) for rule in RULES]
+    yield render_table(("rule", "applies if", "severity"), rules)
+    yield "## Findings by code"
+    yield (
+        "Match on the code in scripts and alerts, because messages may change. Words in capitals stand for values. "
+        "A finding is *measured* by probes or counters, *reported* by a router, *inferred* from a setting, or says "
+        "what was *not-tested*. A finding hides the findings that it *explains* on the same host, link or path."
+    )
+    retired = ", ".join(f"`{code}`" for code in codes.RETIRED_CODES)
+    yield f"Only older routers report `unclassified` and {retired}."
+    problems = [known for _, known in sorted(codes.finding_types_by_code().items()) if known.severity != OK]
+    yield render_table(("code", "severity", "basis", "meaning", "fix"), [*map(_finding_row, problems)])
+
+
+def _finding_row(known: FindingType) -> tuple[str, ...]:
+    def fill(template: str) -> str:
+        return re.sub(r"\{(\w+)[^}]*\}", lambda field: field[1].upper(), template)
+
+    meaning = fill(known.meaning or known.cause.removeprefix("{flow}: "))
+    if known.explains:
+        meaning += f". Explains {', '.join(f'`{code}`' for code in known.explains)}"
+    fix = join_cause_and_fix("", fill(known.remedy), fill(known.fix_command))
+    return f"`{known.code}`", SEVERITY_LABELS[known.severity], known.basis, _quote_options(meaning), _quote_options(fix)
+
+
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
-    pages = {"commands": render_commands, "options": render_options, "metrics": render_metrics}
+    pages = {
+        "commands": render_commands,
+        "options": render_options,
+        "metrics": render_metrics,
+        "diagnosis": render_diagnosis,
+    }
     return {
         ROOT / "docs" / "reference" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n"
         for name, render in pages.items()

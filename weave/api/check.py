@@ -8,7 +8,8 @@ from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NotRequired, TypedDict
 
-from weave.api.findings import BROKEN, NOTE, OK, WARNING, ContainerRef, Finding, Severity
+from weave.api.findings import Breakdown, ContainerRef, Finding
+from weave.api.severity import BROKEN, NOTE, OK, WARNING, Severity
 from weave.api.trace import TraceReport, TraceStepReport
 
 LABELS: Mapping[Severity, str] = {BROKEN: "BROKEN", WARNING: "?", "repaired": "WAS BROKEN", NOTE: "ok", OK: "ok"}
@@ -37,6 +38,13 @@ class ContainerRefReport(TypedDict):
     Name: str
 
 
+class BreakdownReport(TypedDict):
+    """The cause of a finding as a summary, and what each host adds to it."""
+
+    Summary: str
+    Hosts: dict[str, str]
+
+
 class FindingReport(TypedDict):
     """One finding of `weave check`: an error, a warning, a recent repair, or a note."""
 
@@ -62,6 +70,13 @@ class FindingReport(TypedDict):
     """`weave check --fix` may run the command on this host."""
     Container: NotRequired[ContainerRefReport]
     """The container that has lost its interface, and that therefore no longer appears in the router's report."""
+    Breakdown: NotRequired[BreakdownReport]
+    Basis: NotRequired[str]
+    """How the finding is known: measured, reported, inferred or not-tested."""
+    Rule: NotRequired[str]
+    """The rule that has decided `State`; empty if the finding has the usual severity of its code."""
+    ExplainedBy: NotRequired[str]
+    """The code of the finding that is the root cause of this finding; empty for a root cause."""
 
 
 class ProbeHopReport(TypedDict):
@@ -114,6 +129,8 @@ class CheckReport(TypedDict):
     Summary: str
     Paths: list[PathCheckReport]
     """The probed paths, one per destination address; empty if the whole mesh was checked."""
+    Observations: NotRequired[dict[str, object]]
+    """On request, the input of the judge, which `weave check --replay` reads. Its format is no stable interface."""
 
 
 def finding_to_json(finding: Finding) -> FindingReport:
@@ -133,12 +150,14 @@ def finding_to_json(finding: Finding) -> FindingReport:
     }
     if finding.container is not None:
         row["Container"] = {"ID": finding.container.container_id, "Name": finding.container.name}
+    if finding.breakdown is not None:
+        row["Breakdown"] = {"Summary": finding.breakdown.summary, "Hosts": dict(finding.breakdown.text_by_host)}
     return row
 
 
 def parse_finding(row: FindingReport) -> Finding:
     """Parse a finding of the API."""
-    container = row.get("Container")
+    container, breakdown = row.get("Container"), row.get("Breakdown")
     return Finding(
         row["Code"],
         row["State"],
@@ -151,6 +170,7 @@ def parse_finding(row: FindingReport) -> Finding:
         row["Other"],
         row["Safe"],
         None if container is None else ContainerRef(container["ID"], container["Name"]),
+        breakdown=None if breakdown is None else Breakdown(breakdown["Summary"], tuple(breakdown["Hosts"].items())),
     )
 
 

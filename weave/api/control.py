@@ -253,12 +253,18 @@ class DiagnosisApi(Protocol):
         """Return the kernel state and the settings on the path from `source` to a port of `destination`."""
 
     async def check(
-        self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
+        self,
+        source: str | None,
+        destination: str | None,
+        port: str | None,
+        *,
+        repair: bool = True,
+        record: bool = False,
     ) -> CheckReport:
         """Run `weave check` on all hosts, or on the path from `source` to `destination`.
 
         With `repair`, a host on the path reconciles its datapath at once if its kernel state differs from the desired
-        state.
+        state. With `record`, the report includes the observations that it was derived from.
         """
 
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:

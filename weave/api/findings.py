@@ -1,26 +1,41 @@
 """`Finding`: the result of one check, as `weave check`, `weave trace` and `weave status` compute with it. No I/O.
 
 Warnings of the router, findings of `weave check` and steps of a trace are all findings. Logic compares their code,
-severity and subject, and never reads their messages. `weave.api.codes` has the type of each finding.
+severity and subject, and never reads their messages. `weave.api.codes` has the type of each finding, and
+`weave.api.severity` decides its severity.
 `weave.api.check` and `weave.api.trace` render findings as JSON.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Final, Literal
+from enum import StrEnum
 
-Severity = Literal["broken", "doubt", "repaired", "note", "ok"]
-BROKEN: Final = "broken"
-WARNING: Final = "doubt"
-"""The severity of something that is degraded or was not verified. The value is kept for JSON compatibility."""
-NOTE: Final = "note"
-"""The severity of a condition that is unusual but harmless."""
-OK: Final = "ok"
-"""The severity of a trace step that passed."""
+from weave.api.severity import BROKEN, Qualifier, Severity, decide_severity
+
 UNCLASSIFIED = "unclassified"
 """The code of a message that has no code of its own, such as a finding of an older router."""
 THIS_HOST = "this host"
 """The host that a feature gives to a finding about its own host. A finding without a host is about the network."""
+
+
+class Basis(StrEnum):
+    """How the findings of a type are known. The values appear in JSON."""
+
+    MEASURED = "measured"
+    """Probes, queries or the kernel's counters have shown it."""
+    REPORTED = "reported"
+    """A router, weave-npc or a runtime reports it about itself."""
+    INFERRED = "inferred"
+    """A setting implies it."""
+    NOT_TESTED = "not-tested"
+
+
+@dataclass(frozen=True, slots=True)
+class Breakdown:
+    """The cause of a finding that differs between hosts, for a display with one line for each host."""
+
+    summary: str
+    text_by_host: tuple[tuple[str, str], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +51,8 @@ class Finding:
     """An error, a warning, a note, or a trace step that passed."""
 
     code: str
-    severity: Severity
+    declared_severity: Severity
+    """The severity that the finding's type declares, or that another router has reported."""
     subject: str
     """The affected component, such as firewall, route, link or names."""
     cause: str
@@ -53,6 +69,15 @@ class Finding:
     """`weave check --fix` may run the command."""
     container: ContainerRef | None = None
     """The container that has lost its interface, and that therefore no longer appears in the router's report."""
+    qualifiers: frozenset[Qualifier] = frozenset()
+    explained_by: str = ""
+    """The code of another finding of the same result that is the root cause of this finding."""
+    breakdown: Breakdown | None = None
+
+    @property
+    def severity(self) -> Severity:
+        """Return the severity according to the rules."""
+        return decide_severity(self.declared_severity, self.qualifiers)
 
     @property
     def text(self) -> str:
@@ -72,6 +97,14 @@ class Finding:
     def has_code(self, *types: "FindingType") -> bool:
         """Return whether the finding is of one of these types."""
         return any(self.code == finding_type.code for finding_type in types)
+
+    def qualified(self, qualifier: Qualifier) -> "Finding":
+        """Return this finding with one more qualifier."""
+        return replace(self, qualifiers=self.qualifiers | {qualifier})
+
+    def qualified_if(self, applies: bool, qualifier: Qualifier) -> "Finding":
+        """Return this finding, with one more qualifier if that qualifier applies."""
+        return self.qualified(qualifier) if applies else self
 
     def with_root_cause(self, root_cause: "Finding") -> "Finding":
         """Return this symptom, extended with the message, the fix and the evidence of its root cause."""
@@ -101,21 +134,17 @@ class FindingType:
     is_safe_to_fix: bool = False
     router_option: str = ""
     """The option of the router that the remedy advises to change, such as `--mtu`."""
+    basis: Basis = Basis.REPORTED
+    explains: tuple[str, ...] = ()
+    """The codes of the symptoms that a finding of this type causes on the same host, link or path."""
+    meaning: str = ""
+    """The description for the reference, if `cause` is only a placeholder for a message."""
 
-    def finding(
-        self,
-        host: str = "",
-        /,
-        *,
-        severity: Severity | None = None,
-        subject: str = "",
-        other_host: str = "",
-        **fields: object,
-    ) -> Finding:
-        """Build a finding about `host`. `severity` and `subject` replace the defaults."""
+    def finding(self, host: str = "", /, *, subject: str = "", other_host: str = "", **fields: object) -> Finding:
+        """Build a finding about `host`. `subject` replaces the default."""
         return Finding(
             self.code,
-            severity or self.severity,
+            self.severity,
             subject or self.subject,
             *self._render_templates(fields),
             host=host,

@@ -19,8 +19,9 @@ from weave.api.check import (
     finding_to_json,
     parse_finding,
 )
-from weave.api.findings import BROKEN, OK, UNCLASSIFIED, Finding, Severity
+from weave.api.findings import UNCLASSIFIED, Finding
 from weave.api.report import ConnectionReport, IpamReport, LinkCondition, LinkReport, Report
+from weave.api.severity import BROKEN, OK, Severity
 from weave.api.trace import DIRECTIONS, TraceReport, TraceStepReport, step_to_json
 from weave.connection_failures import ConnectionFailure, FailureCode
 

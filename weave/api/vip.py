@@ -1,10 +1,12 @@
 """The validation and the report of virtual IPs (VIPs): the external IPs of services, and egress IPs."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NotRequired, TypedDict
 
 from weave.addresses import IPAddress
+from weave.api import codes
+from weave.api.findings import Breakdown, Finding
 from weave.errors import LocalError
 
 MAX_NAMED_HOSTS = 32
@@ -125,23 +127,29 @@ def format_ineligibility_reasons(report: VipReport) -> str:
 
 
 def unowned_vip_warnings(vips: Iterable[VipReport]) -> list[str]:
-    """Return a warning for each VIP that no host can own or advertise, with the reason of each host."""
+    """Return the text of each of the `unowned_vip_findings`."""
+    return [finding.cause for finding in unowned_vip_findings(vips)]
+
+
+def unowned_vip_findings(vips: Iterable[VipReport]) -> list[Finding]:
+    """Return a finding for each VIP that no host can own or advertise, with the reason of each host."""
     return [
-        f"no host is eligible to own the VIP {vip['Address']}{_explain_missing_owner(vip)}"
+        _unowned_vip_finding(vip)
         for vip in vips
         if all(host["State"] in ("cannot", "unreachable") for host in vip["Hosts"])
     ]
 
 
-def _explain_missing_owner(vip: VipReport) -> str:
-    """Return the end of the warning about a VIP without an owner: why each host cannot own the VIP.
-
-    If all hosts report that the same machine already uses the address, give that reason once, with its fix.
-    """
+def _unowned_vip_finding(vip: VipReport) -> Finding:
+    """Explain why no host can own a VIP. If all hosts report the same address conflict, give that reason once."""
+    summary = f"no host is eligible to own the VIP {vip['Address']}"
     reasons = {host["Reason"] for host in vip["Hosts"]}
     if len(reasons) == 1 and vip["Hosts"][0].get("Code") == ADDRESS_CONFLICT:
-        return f": {reasons.pop()} (address conflict); remove the address from that machine, or choose another address"
-    return f" ({format_ineligibility_reasons(vip)})"
+        remedy = "remove the address from that machine, or choose another address"
+        return codes.VIP_FAULT.finding(message=f"{summary}: {reasons.pop()} (address conflict); {remedy}")
+    finding = codes.VIP_FAULT.finding(message=f"{summary} ({format_ineligibility_reasons(vip)})")
+    by_host = tuple((host["NickName"], host["Reason"] or host["State"]) for host in vip["Hosts"])
+    return replace(finding, breakdown=Breakdown(summary, by_host))
 
 
 def vip_configuration_warnings(vips: Sequence[VipReport]) -> list[str]:

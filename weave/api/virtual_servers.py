@@ -34,6 +34,8 @@ class VirtualServer:
     """The address is a ClusterSet IP. Other clusters' policies may deny any client, so it is probed only on request."""
     port_conflicts: Mapping[tuple[str, int], Finding] = field(default_factory=dict, hash=False)
     """The protocols and ports that another service also uses on this address. That service may answer the probes."""
+    is_foreign: bool = False
+    """Another program, such as kube-proxy, DNATs the address. Only the backends that got a probe are known."""
 
     def target_port(self, protocol: str, port: int) -> int | None:
         """Return the backend port to which a port of this virtual server is DNATed; None if it is not forwarded."""

@@ -461,6 +461,8 @@ class MeshService:
             "connection up",
             extra=fields(peer=remote.name, nickname=hello.nickname, address=address, outbound=target is not None),
         )
+        for refusal in [refusal for refusal in self.inbound_refusals if host_of(refusal.address) == host_of(address)]:
+            self.inbound_refusals.remove(refusal)  # it must not be taken for the cause of a later outage
         reason = ConnectionFailure("shutting down")
         try:
             self._apply_effects(

@@ -107,6 +107,7 @@ FAULTS = [
         f"{BRIDGE_NF}=1; iptables -t raw -A PREROUTING -s 10.0.0.0/8 -j DROP",
         f"iptables -t raw -F; {BRIDGE_NF}=0",
     ),
+    Fault("dns-blocked-on-host", "h1", rule("input", "udp dport 53 reject"), NO_TABLE, stops_traffic=False),
     Fault("firewall-drops-routed", "h1", rule("postrouting", "tcp dport 80 drop"), NO_TABLE, SERVER),
     Fault("firewall-limit", "db", rule("input", "tcp dport 80 limit rate over 1/hour burst 1 packets drop"), NO_TABLE),
     Fault(

@@ -90,11 +90,14 @@ def network() -> Iterator[Network]:
             yield network
 
 
-def test_blocked_dns_is_not_broken_while_no_container_has_sent_a_query(network: Network) -> None:
-    """The other tests send datagrams from the containers, so this test comes first."""
+def test_a_host_firewall_that_blocks_dns_is_the_cause_in_both_kinds_of_check(network: Network) -> None:
     assert network.problems("web", "db", "tcp/80") == []
+    expected = [("dns-blocked-on-host", "broken"), ("dns-server-down", "broken")]
     with network.changed("h1", rule("input", "udp dport 53 reject"), NO_TABLE):
-        assert ("dns-server-down", "doubt") in network.problems()
+        assert network.problems()[:2] == expected
+        assert network.problems("web", "db", "tcp/80")[:2] == expected
+        remote = network.check("web", "db", "tcp/80", host="h2")["Findings"]
+        assert [(row["Code"], row["Host"]) for row in remote if not row["ExplainedBy"]] == [(expected[0][0], "h1")]
 
 
 def test_probes_are_not_flows(network: Network) -> None:
@@ -247,9 +250,6 @@ def test_the_firewall_that_drops_dns_queries_is_named(network: Network) -> None:
     with network.changed("web", rule("output", "udp dport 53 drop"), NO_TABLE):
         assert network.problems("web", "db", "tcp/80") == [("dns-blocked-in-container", "broken")]
         assert network.problems() == [("dns-blocked-in-container", "doubt")]
-    with network.changed("h1", rule("input", "udp dport 53 drop"), NO_TABLE):
-        network.shell("web", "bash -c 'echo query > /dev/udp/<h1>/53'")
-        assert ("dns-server-down", "broken") in network.problems()
 
 
 def test_a_destination_whose_only_server_listens_on_loopback_is_not_ok(network: Network) -> None:
@@ -316,12 +316,11 @@ def test_an_allow_list_for_other_clients_is_not_broken(network: Network, match: 
 
 
 @pytest.mark.parametrize("selector", ["uidrange 1000-1000", "fwmark 7", "tos 0x10", "sport 600-700", "from <web>"])
-def test_a_route_for_other_sockets_is_not_broken(network: Network, selector: str) -> None:
+def test_a_route_for_other_sockets_is_named_beside_the_rejected_probes(network: Network, selector: str) -> None:
     rules = f"ip rule add {selector} lookup main pref 50; ip rule add to <db> prohibit pref 51"
     with network.changed("web", rules, "ip rule del pref 50; ip rule del pref 51"):
         problems = network.problems("web", "db", "tcp/80")
-    assert ("firewall-matches-client", "doubt") in problems
-    assert {state for _, state in problems} == {"doubt"}
+    assert {("route-rejects", "broken"), ("firewall-matches-client", "doubt")} <= {*problems}
 
 
 def test_a_server_that_accepts_only_ipv6_is_not_broken(network: Network) -> None:
@@ -370,11 +369,15 @@ def test_a_client_without_ipv6_is_not_broken(network: Network) -> None:
         assert network.problems("spare", "db", "tcp/80") == []
 
 
-@pytest.mark.parametrize("size", [500, 1300])
-def test_a_server_that_filters_large_pings_is_not_broken(network: Network, size: int) -> None:
+@pytest.mark.parametrize(
+    ("size", "expected"), [(500, ("large-replies-not-tested", "doubt")), (1300, ("mtu-black-hole", "broken"))]
+)
+def test_a_filter_for_pings_is_recognised_below_any_path_mtu(
+    network: Network, size: int, expected: tuple[str, str]
+) -> None:
     """The next test leaves a smaller path MTU in the client's route cache, so this test comes first."""
     with network.changed("h2", rule("input", f"ip daddr {SERVER} ip protocol icmp ip length > {size} drop"), NO_TABLE):
-        assert network.problems("web", SERVER, "tcp/80") == [("large-replies-not-tested", "doubt")]
+        assert network.problems("web", SERVER, "tcp/80") == [expected]
 
 
 def test_a_smaller_mtu_on_the_return_path_is_reported(network: Network) -> None:

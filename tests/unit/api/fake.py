@@ -28,7 +28,6 @@ from weave.api.control import (
 )
 from weave.api.egress import EgressReport, EgressRule
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
-from weave.api.findings import Severity
 from weave.api.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
@@ -37,6 +36,7 @@ from weave.api.revocation import RevocationReport
 from weave.api.routes import all_operations
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
+from weave.api.severity import Severity
 from weave.api.sites import NO_SITES, PROVIDER_URL, ProxyReport, SitesReport
 from weave.api.trace import TraceReport, step_to_json
 from weave.api.vip import DrainReport, OpenConnectionCount
@@ -539,7 +539,13 @@ class FakeControl:
         return [{"policy": "default/db", "direction": "ingress"}]
 
     async def check(
-        self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
+        self,
+        source: str | None,
+        destination: str | None,
+        port: str | None,
+        *,
+        repair: bool = True,
+        record: bool = False,
     ) -> CheckReport:
         state: Literal["ok", "broken"] = "ok" if destination in (None, "c2") else "broken"
         packets: ProbeResultReport = {

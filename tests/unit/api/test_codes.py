@@ -11,6 +11,7 @@ from tests.lab.observability import remedies
 from weave.api import codes
 from weave.api.findings import FindingType
 from weave.api.legacy_text import parse_legacy_finding
+from weave.api.severity import RULES, Qualifier
 from weave.config.options import argparse_actions_by_option
 
 ROOT = Path(__file__).parents[3]
@@ -32,7 +33,10 @@ def test_each_code_is_named_like_its_constant() -> None:
 
 
 def test_each_code_is_used(sources: list[str]) -> None:
-    assert {name for text in sources for name in re.findall(r"\bcodes\.([A-Z0-9_]+)", text)} == set(TYPES)
+    assert {name for text in sources for name in re.findall(r"\bcodes\.([A-Z0-9_]+)", text)} == {
+        *TYPES,
+        "RETIRED_CODES",
+    }
 
 
 def test_each_caller_passes_the_fields_of_the_templates(sources: list[str]) -> None:
@@ -40,16 +44,21 @@ def test_each_caller_passes_the_fields_of_the_templates(sources: list[str]) -> N
     for call in calls:
         if called := re.fullmatch(r"codes\.(\w+)\.finding", ast.unparse(call.func)):
             fields = {field for _, field, _, _ in Formatter().parse(templates(TYPES[called[1]])) if field}
-            assert {keyword.arg for keyword in call.keywords} - {"severity", "subject", "other_host"} == fields, called[
-                1
-            ]
+            assert {keyword.arg for keyword in call.keywords} - {"subject", "other_host"} == fields, called[1]
 
 
-def test_the_documentation_has_one_row_for_each_problem() -> None:
-    _, _, table = (ROOT / "docs/reference/diagnosis.md").read_text().partition("## Findings by code")
-    labels = {"broken": "broken", "doubt": "warning", "note": "note"}
-    problems = [(known.code, labels[known.severity]) for known in TYPES.values() if known.severity != "ok"]
-    assert sorted(re.findall(r"^\| `([\w-]+)` \| (\w+) \|", table, re.MULTILINE)) == sorted(problems)
+def test_a_finding_explains_only_known_codes_and_is_not_its_own_symptom() -> None:
+    by_code = codes.finding_types_by_code()
+    for cause in TYPES.values():
+        assert all(cause.code not in (symptom, *by_code[symptom].explains) for symptom in cause.explains), cause.code
+
+
+def test_each_qualifier_has_one_rule() -> None:
+    assert [rule.qualifier for rule in RULES] == list(Qualifier)
+
+
+def test_no_module_overrides_the_severity_that_a_finding_declares(sources: list[str]) -> None:
+    assert [text.partition("\n")[0] for text in sources if "severity=" in text] == []
 
 
 def test_an_advised_router_option_exists_and_is_named_in_the_remedy() -> None:

@@ -81,6 +81,17 @@ async def test_wrong_password_shows_the_same_reason_on_both_ends():
         assert RefusalReason.WRONG_PASSWORD.cause in b.core.dial_targets()[0].state_reason
 
 
+async def test_a_refusal_is_forgotten_once_its_host_has_connected():
+    a, wrong, corrected = (make_service(name, psk=key * 32) for name, key in (("a", b"1"), ("b", b"2"), ("b", b"1")))
+    async with running(a, corrected):
+        async with running(wrong):
+            wrong.connect([address_of(a)])
+            await until(lambda: a.inbound_refusals)
+        corrected.connect([address_of(a)])
+        await until(a.core.connections)
+        assert not a.inbound_refusals
+
+
 async def test_a_copied_disk_is_refused_and_named():
     seed = secrets.token_bytes(32)
     a, b = make_service("a", seed=seed), make_service("b", seed=seed)

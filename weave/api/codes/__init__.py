@@ -2,7 +2,7 @@
 
 A code is a released interface, so it never changes and is never reused. Messages may change freely, because logic
 compares only codes, subjects and severities. The exception is the fragments in `weave.api.legacy_text`, which older
-routers compare. docs/reference/diagnosis.md has a row for each code that reports a problem.
+routers compare. The table of codes in docs/reference/diagnosis.md is generated from the catalogue.
 """
 
 from collections.abc import Mapping
@@ -21,7 +21,10 @@ from weave.api.codes.probes import *  # noqa: F403
 from weave.api.codes.router import *  # noqa: F403
 from weave.api.codes.services import *  # noqa: F403
 from weave.api.codes.sites import *  # noqa: F403
-from weave.api.findings import FindingType
+from weave.api.findings import Basis, Finding, FindingType
+
+RETIRED_CODES = ("bgp-probes-ignored",)
+"""The released codes that only older routers report."""
 
 
 @cache
@@ -34,3 +37,15 @@ def advised_router_option(code: str) -> str:
     """Return the router option that the findings with a code advise to change; empty if there is none."""
     finding_type = finding_types_by_code().get(code)
     return "" if finding_type is None else finding_type.router_option
+
+
+def basis_of(finding: Finding) -> Basis:
+    """Return how a finding is known. A router of another version has reported a finding with an unknown code."""
+    finding_type = finding_types_by_code().get(finding.code)
+    return Basis.REPORTED if finding_type is None else finding_type.basis
+
+
+def symptoms_of(cause: Finding) -> tuple[str, ...]:
+    """Return the codes of the findings that a finding explains."""
+    finding_type = finding_types_by_code().get(cause.code)
+    return () if finding_type is None else finding_type.explains

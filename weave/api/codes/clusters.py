@@ -1,6 +1,7 @@
 """The codes for joined clusters and container networks."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, WARNING
 
 CLUSTER_PEER_FAILED = FindingType(
     "cluster-peer-failed", "router", BROKEN, "cannot connect to --cluster-peer {address}: {cause}", remedy="{remedy}"
@@ -50,6 +51,7 @@ CLUSTER_NOT_TRACED = FindingType(
     "{address} is in the cluster {name}, whose hosts and policies are not traced",
     remedy="to see whether a policy denies the connection, run on a host of {name}",
     fix_command="weave flows --denied",
+    basis=Basis.NOT_TESTED,
 )
 CLUSTER_SUBNET_ISOLATED = FindingType(
     "cluster-subnet-isolated",
@@ -64,6 +66,7 @@ CLUSTERS_JOINED = FindingType(
     "note",
     "{message}",
     remedy="the other clusters were not checked; check each from one of its hosts",
+    meaning="lists the joined clusters, whose hosts were not checked",
 )
 ADDRESS_IN_NO_CLUSTER = FindingType(
     "address-in-no-cluster",
@@ -109,4 +112,5 @@ NETWORKS_ISOLATED = FindingType(
     "from each other",
     remedy="to allow the traffic, connect the client to {network} with `docker network connect` or `podman network "
     "connect`",
+    basis=Basis.INFERRED,
 )

@@ -1,6 +1,7 @@
 """The codes for the interfaces, addresses and sockets of containers."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, WARNING
 
 SPOOFED_MAC = FindingType(
     "spoofed-mac",
@@ -10,6 +11,7 @@ SPOOFED_MAC = FindingType(
     remedy="if the container runs a bridge, macvlan or VM, masquerade that traffic, or start this host's router with "
     "--no-source-guard",
     router_option="--no-source-guard",
+    basis=Basis.MEASURED,
 )
 SPOOFED_ADDRESS = FindingType(
     "spoofed-address",
@@ -18,6 +20,7 @@ SPOOFED_ADDRESS = FindingType(
     "{container} sends from {address}, which {status}, so the source guard drops these packets",
     remedy="assign the address to {container} with `weave attach CIDR CONTAINER`, or masquerade the traffic that "
     "{container} forwards",
+    basis=Basis.MEASURED,
 )
 CNI_CONFIG_OVERRIDDEN = FindingType(
     "cni-config-overridden",
@@ -41,6 +44,7 @@ INTERFACE_DOWN = FindingType(
     "{interface} is down in {container}",
     fix_command="{nsenter}ip link set {interface} up",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 ARP_DISABLED = FindingType(
     "arp-disabled",
@@ -49,6 +53,7 @@ ARP_DISABLED = FindingType(
     "{interface} of {container} has ARP disabled (NOARP), so it cannot reach other containers",
     fix_command="{nsenter}ip link set {interface} arp on",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 MAC_CHANGED = FindingType(
     "mac-changed",
@@ -57,6 +62,7 @@ MAC_CHANGED = FindingType(
     "{interface} of {container} has the MAC {actual_mac} instead of {mac}, so the source guard drops its packets",
     fix_command="{nsenter}ip link set {interface} address {mac}",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 MTU_TOO_LARGE = FindingType(
     "mtu-too-large",
@@ -65,6 +71,7 @@ MTU_TOO_LARGE = FindingType(
     "{interface} of {container} has MTU {actual_mtu}, but the weave network has MTU {mtu}, so larger packets are lost",
     fix_command="{nsenter}ip link set {interface} mtu {mtu}",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 VETH_MTU_TOO_SMALL = FindingType(
     "veth-mtu-too-small",
@@ -73,6 +80,7 @@ VETH_MTU_TOO_SMALL = FindingType(
     "the host-side veth {port} of {container} has MTU {port_mtu} instead of {actual_mtu}, so large packets are lost",
     fix_command="ip link set {port} mtu {actual_mtu}",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 IPV6_DISABLED = FindingType(
     "ipv6-disabled",
@@ -82,6 +90,7 @@ IPV6_DISABLED = FindingType(
     fix_command="{nsenter}sh -c 'sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0; ip address add {address} dev "
     "{interface}'",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 ADDRESS_MISSING = FindingType(
     "address-missing",
@@ -90,6 +99,7 @@ ADDRESS_MISSING = FindingType(
     "{interface} in {container} is missing the address {ip}",
     fix_command="{nsenter}ip address add {address} dev {interface}",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 TEMPORARY_ADDRESS = FindingType(
     "temporary-address",
@@ -99,6 +109,7 @@ TEMPORARY_ADDRESS = FindingType(
     remedy="disable temporary addresses",
     fix_command="{nsenter}sysctl -w net.ipv6.conf.{interface}.use_tempaddr=0",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 ADDRESS_OF_OTHER_CONTAINER = FindingType(
     "address-of-other-container",
@@ -107,6 +118,7 @@ ADDRESS_OF_OTHER_CONTAINER = FindingType(
     "{container} uses {ip}, which is assigned to {owner}, so the source guard drops packets from this address",
     remedy="detach {cidr} from {owner}, then assign it to {container}",
     fix_command="weave attach {cidr} {container_id}",
+    basis=Basis.INFERRED,
 )
 ADDRESS_UNASSIGNED = FindingType(
     "address-unassigned",
@@ -116,6 +128,7 @@ ADDRESS_UNASSIGNED = FindingType(
     "from this address",
     remedy="remove the address, or assign it to the container",
     fix_command="weave attach {cidr} {container_id}",
+    basis=Basis.INFERRED,
 )
 SERVER_NOT_ACCEPTING = FindingType(
     "server-not-accepting",
@@ -124,6 +137,7 @@ SERVER_NOT_ACCEPTING = FindingType(
     "the process that listens on tcp/{port} in {container} is not accepting connections ({waiting} are queued)",
     remedy="restart the process, or find out why it is blocked",
     evidence="{waiting} connections were not accepted for two seconds",
+    basis=Basis.MEASURED,
 )
 SERVER_NOT_READING = FindingType(
     "server-not-reading",
@@ -132,6 +146,7 @@ SERVER_NOT_READING = FindingType(
     "the process that listens on udp/{port} in {container} is not reading its socket, and the receive queue is full",
     remedy="restart the process, or find out why it is blocked",
     evidence="{waiting} bytes were not read for two seconds",
+    basis=Basis.MEASURED,
 )
 REQUESTS_UNREAD = FindingType(
     "requests-unread",
@@ -140,6 +155,7 @@ REQUESTS_UNREAD = FindingType(
     "the process that listens on tcp/{port} in {container} has accepted connections, but has not read their requests",
     remedy="find out why its workers are blocked or leak sockets, or restart the process",
     evidence="{count} connections that their clients have closed are in CLOSE_WAIT with unread data",
+    basis=Basis.MEASURED,
 )
 INTERFACE_LOST = FindingType(
     "interface-lost",
@@ -163,6 +179,7 @@ CONNECTS_TO_UNASSIGNED_IP = FindingType(
     "{container} is connecting to {addresses}, which no container, host or service has",
     remedy="if the application has cached the IP of a removed container, reload the application; to keep the IP "
     "stable, use a service",
+    basis=Basis.MEASURED,
 )
 CONNECTIONS_STALLED = FindingType(
     "connections-stalled",
@@ -171,6 +188,7 @@ CONNECTIONS_STALLED = FindingType(
     "new connections work, but existing connections of {source} to {address} port {port} get no reply to their "
     "retransmissions ({count} stalled)",
     remedy="reconnect; if a NAT gateway or firewall expires idle connections, set TCP keep-alive below its timeout",
+    basis=Basis.MEASURED,
 )
 CONNECTIONS_UNANSWERED = FindingType(
     "connections-unanswered",
@@ -179,6 +197,7 @@ CONNECTIONS_UNANSWERED = FindingType(
     "a process in {container} is connecting to {destinations}, and gets no reply to its SYNs",
     remedy="if the application needs that connection, test it with that address as TO; otherwise check the "
     "application's configuration, and the redirects that it follows",
+    basis=Basis.MEASURED,
 )
 ACCEPT_QUEUE_OVERFLOW = FindingType(
     "accept-queue-overflow",
@@ -187,6 +206,7 @@ ACCEPT_QUEUE_OVERFLOW = FindingType(
     "a TCP server in {place} has dropped {count} handshake packets {period}, because its accept queue was full",
     remedy="raise the server's listen backlog and net.core.somaxconn, or add workers",
     evidence="{counters}",
+    basis=Basis.MEASURED,
 )
 UDP_BUFFER_OVERFLOW = FindingType(
     "udp-buffer-overflow",
@@ -195,6 +215,7 @@ UDP_BUFFER_OVERFLOW = FindingType(
     "UDP sockets in {place} have dropped {count} datagrams {period}, because a receive buffer was full",
     remedy="make the process read faster, or raise its SO_RCVBUF and net.core.rmem_max",
     evidence="{counters}",
+    basis=Basis.MEASURED,
 )
 CHECKSUM_ERRORS = FindingType(
     "checksum-errors",
@@ -203,6 +224,7 @@ CHECKSUM_ERRORS = FindingType(
     "{place} has dropped {count} packets with a bad checksum {period}",
     remedy="check the NICs on the path, and test without checksum offload (`ethtool -K DEVICE tx off`) on the senders",
     evidence="{counters}",
+    basis=Basis.MEASURED,
 )
 REASSEMBLY_FAILURES = FindingType(
     "reassembly-failures",
@@ -211,6 +233,7 @@ REASSEMBLY_FAILURES = FindingType(
     "{place} has failed to reassemble {count} fragmented packets {period}",
     remedy="check for a firewall that drops IP fragments, or keep datagrams below the MTU",
     evidence="{counters}",
+    basis=Basis.MEASURED,
 )
 FORWARDS_WITHOUT_SNAT = FindingType(
     "forwards-without-snat",
@@ -218,4 +241,5 @@ FORWARDS_WITHOUT_SNAT = FindingType(
     WARNING,
     "{container} forwards packets without SNAT, and weave drops packets whose source is not the container's address",
     remedy="if that traffic enters the weave network, masquerade it in {container}",
+    basis=Basis.MEASURED,
 )

@@ -1,6 +1,7 @@
 """The codes for name resolution."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, WARNING
 
 HOSTS_FILE_CONFLICT = FindingType(
     "hosts-file-conflict",
@@ -8,6 +9,7 @@ HOSTS_FILE_CONFLICT = FindingType(
     WARNING,
     "/etc/hosts of {container} maps {name} to {conflicting}, but its address is {known}",
     remedy="unless that is intended, remove the entry for {entry} from that file",
+    basis=Basis.INFERRED,
 )
 HOSTS_FILE_OK = FindingType("hosts-file-ok", "names", "ok", "/etc/hosts of {container} maps {name} to {listed}")
 DNS_DISABLED = FindingType(
@@ -16,6 +18,7 @@ DNS_DISABLED = FindingType(
     BROKEN,
     "DNS is disabled in /etc/nsswitch.conf of {container}",
     remedy="add `dns` to the `hosts:` line",
+    basis=Basis.INFERRED,
 )
 DNS_NO_NAMESERVER = FindingType(
     "dns-no-nameserver",
@@ -23,6 +26,7 @@ DNS_NO_NAMESERVER = FindingType(
     WARNING,
     "the resolv.conf of {container} lists no nameserver",
     remedy="start the container with the options that `weave dns args` prints",
+    basis=Basis.INFERRED,
 )
 DNS_FOREIGN_SERVER_DOWN = FindingType(
     "dns-foreign-server-down",
@@ -31,6 +35,7 @@ DNS_FOREIGN_SERVER_DOWN = FindingType(
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure}), and it is not "
     "weave DNS ({expected})",
     remedy="start the container with the options that `weave dns args` prints",
+    basis=Basis.MEASURED,
 )
 DNS_HOST_UNREACHABLE = FindingType(
     "dns-host-unreachable",
@@ -39,6 +44,7 @@ DNS_HOST_UNREACHABLE = FindingType(
     "{container} cannot resolve {name}: its host {lost} is unreachable, and weave DNS omits the records of "
     "unreachable hosts",
     remedy="start the router of {lost}, or restore its network",
+    basis=Basis.MEASURED,
 )
 DNS_FOREIGN_SERVER = FindingType(
     "dns-foreign-server",
@@ -47,6 +53,7 @@ DNS_FOREIGN_SERVER = FindingType(
     "{container} cannot resolve {name}: its nameserver {servers} has no record for {queried}, and it is not "
     "weave DNS ({expected})",
     remedy="start the container with the options that `weave dns args` prints",
+    basis=Basis.MEASURED,
 )
 DNS_NO_RECORD = FindingType(
     "dns-no-record",
@@ -54,6 +61,7 @@ DNS_NO_RECORD = FindingType(
     BROKEN,
     "{container} cannot resolve {name}: its nameserver {servers} has no record for {queried}",
     remedy="use the fully qualified name, or add its domain to `search` in resolv.conf",
+    basis=Basis.MEASURED,
 )
 DNS_UPSTREAM_NO_RECORD = FindingType(
     "dns-upstream-no-record",
@@ -62,6 +70,7 @@ DNS_UPSTREAM_NO_RECORD = FindingType(
     "{container} cannot resolve {name}: the host's upstream DNS server {upstream} returns no address",
     remedy="check the name, whether it has only an IPv6 (AAAA) or only an IPv4 (A) address, "
     "and that server's block lists and DNS rebinding protection",
+    basis=Basis.MEASURED,
 )
 DNS_SINKHOLE = FindingType(
     "dns-sinkhole",
@@ -69,9 +78,16 @@ DNS_SINKHOLE = FindingType(
     BROKEN,
     "{container} resolves {name} to {address}, so a DNS filter blocks the name",
     remedy="allow the name in the block lists of the upstream DNS server",
+    basis=Basis.MEASURED,
 )
 DNS_QUERY_DENIED = FindingType(
-    "dns-query-denied", "names", BROKEN, "{container} cannot resolve {name}: {cause}", remedy="{remedy}"
+    "dns-query-denied",
+    "names",
+    BROKEN,
+    "{container} cannot resolve {name}: {cause}",
+    remedy="{remedy}",
+    basis=Basis.MEASURED,
+    meaning="a name does not resolve, because network policy blocks DNS queries",
 )
 DNS_UPSTREAM_FAILED = FindingType(
     "dns-upstream-failed",
@@ -82,6 +98,7 @@ DNS_UPSTREAM_FAILED = FindingType(
     remedy="check the name, that server, and the host's route to it; to use another server, change the host's "
     "/etc/resolv.conf, or select another file with --resolv-conf",
     router_option="--resolv-conf",
+    basis=Basis.MEASURED,
 )
 DNS_TCP_BLOCKED = FindingType(
     "dns-tcp-blocked",
@@ -90,6 +107,7 @@ DNS_TCP_BLOCKED = FindingType(
     "{container} cannot resolve {name}: the answer is truncated over UDP, and the upstream DNS server {upstream} "
     "accepts no TCP connection",
     remedy="allow tcp/53 from the host to {upstream}",
+    basis=Basis.MEASURED,
 )
 DNS_SERVER_UNROUTABLE = FindingType(
     "dns-server-unroutable",
@@ -97,6 +115,7 @@ DNS_SERVER_UNROUTABLE = FindingType(
     BROKEN,
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure})",
     remedy="run `weave expose net:SUBNET` for the container's subnet, and use that address as its nameserver",
+    basis=Basis.MEASURED,
 )
 DNS_SERVER_DOWN = FindingType(
     "dns-server-down",
@@ -105,6 +124,7 @@ DNS_SERVER_DOWN = FindingType(
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure})",
     remedy="check that a DNS server listens on {server}, and whether a firewall rule, a tc filter or weave-npc drops "
     "udp/53",
+    basis=Basis.MEASURED,
 )
 DNS_QUERY_REJECTED = FindingType(
     "dns-query-rejected",
@@ -112,6 +132,7 @@ DNS_QUERY_REJECTED = FindingType(
     BROKEN,
     "{container} cannot resolve {name}: its nameserver {server} answers {rcode}",
     remedy="{remedy}",
+    basis=Basis.MEASURED,
 )
 DNS_BLOCKED_IN_CONTAINER = FindingType(
     "dns-blocked-in-container",
@@ -119,6 +140,7 @@ DNS_BLOCKED_IN_CONTAINER = FindingType(
     BROKEN,
     "{container} cannot resolve {name}: its own firewall drops the queries to {server}",
     remedy="allow udp/53 and tcp/53 to {server} in the firewall of {container}",
+    basis=Basis.MEASURED,
 )
 RESOLV_CONF_CRLF = FindingType(
     "resolv-conf-crlf",
@@ -126,6 +148,7 @@ RESOLV_CONF_CRLF = FindingType(
     WARNING,
     "the resolv.conf of {container} has CRLF line endings, so programs that use glibc ignore its nameservers",
     remedy="convert the file to LF line endings",
+    basis=Basis.INFERRED,
 )
 RESOLV_CONF_UNREADABLE = FindingType(
     "resolv-conf-unreadable",
@@ -133,6 +156,7 @@ RESOLV_CONF_UNREADABLE = FindingType(
     WARNING,
     "only some users of {container} may read its resolv.conf, so the others cannot resolve names",
     remedy="run `chmod 644 /etc/resolv.conf` in {container}",
+    basis=Basis.INFERRED,
 )
 DNS_SEARCH_SHADOWS_NAME = FindingType(
     "dns-search-shadows-name",
@@ -140,6 +164,7 @@ DNS_SEARCH_SHADOWS_NAME = FindingType(
     WARNING,
     "{container} resolves {name} through its search list as {expanded} ({address}), not as {name}. ({intended})",
     remedy="remove the wildcard record or the search domain, lower ndots, or end the name with a dot",
+    basis=Basis.MEASURED,
 )
 DNS_SERVER_SLOW = FindingType(
     "dns-server-slow",
@@ -147,6 +172,7 @@ DNS_SERVER_SLOW = FindingType(
     WARNING,
     "the DNS server {server} takes {seconds:.1f} s to respond to {container}",
     remedy="check that server, or use another",
+    basis=Basis.MEASURED,
 )
 DNS_FIRST_SERVER_DOWN = FindingType(
     "dns-first-server-down",
@@ -154,6 +180,7 @@ DNS_FIRST_SERVER_DOWN = FindingType(
     WARNING,
     "the first nameserver of {container}, {dead}, fails ({failure}), so lookups fall back to {server}",
     remedy="remove it from the container's resolv.conf, or list {server} first",
+    basis=Basis.MEASURED,
 )
 DNS_UPSTREAM_BLOCKED = FindingType(
     "dns-upstream-blocked",
@@ -163,6 +190,7 @@ DNS_UPSTREAM_BLOCKED = FindingType(
     remedy="allow this traffic",
     fix_command="{command}",
     evidence="{symptom}",
+    basis=Basis.MEASURED,
 )
 DNS_UPSTREAM_DOWN = FindingType(
     "dns-upstream-down",
@@ -173,6 +201,7 @@ DNS_UPSTREAM_DOWN = FindingType(
     "another server, change /etc/resolv.conf, or select another file with --resolv-conf",
     evidence="weave DNS has forwarded client queries upstream, and a test query got no response",
     router_option="--resolv-conf",
+    basis=Basis.MEASURED,
 )
 DNS_UPSTREAM_SLOW = FindingType(
     "dns-upstream-slow",
@@ -181,6 +210,7 @@ DNS_UPSTREAM_SLOW = FindingType(
     "the upstream DNS server {server} of {host} takes {seconds:.1f} s to respond",
     remedy="correct the host's /etc/resolv.conf, or select another file with --resolv-conf",
     router_option="--resolv-conf",
+    basis=Basis.MEASURED,
 )
 DNS_UPSTREAM_DROPS_QUERY = FindingType(
     "dns-upstream-drops-query",
@@ -189,6 +219,7 @@ DNS_UPSTREAM_DROPS_QUERY = FindingType(
     "the upstream DNS servers of {host} ({servers}) ignore a client's {kind} query for {name}, but answer other "
     "queries, so that client waits for a timeout",
     remedy="make the server answer such queries, at least with NXDOMAIN, or disable the lookup in the application",
+    basis=Basis.MEASURED,
 )
 DNS_WRONG_ANSWER = FindingType(
     "dns-wrong-answer",
@@ -196,6 +227,7 @@ DNS_WRONG_ANSWER = FindingType(
     WARNING,
     "{container} resolves {name} to {conflicting} via {server}, but its address on the weave network is {known}",
     remedy="unless that is intended, remove the conflicting record, or use the fully qualified name",
+    basis=Basis.MEASURED,
 )
 DNS_OK = FindingType("dns-ok", "names", "ok", "{container} resolves {name} to {addresses} via {server}")
 DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
@@ -205,6 +237,7 @@ DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
     "{container} has domain name rules, but queries the nameserver {server} instead of weave DNS, so those "
     "rules allow nothing",
     remedy="start the container with the options that `weave dns args` prints",
+    basis=Basis.INFERRED,
 )
 DNS_SERVER_ORDER = FindingType(
     "dns-server-order",
@@ -213,6 +246,7 @@ DNS_SERVER_ORDER = FindingType(
     "{container} cannot resolve {name}: its nameserver {first} answers that the name does not exist, so the resolver "
     "does not query {server}",
     remedy="remove {first} from the container's resolv.conf, or list {server} first and remove `options rotate`",
+    basis=Basis.MEASURED,
 )
 DNS_UPSTREAM_REFUSES = FindingType(
     "dns-upstream-refuses",
@@ -222,6 +256,7 @@ DNS_UPSTREAM_REFUSES = FindingType(
     remedy="unless the network is isolated, allow recursion for this host on that server, or select another file with "
     "--resolv-conf",
     router_option="--resolv-conf",
+    basis=Basis.MEASURED,
 )
 DNS_RECORD_STALE = FindingType(
     "dns-record-stale",
@@ -230,6 +265,7 @@ DNS_RECORD_STALE = FindingType(
     "{name} resolves to {address}, which no container, host or service has",
     remedy="remove the record",
     fix_command="weave dns rm {owner} -h {name}",
+    basis=Basis.INFERRED,
 )
 DNS_SERVER_TCP_DOWN = FindingType(
     "dns-server-tcp-down",
@@ -238,6 +274,7 @@ DNS_SERVER_TCP_DOWN = FindingType(
     "{container} cannot resolve {name}: the lookup needs TCP, and its nameserver {server} does not respond over TCP "
     "({failure})",
     remedy="allow tcp/53 in network policy, and in the firewalls of the container and its host",
+    basis=Basis.MEASURED,
 )
 DNS_SERVERS_DISAGREE = FindingType(
     "dns-servers-disagree",
@@ -246,6 +283,7 @@ DNS_SERVERS_DISAGREE = FindingType(
     "{container} may fail to resolve {name}: its nameserver {other} answers that the name does not exist, and musl "
     "(Alpine) uses the fastest answer",
     remedy="remove {other} from the container's resolv.conf",
+    basis=Basis.MEASURED,
 )
 DNS_HOST_RESOLVER = FindingType(
     "dns-host-resolver",
@@ -254,4 +292,5 @@ DNS_HOST_RESOLVER = FindingType(
     "programs on {host} cannot resolve {name}: the host's resolver returns no address",
     remedy="configure the host's resolver to forward the weave domain to the server that `weave dns args` prints, or "
     "connect to {address}",
+    basis=Basis.MEASURED,
 )

@@ -1,18 +1,46 @@
 """The codes for the rules of other firewalls."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, WARNING
 
 FIREWALL_LIMIT = FindingType(
-    "firewall-limit", "limit", WARNING, "{cause}", remedy="allow this traffic", fix_command="{command}"
+    "firewall-limit",
+    "limit",
+    WARNING,
+    "{cause}",
+    remedy="allow this traffic",
+    fix_command="{command}",
+    basis=Basis.INFERRED,
+    meaning="a firewall rule drops a share of the packets, by rate or at random",
 )
 FIREWALL_MAY_DROP = FindingType(
-    "firewall-may-drop", "firewall", WARNING, "perhaps: {cause}", remedy="allow this traffic", fix_command="{command}"
+    "firewall-may-drop",
+    "firewall",
+    WARNING,
+    "perhaps: {cause}",
+    remedy="allow this traffic",
+    fix_command="{command}",
+    basis=Basis.INFERRED,
+    meaning="a firewall rule drops the traffic, unless an earlier rule that weave cannot evaluate accepts it",
 )
 FIREWALL_NOTRACK = FindingType(
-    "firewall-notrack", "firewall", BROKEN, "{cause}", remedy="remove the rule, or exclude this traffic from it"
+    "firewall-notrack",
+    "firewall",
+    BROKEN,
+    "{cause}",
+    remedy="remove the rule, or exclude this traffic from it",
+    basis=Basis.INFERRED,
+    meaning="a `notrack` rule prevents masquerading",
 )
 FIREWALL_FOREIGN_NAT = FindingType(
-    "firewall-foreign-nat", "firewall", BROKEN, "{cause}", remedy="remove the rule, or exclude this traffic from it"
+    "firewall-foreign-nat",
+    "firewall",
+    BROKEN,
+    "{cause}",
+    remedy="remove the rule, or exclude this traffic from it",
+    basis=Basis.INFERRED,
+    meaning="another program's NAT rule precedes weave's rules",
 )
 FIREWALL_DROPS_ROUTED_SOURCE = FindingType(
     "firewall-drops-routed-source",
@@ -21,6 +49,7 @@ FIREWALL_DROPS_ROUTED_SOURCE = FindingType(
     "{cause}, because of the client's source address",
     remedy="if {source} should have access, change the rules. To list them, run",
     fix_command="{command}",
+    basis=Basis.INFERRED,
 )
 FIREWALL_DROPS_SOURCE = FindingType(
     "firewall-drops-source",
@@ -29,15 +58,45 @@ FIREWALL_DROPS_SOURCE = FindingType(
     "{cause}, because of the client's source address",
     remedy="if {source} should have access, change the rules. To list them, run",
     fix_command="{command}",
+    basis=Basis.INFERRED,
 )
 FIREWALL_DROPS_ROUTED = FindingType(
-    "firewall-drops-routed", "firewall", BROKEN, "{cause}", remedy="allow this traffic", fix_command="{command}"
+    "firewall-drops-routed",
+    "firewall",
+    BROKEN,
+    "{cause}",
+    remedy="allow this traffic",
+    fix_command="{command}",
+    basis=Basis.INFERRED,
+    meaning="a firewall rule or chain policy drops packets between the bridge and the uplink",
 )
 FIREWALL_DROPS = FindingType(
-    "firewall-drops", "firewall", BROKEN, "{cause}", remedy="allow this traffic", fix_command="{command}"
+    "firewall-drops",
+    "firewall",
+    BROKEN,
+    "{cause}",
+    remedy="allow this traffic",
+    fix_command="{command}",
+    basis=Basis.INFERRED,
+    meaning="a firewall rule or chain policy drops the traffic",
+)
+DNS_BLOCKED_ON_HOST = FindingType(
+    "dns-blocked-on-host",
+    "firewall",
+    WARNING,
+    "{cause}",
+    remedy="accept the queries",
+    fix_command="{command}",
+    basis=Basis.INFERRED,
+    explains=WEAVE_DNS_FAILURES,
+    meaning="the host's firewall drops the queries of containers to weave DNS",
 )
 FIREWALL_NOT_CHECKED = FindingType(
-    "firewall-not-checked", "firewall", WARNING, "the firewall rules could not be read, so they were not checked"
+    "firewall-not-checked",
+    "firewall",
+    WARNING,
+    "the firewall rules could not be read, so they were not checked",
+    basis=Basis.NOT_TESTED,
 )
 FIREWALL_OK = FindingType("firewall-ok", "firewall", "ok", "no rule in {source} or on this host drops the packet")
 CONNECTION_LIMIT = FindingType(
@@ -46,6 +105,7 @@ CONNECTION_LIMIT = FindingType(
     WARNING,
     "the probes may have tripped a connection limit: {cause}",
     remedy="test with a real client, after any rate limit has expired; if that client fails too, raise the limit",
+    basis=Basis.INFERRED,
 )
 
 
@@ -55,6 +115,7 @@ PING_LIMITED = FindingType(
     WARNING,
     "the quality of this host's links was not tested, because {cause}",
     remedy="exempt the weave bridge from the limit, or test between two containers",
+    basis=Basis.NOT_TESTED,
 )
 EGRESS_FOREIGN_SNAT = FindingType(
     "egress-foreign-snat",
@@ -62,6 +123,7 @@ EGRESS_FOREIGN_SNAT = FindingType(
     BROKEN,
     "the egress IP is not used, because {cause}",
     remedy="remove the rule, or exclude this traffic from it",
+    basis=Basis.INFERRED,
 )
 FIREWALL_FILTERS_MAC = FindingType(
     "firewall-filters-mac",
@@ -69,6 +131,7 @@ FIREWALL_FILTERS_MAC = FindingType(
     WARNING,
     "a source MAC filter may drop the probes but accept clients behind the gateway: {rule}",
     remedy="test from a real client",
+    basis=Basis.INFERRED,
 )
 FIREWALL_MATCHES_USER = FindingType(
     "firewall-matches-user",
@@ -76,6 +139,7 @@ FIREWALL_MATCHES_USER = FindingType(
     WARNING,
     "the probes came from root, but {container} filters or redirects {flow} by user, group or cgroup: {rule}",
     remedy="test as the application's user, and remove the rule if it is left over from a sidecar proxy",
+    basis=Basis.INFERRED,
 )
 FIREWALL_MATCHES_CLIENT = FindingType(
     "firewall-matches-client",
@@ -83,4 +147,5 @@ FIREWALL_MATCHES_CLIENT = FindingType(
     WARNING,
     "a rule in {place} may stop the probes for {flow}, but accept real clients: {rule}",
     remedy="test with the real client",
+    basis=Basis.INFERRED,
 )

@@ -1,6 +1,8 @@
 """The codes for a host's sysctls, routes, bridge ports, processes and disk."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.codes.symptoms import HOST_TO_CONTAINER_FAILURES, LOST_LARGE_PACKETS, LOST_PROBES
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, WARNING
 
 FORWARDING_DISABLED = FindingType(
     "forwarding-disabled",
@@ -9,6 +11,7 @@ FORWARDING_DISABLED = FindingType(
     "net.{name} is 0, so this host does not forward between containers and external networks",
     fix_command="sysctl -w net.{name}=1",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 CONNTRACK_FULL = FindingType(
     "conntrack-full",
@@ -17,6 +20,8 @@ CONNTRACK_FULL = FindingType(
     "the conntrack table has {count} of at most {limit} entries, and the kernel drops new connections when it is full",
     fix_command="sysctl -w net.netfilter.nf_conntrack_max={raised_limit}",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
+    explains=LOST_PROBES,
 )
 CONNTRACK_TIMEOUT_SHORT = FindingType(
     "conntrack-timeout-short",
@@ -25,14 +30,17 @@ CONNTRACK_TIMEOUT_SHORT = FindingType(
     "conntrack on {where} forgets a TCP connection after {seconds} s without traffic, so idle connections through NAT "
     "or a stateful firewall break",
     fix_command="sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000",
+    basis=Basis.INFERRED,
 )
 CONTAINERS_MISROUTED = FindingType(
     "containers-misrouted",
     "route",
     WARNING,
-    "this host routes container addresses such as {address} via {device} instead of via the bridge {bridge}",
+    "this host routes container addresses such as {address} via {device} instead of via the bridge {bridge}{rule}",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",
+    basis=Basis.INFERRED,
+    explains=HOST_TO_CONTAINER_FAILURES,
 )
 CONTAINERS_UNROUTABLE = FindingType(
     "containers-unroutable",
@@ -41,6 +49,8 @@ CONTAINERS_UNROUTABLE = FindingType(
     "a route of this host rejects container addresses such as {address} ({error})",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",
+    basis=Basis.INFERRED,
+    explains=HOST_TO_CONTAINER_FAILURES,
 )
 VXLAN_SOURCE_MISMATCH = FindingType(
     "vxlan-source-mismatch",
@@ -50,6 +60,7 @@ VXLAN_SOURCE_MISMATCH = FindingType(
     "traffic uses the slower sleeve tunnel",
     remedy="set `src {own}` on the route, or start this router with --advertise-address {source}",
     router_option="--advertise-address",
+    basis=Basis.INFERRED,
 )
 UNDERLAY_MTU_TOO_SMALL = FindingType(
     "underlay-mtu-too-small",
@@ -59,6 +70,8 @@ UNDERLAY_MTU_TOO_SMALL = FindingType(
     remedy="start one router with a smaller --mtu, or raise the MTU of {device}",
     fix_command="ip link set {device} mtu {needed}",
     router_option="--mtu",
+    basis=Basis.INFERRED,
+    explains=LOST_LARGE_PACKETS,
 )
 PEER_UNROUTABLE = FindingType(
     "peer-unroutable",
@@ -67,6 +80,7 @@ PEER_UNROUTABLE = FindingType(
     "this host has no usable route to {host} ({error})",
     remedy="add or correct the route. To show the route, run",
     fix_command="ip route get {remote}",
+    basis=Basis.INFERRED,
 )
 PEER_MISROUTED = FindingType(
     "peer-misrouted",
@@ -75,6 +89,7 @@ PEER_MISROUTED = FindingType(
     "this host routes packets for {host} via {device}{on_link}",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {remote}",
+    basis=Basis.INFERRED,
 )
 BRIDGE_PORT_ISOLATED = FindingType(
     "bridge-port-isolated",
@@ -83,6 +98,7 @@ BRIDGE_PORT_ISOLATED = FindingType(
     "the bridge port {port} is isolated, so {container} cannot reach containers on other hosts",
     fix_command="bridge link set dev {port} isolated off",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 BRIDGE_PORT_DOWN = FindingType(
     "bridge-port-down",
@@ -91,6 +107,7 @@ BRIDGE_PORT_DOWN = FindingType(
     "the bridge port {port} is down, so {affected} unreachable",
     fix_command="ip link set {port} up",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 BRIDGE_PORT_BLOCKED = FindingType(
     "bridge-port-blocked",
@@ -99,6 +116,7 @@ BRIDGE_PORT_BLOCKED = FindingType(
     "the bridge port {port} is not forwarding, so {affected} unreachable",
     fix_command="bridge link set dev {port} state 3",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 DISK_READ_ONLY = FindingType(
     "disk-read-only",
@@ -107,6 +125,7 @@ DISK_READ_ONLY = FindingType(
     "the file system of {path} is read-only, so no address can be allocated",
     remedy="check `dmesg` for disk errors, then remount the file system",
     fix_command="mount -o remount,rw $(findmnt -nT {path} -o TARGET)",
+    basis=Basis.INFERRED,
 )
 DISK_FULL = FindingType(
     "disk-full",
@@ -114,6 +133,7 @@ DISK_FULL = FindingType(
     BROKEN,
     "the disk of {path} has {free_mib} MiB free, and no address can be allocated when it is full",
     remedy="free some disk space",
+    basis=Basis.INFERRED,
 )
 CPU_STARVED = FindingType(
     "cpu-starved",
@@ -121,6 +141,7 @@ CPU_STARVED = FindingType(
     WARNING,
     "the router waited {delay_s:.1f} s for CPU time",
     remedy="add CPU capacity to this host, or raise the priority of the router",
+    basis=Basis.MEASURED,
 )
 NPC_STOPPED = FindingType(
     "npc-stopped",
@@ -128,6 +149,7 @@ NPC_STOPPED = FindingType(
     BROKEN,
     "weave-npc is not running on this host, so policy changes have no effect and new containers stay blocked",
     remedy="start weave-npc",
+    explains=("not-admitted",),
 )
 PROCESS_STOPPED = FindingType(
     "process-stopped",
@@ -153,13 +175,16 @@ FILE_LIMIT_REACHED = FindingType(
     "the {name} process {pid} has {open_files} of at most {file_limit} file descriptors open",
     remedy="raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router",
 )
-HOST_NOT_CHECKED = FindingType("host-not-checked", "router", WARNING, "cannot check this host: {error}")
+HOST_NOT_CHECKED = FindingType(
+    "host-not-checked", "router", WARNING, "cannot check this host: {error}", basis=Basis.NOT_TESTED
+)
 HOST_CHECK_TIMED_OUT = FindingType(
     "host-check-timed-out",
     "probe",
     WARNING,
     "the settings of this host were not tested: {error}",
     remedy="reduce the CPU load of this host",
+    basis=Basis.NOT_TESTED,
 )
 ROUTER_NOT_RUNNING = FindingType(
     "router-not-running",
@@ -200,11 +225,20 @@ BRIDGE_MISSING = FindingType(
     "bridge",
     WARNING,
     "this host has no weave bridge with containers; the router creates the bridge when it starts",
+    basis=Basis.INFERRED,
 )
 FORWARDING_WITHOUT_ROUTER = FindingType(
     "forwarding-without-router",
     "bridge",
     WARNING,
     "this host still forwards traffic for {containers}, but applies no changes from the mesh while the router is down",
+    basis=Basis.INFERRED,
 )
-KERNEL_NOT_CHECKED = FindingType("kernel-not-checked", "bridge", WARNING, "{message}")
+KERNEL_NOT_CHECKED = FindingType(
+    "kernel-not-checked",
+    "bridge",
+    WARNING,
+    "{message}",
+    basis=Basis.NOT_TESTED,
+    meaning="the router is down, and the kernel's state could not be read",
+)

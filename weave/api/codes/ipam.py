@@ -1,8 +1,11 @@
 """The codes for IP allocation."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import FindingType
+from weave.api.severity import BROKEN, WARNING
 
-IPAM_CONFLICT = FindingType("ipam-conflict", "addresses", BROKEN, "{conflict}")
+IPAM_CONFLICT = FindingType(
+    "ipam-conflict", "addresses", BROKEN, "{conflict}", meaning="two rings, ranges or containers conflict"
+)
 ADDRESS_LOST = FindingType(
     "address-lost",
     "addresses",

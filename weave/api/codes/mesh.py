@@ -1,6 +1,8 @@
 """The codes for peers, links and the underlay network."""
 
-from weave.api.findings import BROKEN, NOTE, WARNING, FindingType
+from weave.api.codes.symptoms import ABSENT_HOST_SYMPTOMS, ABSENT_ROUTER_SYMPTOMS, UNREACHABLE_ROUTER_SYMPTOMS
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, NOTE, WARNING
 
 ROUTER_STARTING = FindingType(
     "router-starting",
@@ -23,6 +25,7 @@ MESH_ISOLATED = FindingType(
     BROKEN,
     "this host cannot reach any peer",
     remedy="check that the other routers are running and that TCP {port} is open",
+    explains=UNREACHABLE_ROUTER_SYMPTOMS,
 )
 PEER_UNREACHABLE = FindingType(
     "peer-unreachable",
@@ -30,6 +33,15 @@ PEER_UNREACHABLE = FindingType(
     BROKEN,
     "the router of {peer} cannot be reached",
     remedy="check that the host is up and reachable, and start its router",
+    explains=UNREACHABLE_ROUTER_SYMPTOMS,
+)
+PEER_DOWN = FindingType(
+    "peer-down",
+    "mesh",
+    NOTE,
+    "{peer} may be off, or has lost its network: neither its router nor its containers answer",
+    remedy="check that {peer} is powered on and connected",
+    explains=ABSENT_HOST_SYMPTOMS,
 )
 PEER_RESTARTING = FindingType(
     "peer-restarting",
@@ -37,8 +49,16 @@ PEER_RESTARTING = FindingType(
     NOTE,
     "the router of {peer} has announced a restart",
     remedy="if the router is not back within a minute, read `weave logs` on {peer}",
+    explains=ABSENT_ROUTER_SYMPTOMS,
 )
-PEER_STOPPED = FindingType("peer-stopped", "mesh", NOTE, "the router of {peer} was stopped")
+PEER_STOPPED = FindingType(
+    "peer-stopped",
+    "mesh",
+    NOTE,
+    "the router of {peer} was stopped",
+    remedy="start the router on {peer}",
+    explains=ABSENT_ROUTER_SYMPTOMS,
+)
 PEER_TUNNEL_ONLY = FindingType(
     "peer-tunnel-only", "mesh", NOTE, "the containers of {peer} answer through the tunnel, and keep getting traffic"
 )
@@ -48,11 +68,12 @@ LAN_UNREACHABLE = FindingType(
     NOTE,
     "this host is isolated: no gateway or neighbour on its LAN answers",
     remedy="check the NIC and the switch port of this host",
+    explains=ABSENT_HOST_SYMPTOMS,
 )
 RANGE_OWNER_UNREACHABLE = FindingType(
     "range-owner-unreachable",
     "mesh",
-    WARNING,
+    BROKEN,
     "the router of {peer} cannot be reached (it owns {ips} addresses)",
     remedy="check that the host is up and reachable, and start its router; "
     'if the host is gone for good, follow "Remove a host" in the guide',
@@ -87,6 +108,7 @@ PEER_REFUSES_CONNECTION = FindingType(
     WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="start the router on that host",
+    meaning="a peer's address refuses the mesh connection",
 )
 PEER_NO_ROUTE = FindingType(
     "peer-no-route",
@@ -94,6 +116,7 @@ PEER_NO_ROUTE = FindingType(
     WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="check that the host is up and that no firewall rejects TCP {port}",
+    meaning="a peer's address is unreachable",
 )
 PEER_CONNECT_TIMEOUT = FindingType(
     "peer-connect-timeout",
@@ -101,6 +124,7 @@ PEER_CONNECT_TIMEOUT = FindingType(
     WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="check that the host is up and that no firewall drops TCP {port}",
+    meaning="a peer's address does not answer",
 )
 PEER_CONNECTION_DEAD = FindingType(
     "peer-connection-dead",
@@ -108,9 +132,15 @@ PEER_CONNECTION_DEAD = FindingType(
     WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="check that the host is up, that the network is not partitioned, and that no firewall drops TCP {port}",
+    meaning="an established mesh connection has stopped answering",
 )
 PEER_CONNECTION_FAILED = FindingType(
-    "peer-connection-failed", "mesh", WARNING, "no connection {direction} {address}: {reason}", remedy="{remedy}"
+    "peer-connection-failed",
+    "mesh",
+    WARNING,
+    "no connection {direction} {address}: {reason}",
+    remedy="{remedy}",
+    meaning="a mesh connection fails for another reason, such as a wrong password",
 )
 LINK_DOWN = FindingType("link-down", "link", BROKEN, "there is no data path to {peer}: {reason}")
 LINK_LOSS = FindingType(
@@ -163,6 +193,8 @@ DNS_NO_UPSTREAM = FindingType(
     remedy="unless the network is isolated, add a nameserver to the host's /etc/resolv.conf, or select another "
     "file with --resolv-conf",
     router_option="--resolv-conf",
+    basis=Basis.INFERRED,
+    explains=("dns-query-rejected",),
 )
 ROUTER_UNRESPONSIVE = FindingType(
     "router-unresponsive",
@@ -172,6 +204,7 @@ ROUTER_UNRESPONSIVE = FindingType(
     "lost its network",
     remedy="check the router's state and log on that host",
     fix_command="weave status",
+    basis=Basis.NOT_TESTED,
 )
 ROUTER_MUST_RESTART = FindingType(
     "router-must-restart",
@@ -179,6 +212,7 @@ ROUTER_MUST_RESTART = FindingType(
     WARNING,
     "{host} was not checked, because its weave package was replaced while its router ran",
     remedy="run `weave restart` on {host}",
+    basis=Basis.NOT_TESTED,
 )
 ROUTER_OUTDATED = FindingType(
     "router-outdated",
@@ -186,6 +220,7 @@ ROUTER_OUTDATED = FindingType(
     WARNING,
     "{host} was not checked, because its version of weave is too old",
     remedy="upgrade weave on {host}",
+    basis=Basis.NOT_TESTED,
 )
 CONNECTIONS_DENIED = FindingType(
     "connections-denied",
@@ -202,6 +237,7 @@ TC_FILTER = FindingType(
     "a tc filter on {device} ({direction}) may drop packets",
     remedy="if the filter is left over from another network plugin, remove it",
     fix_command="tc qdisc del dev {device} clsact",
+    basis=Basis.INFERRED,
 )
 TBF_BURST_TOO_SMALL = FindingType(
     "tbf-burst-too-small",
@@ -210,6 +246,7 @@ TBF_BURST_TOO_SMALL = FindingType(
     "the tbf qdisc on {device} drops all packets that exceed its burst of {burst} bytes, which is below the MTU",
     remedy="raise the burst above the MTU, or remove the qdisc",
     fix_command="tc qdisc del dev {device} root",
+    basis=Basis.INFERRED,
 )
 QDISC = FindingType(
     "qdisc",
@@ -218,6 +255,7 @@ QDISC = FindingType(
     "the {kind} qdisc on {device} may delay, drop or rate-limit packets",
     remedy="if the qdisc is not intended, remove it",
     fix_command="tc qdisc del dev {device} root",
+    basis=Basis.INFERRED,
 )
 IPSEC_POLICY = FindingType(
     "ipsec-policy",
@@ -226,6 +264,7 @@ IPSEC_POLICY = FindingType(
     "an IPsec policy may drop packets ({selector}, {direction}, {action})",
     remedy="if the policy is stale, remove it",
     fix_command="ip xfrm policy delete {selector} dir {direction}",
+    basis=Basis.INFERRED,
 )
 UNDERLAY_ADDRESS_CONFLICT = FindingType(
     "underlay-address-conflict",
@@ -233,6 +272,7 @@ UNDERLAY_ADDRESS_CONFLICT = FindingType(
     BROKEN,
     "address conflict: {count} machines answer ARP for {address}, the address of {owner}: {macs}",
     remedy="change the address of the other machine, or disable proxy_arp on that machine",
+    basis=Basis.MEASURED,
 )
 UNDERLAY_MAC_DUPLICATE = FindingType(
     "underlay-mac-duplicate",
@@ -240,6 +280,7 @@ UNDERLAY_MAC_DUPLICATE = FindingType(
     BROKEN,
     "{first_host} and {second_host} have the same MAC {mac} on the underlay, so packets reach the wrong host",
     remedy="change the MAC of {second_host} in the VM's settings, or with `ip link set DEVICE address ...`",
+    basis=Basis.INFERRED,
 )
 VXLAN_PORT_MISMATCH = FindingType(
     "vxlan-port-mismatch",
@@ -249,6 +290,7 @@ VXLAN_PORT_MISMATCH = FindingType(
     "slower sleeve tunnel or is lost",
     remedy="start both routers with the same --vxlan-port, such as {local_port}",
     router_option="--vxlan-port",
+    basis=Basis.INFERRED,
 )
 DNS_DOMAIN_MISMATCH = FindingType(
     "dns-domain-mismatch",
@@ -258,6 +300,8 @@ DNS_DOMAIN_MISMATCH = FindingType(
     "other's containers",
     remedy="start both routers with the same --dns-domain",
     router_option="--dns-domain",
+    basis=Basis.INFERRED,
+    explains=("dns-no-record", "dns-query-rejected"),
 )
 PATH_FLAPPING = FindingType(
     "path-flapping",
@@ -266,6 +310,7 @@ PATH_FLAPPING = FindingType(
     "the path between {pair} is flapping or failing over: {percent}% of the packets are lost, in long runs",
     remedy="check again; if the loss repeats, watch `ip monitor link`",
     evidence="{answered} were answered",
+    basis=Basis.MEASURED,
 )
 PACKET_LOSS = FindingType(
     "packet-loss",
@@ -274,6 +319,7 @@ PACKET_LOSS = FindingType(
     "{percent}% of the packets between {pair} are lost",
     remedy="check the NICs, switch ports and load between the hosts",
     evidence="{answered} were answered",
+    basis=Basis.MEASURED,
 )
 LARGE_PINGS_LOST = FindingType(
     "large-pings-lost",
@@ -283,6 +329,7 @@ LARGE_PINGS_LOST = FindingType(
     remedy="the path MTU is too small: raise it, or start one router with a smaller --mtu",
     evidence="{answered} and none of {large} large packets were answered",
     router_option="--mtu",
+    basis=Basis.MEASURED,
 )
 BURST_LOSS = FindingType(
     "burst-loss",
@@ -291,6 +338,7 @@ BURST_LOSS = FindingType(
     "packets between {pair} are lost in bursts of traffic",
     remedy="check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`, `nft list ruleset`)",
     evidence="{burst_replies} of {burst} packets in a burst and {small_replies} of {small} paced packets were answered",
+    basis=Basis.MEASURED,
 )
 LOW_BANDWIDTH = FindingType(
     "low-bandwidth",
@@ -299,6 +347,7 @@ LOW_BANDWIDTH = FindingType(
     "the path between {pair} carries only {mbit_per_s:.1f} Mbit/s",
     remedy="check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`)",
     evidence="the rate at which {burst_replies} replies to a burst arrived",
+    basis=Basis.MEASURED,
 )
 HIGH_LATENCY = FindingType(
     "high-latency",
@@ -307,6 +356,7 @@ HIGH_LATENCY = FindingType(
     "the round-trip time between {pair} is high: {rtt}",
     remedy="check for a congested network or an overloaded host",
     evidence="none of {small_replies} round trips was faster",
+    basis=Basis.MEASURED,
 )
 PROXY_ARP = FindingType(
     "proxy-arp",
@@ -314,6 +364,7 @@ PROXY_ARP = FindingType(
     WARNING,
     "the machine with the MAC {mac} answers ARP for all addresses (proxy ARP), also for {peer} at {address}",
     remedy="unless that machine forwards the packets, disable its proxy_arp, and check why {peer} does not answer ARP",
+    basis=Basis.MEASURED,
 )
 VIP_OWNER_NO_DEFAULT_ROUTE = FindingType(
     "vip-owner-no-default-route",
@@ -321,4 +372,5 @@ VIP_OWNER_NO_DEFAULT_ROUTE = FindingType(
     WARNING,
     "{owner} owns the VIP {address} but has no default route, so it cannot reply to clients beyond the LAN",
     remedy="add the default route that {peer} has",
+    basis=Basis.INFERRED,
 )

@@ -1,6 +1,7 @@
 """The codes for the settings on the path between two endpoints."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, WARNING
 
 NOT_ADMITTED = FindingType(
     "not-admitted",
@@ -9,6 +10,7 @@ NOT_ADMITTED = FindingType(
     "weave-npc has not admitted {source} yet, so all its traffic is blocked",
     remedy="to see the reason, run",
     fix_command="weave policy status",
+    basis=Basis.INFERRED,
 )
 SAME_HOST = FindingType(
     "same-host", "forwarding", "ok", "{destination} is also on this host, so the bridge forwards to it directly"
@@ -21,9 +23,10 @@ BRIDGE_ADDRESS_MISSING = FindingType(
     "the bridge {bridge} is missing the address {address}",
     remedy="restore the address",
     fix_command="weave expose {address}/{prefix_length}",
+    basis=Basis.INFERRED,
 )
 CONTAINER_NOT_INSPECTED = FindingType(
-    "container-not-inspected", "container", WARNING, "cannot inspect {source}: {read_error}"
+    "container-not-inspected", "container", WARNING, "cannot inspect {source}: {read_error}", basis=Basis.NOT_TESTED
 )
 INTERFACE_MISSING = FindingType(
     "interface-missing",
@@ -32,6 +35,7 @@ INTERFACE_MISSING = FindingType(
     "{interface} is missing in {source}, or belongs to another network",
     remedy="detach the container and attach it again",
     fix_command="weave detach {container_id}; weave attach {container_id}",
+    basis=Basis.INFERRED,
 )
 INTERFACE_OK = FindingType(
     "interface-ok", "container", "ok", "{interface} is up, on the bridge, with {address}, {mac} and MTU {actual_mtu}"
@@ -42,6 +46,7 @@ VETH_NOT_ON_BRIDGE = FindingType(
     BROKEN,
     "the host-side veth {host_interface} of {source} is not a port of the bridge",
     remedy="wait for the router to add the port again",
+    basis=Basis.INFERRED,
 )
 MTU_TOO_SMALL = FindingType(
     "mtu-too-small",
@@ -50,6 +55,7 @@ MTU_TOO_SMALL = FindingType(
     "{interface} has MTU {actual_mtu} instead of {mtu}, so larger incoming packets are lost",
     remedy="unless the MTU is intended, raise it",
     fix_command="{nsenter}ip link set {interface} mtu {mtu}",
+    basis=Basis.INFERRED,
 )
 STATIC_NEIGHBOUR_WRONG = FindingType(
     "static-neighbour-wrong",
@@ -59,12 +65,14 @@ STATIC_NEIGHBOUR_WRONG = FindingType(
     remedy="remove the entry",
     fix_command="{nsenter}ip neigh del {address} dev {device}",
     is_safe_to_fix=True,
+    basis=Basis.INFERRED,
 )
 NEIGHBOUR_MISSING = FindingType(
     "neighbour-missing",
     "neighbour",
     WARNING,
     "this host has no proxy {protocol} entry for {address}, so requests are flooded to all hosts",
+    basis=Basis.INFERRED,
 )
 NEIGHBOUR_WRONG = FindingType(
     "neighbour-wrong",
@@ -72,6 +80,7 @@ NEIGHBOUR_WRONG = FindingType(
     BROKEN,
     "this host answers {protocol} for {address} with {neighbour}, but {destination} has the MAC {mac}",
     remedy="check whether two containers have that address",
+    basis=Basis.INFERRED,
 )
 NEIGHBOUR_OK = FindingType("neighbour-ok", "neighbour", "ok", "this host answers {protocol}: {address} is at {mac}")
 FDB_ENTRY_MISSING = FindingType(
@@ -79,6 +88,7 @@ FDB_ENTRY_MISSING = FindingType(
     "forwarding",
     WARNING,
     "the bridge has no FDB entry for {mac}, so its packets are flooded to all hosts",
+    basis=Basis.INFERRED,
 )
 FDB_MODE_MISMATCH = FindingType(
     "fdb-mode-mismatch",
@@ -86,6 +96,7 @@ FDB_MODE_MISMATCH = FindingType(
     WARNING,
     "{mac} is forwarded via {device}, but the link mode is {mode}",
     remedy="try again: the link may be changing its mode",
+    basis=Basis.INFERRED,
 )
 FDB_ENTRY_WRONG = FindingType(
     "fdb-entry-wrong",
@@ -93,6 +104,7 @@ FDB_ENTRY_WRONG = FindingType(
     BROKEN,
     "the FDB entry for {mac} points to {vtep}, but {host} is at {expected}, so another process has changed the entry",
     remedy="stop that process; the router restores the entry at its next resync",
+    basis=Basis.INFERRED,
 )
 FDB_OK = FindingType("fdb-ok", "forwarding", "ok", "{mac} is forwarded via {device}{towards}")
 PEER_LEFT = FindingType(
@@ -116,6 +128,7 @@ LINK_LOSSY = FindingType(
     "{loss_percent:.0f}% of the packets to {host} are lost",
     remedy="{remedy}",
     evidence="{summary}",
+    basis=Basis.MEASURED,
 )
 LINK_OK = FindingType("link-ok", "link", "ok", "{summary}")
 LISTENER_OK = FindingType("listener-ok", "service", "ok", "a process in {container} listens on {flow}")
@@ -125,6 +138,7 @@ LISTENER_WRONG_ADDRESS = FindingType(
     BROKEN,
     "{container} listens on {flow} only at {addresses}",
     remedy="bind the server to all addresses, or to {address}",
+    basis=Basis.INFERRED,
 )
 LISTENER_MISSING = FindingType(
     "listener-missing",
@@ -132,6 +146,7 @@ LISTENER_MISSING = FindingType(
     BROKEN,
     "nothing listens on {flow} in {container}{open_ports}",
     remedy="start the server, or specify the port that it listens on",
+    basis=Basis.INFERRED,
 )
 ROUTE_ON_LINK = FindingType("route-on-link", "route", "ok", "{address} is on-link{in_subnet}")
 SUBNET_ISOLATED = FindingType(
@@ -140,6 +155,7 @@ SUBNET_ISOLATED = FindingType(
     BROKEN,
     "{address} is not in the subnet of {container} ({network}), and subnets are isolated by default",
     remedy="{remedy}",
+    basis=Basis.INFERRED,
 )
 DEFAULT_ROUTE_MISSING = FindingType(
     "default-route-missing",
@@ -148,6 +164,7 @@ DEFAULT_ROUTE_MISSING = FindingType(
     "{container} has no route to the external address {address}",
     remedy="run `weave expose` on the host, and add a default route, as `weave attach --default-route` does",
     fix_command="{nsenter}ip route add default via {gateway}",
+    basis=Basis.INFERRED,
 )
 ROUTE_REJECTS = FindingType(
     "route-rejects",
@@ -156,6 +173,7 @@ ROUTE_REJECTS = FindingType(
     "the routes or ip rules of {container} reject {flow} to {address} ({error})",
     remedy="restore the route, or remove the rule. To test the route, run",
     fix_command="{command}",
+    basis=Basis.INFERRED,
 )
 ROUTE_CONFLICT = FindingType(
     "route-conflict",
@@ -164,6 +182,7 @@ ROUTE_CONFLICT = FindingType(
     "{container} routes packets for {address} via {device} instead of {interface}{rule}",
     remedy="remove the conflicting {culprit}. To show the route, run",
     fix_command="{command}",
+    basis=Basis.INFERRED,
 )
 ROUTE_OUTSIDE_WEAVE = FindingType(
     "route-outside-weave", "route", "ok", "{container} routes {address} via {device}, outside the weave network"
@@ -176,6 +195,7 @@ ROUTE_VIA_OTHER_GATEWAY = FindingType(
     remedy="if the gateway is a container, its host needs --no-source-guard and must not run weave-npc; "
     "both drop the packets that a container forwards",
     router_option="--no-source-guard",
+    basis=Basis.INFERRED,
 )
 ROUTE_VIA_HOST = FindingType(
     "route-via-host", "route", "ok", "{address} is routed via the gateway {gateway} (this host)"
@@ -188,6 +208,7 @@ REVERSE_PATH_FILTER = FindingType(
     "this host does not forward {packets} from {sender} to {address} ({error})",
     remedy="correct the route to {source} for the reverse path filter (rp_filter)",
     fix_command="ip route get {source}",
+    basis=Basis.INFERRED,
 )
 HOST_NO_EXTERNAL_ROUTE = FindingType(
     "host-no-external-route",
@@ -196,6 +217,7 @@ HOST_NO_EXTERNAL_ROUTE = FindingType(
     "this host does not forward {packets} from {sender} to {address} ({error})",
     remedy="correct the route to {address}",
     fix_command="ip route get {address}",
+    basis=Basis.INFERRED,
 )
 UPLINK_IPV6_DISABLED = FindingType(
     "uplink-ipv6-disabled",
@@ -203,6 +225,7 @@ UPLINK_IPV6_DISABLED = FindingType(
     BROKEN,
     "IPv6 is disabled on this host's uplink {device}, so the host has no route to {address}",
     remedy="set the sysctl disable_ipv6 of {device} to 0, then restore its IPv6 address and default route",
+    basis=Basis.INFERRED,
 )
 HOST_ROUTE_DEAD = FindingType(
     "host-route-dead",
@@ -211,6 +234,7 @@ HOST_ROUTE_DEAD = FindingType(
     "this host routes {packets} for {address} via {device}, which has no carrier or is a bridge without ports",
     remedy="restore the link, or remove the address or route of {device} that covers {address}, such as that of an "
     "unused Docker network",
+    basis=Basis.INFERRED,
 )
 RETURN_ROUTE_OVERLAPS = FindingType(
     "return-route-overlaps",
@@ -218,6 +242,7 @@ RETURN_ROUTE_OVERLAPS = FindingType(
     WARNING,
     "this host routes replies for {address} to the container bridge {device}",
     remedy="unless the client is a container on that bridge, give the bridge a subnet that does not cover {address}",
+    basis=Basis.INFERRED,
 )
 HOST_ROUTE_OVERLAPS = FindingType(
     "host-route-overlaps",
@@ -225,6 +250,7 @@ HOST_ROUTE_OVERLAPS = FindingType(
     WARNING,
     "this host routes packets for {address} to the container bridge {device}",
     remedy="unless the server is a container on that bridge, give the bridge a subnet that does not cover {address}",
+    basis=Basis.INFERRED,
 )
 RETURN_ROUTE_ASYMMETRIC = FindingType(
     "return-route-asymmetric",
@@ -232,6 +258,7 @@ RETURN_ROUTE_ASYMMETRIC = FindingType(
     WARNING,
     "this host routes replies for {address} via {device}, but the VIP is on {vip_device}",
     remedy="unless the network accepts the VIP as a source on {device}, add a route to {address} via {vip_device}",
+    basis=Basis.INFERRED,
 )
 TTL_TOO_LOW = FindingType(
     "ttl-too-low",
@@ -239,6 +266,7 @@ TTL_TOO_LOW = FindingType(
     BROKEN,
     "the default TTL of {container} is 1, so its packets expire at the gateway {gateway}",
     remedy="set the sysctl net.ipv4.ip_default_ttl to 64 in {container}",
+    basis=Basis.INFERRED,
 )
 HOST_ROUTE_OK = FindingType("host-route-ok", "forward", "ok", "this host has a route to {address} via {device}")
 ADDRESS_EXTERNAL = FindingType(
@@ -256,6 +284,7 @@ ADDRESS_UNKNOWN = FindingType(
     "check that the container is running, and attach it on its host",
     fix_command="weave attach CONTAINER",
     router_option="--ipalloc-range",
+    basis=Basis.INFERRED,
 )
 TRACE_HOST_UNREACHABLE = FindingType(
     "trace-host-unreachable",
@@ -264,10 +293,17 @@ TRACE_HOST_UNREACHABLE = FindingType(
     "the router of {nickname} is unreachable, so this direction was not traced",
     remedy="check on that host that the router is running",
     fix_command="weave status",
+    basis=Basis.NOT_TESTED,
 )
 TRACE_RESPONSE_INVALID = FindingType(
-    "trace-response-invalid", "router", WARNING, "the router of {nickname} sent an invalid response: {error}"
+    "trace-response-invalid",
+    "router",
+    WARNING,
+    "the router of {nickname} sent an invalid response: {error}",
+    basis=Basis.NOT_TESTED,
 )
 ENDPOINT_MOVED = FindingType("endpoint-moved", "router", BROKEN, "{address} is not on this host{where}")
-TRACE_FAILED = FindingType("trace-failed", "router", WARNING, "cannot read the kernel state of this host: {error}")
+TRACE_FAILED = FindingType(
+    "trace-failed", "router", WARNING, "cannot read the kernel state of this host: {error}", basis=Basis.NOT_TESTED
+)
 REPAIRED = FindingType("repaired", "repaired", "ok", "{component}: until {seconds:.0f} s ago, {text}")

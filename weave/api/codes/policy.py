@@ -1,6 +1,7 @@
 """The codes for network policy."""
 
-from weave.api.findings import BROKEN, NOTE, WARNING, FindingType
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, NOTE, WARNING
 
 POLICY_BLOCKS_DNS = FindingType(
     "policy-blocks-dns",
@@ -8,6 +9,7 @@ POLICY_BLOCKS_DNS = FindingType(
     WARNING,
     "network policy blocks DNS queries from {client} to {server} (udp/53): {policies}",
     remedy="allow udp/53 in an egress rule",
+    basis=Basis.INFERRED,
 )
 SELECTOR_UNMATCHED = FindingType(
     "selector-unmatched",
@@ -15,9 +17,14 @@ SELECTOR_UNMATCHED = FindingType(
     WARNING,
     "{selector} in policy {policy} matches no container or node",
     remedy="if that is not intended, correct its labels",
+    basis=Basis.INFERRED,
 )
 MORE_SELECTORS_UNMATCHED = FindingType(
-    "more-selectors-unmatched", "selector", WARNING, "{more} more selectors match no container or node"
+    "more-selectors-unmatched",
+    "selector",
+    WARNING,
+    "{more} more selectors match no container or node",
+    basis=Basis.INFERRED,
 )
 POLICY_ALLOWS = FindingType(
     "policy-allows", "policy", "ok", "{flow}: the {direction} rules on this host allow the packet"
@@ -29,9 +36,19 @@ POLICY_DENIES = FindingType(
     "{flow}: {direction} is denied: {error}",
     remedy="to allow the connection, change the policy. To show the matching rules, run",
     fix_command="weave policy trace {request}",
+    basis=Basis.INFERRED,
 )
-NPC_UNRESPONSIVE = FindingType("npc-unresponsive", "policy", WARNING, "cannot query weave-npc on this host: {error}")
-POLICY_DENIES_CONNECTION = FindingType("policy-denies-connection", "policy", BROKEN, "{port}: {reason}")
+NPC_UNRESPONSIVE = FindingType(
+    "npc-unresponsive", "policy", WARNING, "cannot query weave-npc on this host: {error}", basis=Basis.NOT_TESTED
+)
+POLICY_DENIES_CONNECTION = FindingType(
+    "policy-denies-connection",
+    "policy",
+    BROKEN,
+    "{port}: {reason}",
+    basis=Basis.INFERRED,
+    meaning="`weave trace` found that network policy denies the connection",
+)
 POLICY_ALLOWS_CONNECTION = FindingType(
     "policy-allows-connection", "policy", "ok", "{port} is allowed; `weave policy trace` shows why"
 )
@@ -41,6 +58,7 @@ NPC_TIMED_OUT = FindingType(
     WARNING,
     "network policy was not checked, because weave-npc did not respond in time",
     remedy="try again; if the timeout repeats, check the load of this host and the log of weave-npc",
+    basis=Basis.NOT_TESTED,
 )
 POLICIES_NOT_READ = FindingType(
     "policies-not-read",
@@ -91,6 +109,7 @@ POLICY_LABEL_NOT_ENFORCED = FindingType(
     BROKEN,
     "the label {label} of {container} has no effect: {reason}",
     remedy="run the container in a weave network, with its own network namespace",
+    basis=Basis.INFERRED,
 )
 POLICY_LABEL_NOT_ATTACHED = FindingType(
     "policy-label-not-attached",
@@ -105,6 +124,7 @@ POLICY_BYPASSED_BY_INTERFACE = FindingType(
     BROKEN,
     "{policies} selects {container}, but weave cannot enforce policy on its interface {interface} ({kind})",
     remedy="disconnect the container from the network of {interface}, or use a network of the `bridge` driver",
+    basis=Basis.INFERRED,
 )
 POLICY_NOT_ENFORCED = FindingType(
     "policy-not-enforced",
@@ -113,6 +133,7 @@ POLICY_NOT_ENFORCED = FindingType(
     "{policies} matches the labels of {container}, but weave cannot enforce policy on that container: it uses "
     "{networks}, and no weave network",
     remedy="run the container in a weave network, or change its labels",
+    basis=Basis.INFERRED,
 )
 POLICY_MISSES_SHARED_NETNS = FindingType(
     "policy-misses-shared-netns",
@@ -121,12 +142,14 @@ POLICY_MISSES_SHARED_NETNS = FindingType(
     "{policies} matches the labels of {container}, but does not apply to it: it shares the network namespace of "
     "{owner}, whose labels decide",
     remedy="move the labels to {owner}, or give {container} its own network",
+    basis=Basis.INFERRED,
 )
 POLICY_COVERAGE_NOT_CHECKED = FindingType(
     "policy-coverage-not-checked",
     "policy",
     WARNING,
     "cannot check whether policy governs all containers that it selects: {error}",
+    basis=Basis.NOT_TESTED,
 )
 PUBLISHED_PORT_CLOSED = FindingType(
     "published-port-closed",

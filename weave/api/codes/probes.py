@@ -1,6 +1,7 @@
 """The codes for the results of probes."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, WARNING
 
 PROBES_REJECTED_IN_SENDER = FindingType(
     "probes-rejected-in-sender",
@@ -8,6 +9,7 @@ PROBES_REJECTED_IN_SENDER = FindingType(
     BROKEN,
     "{flow}: the packets are rejected before they leave {source}",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
+    basis=Basis.MEASURED,
 )
 CONNECTION_REFUSED = FindingType(
     "connection-refused",
@@ -16,6 +18,7 @@ CONNECTION_REFUSED = FindingType(
     "{flow}: {destination} refuses the connections",
     remedy="check that the server is running, that it listens on all addresses, and that no firewall rule rejects "
     "the port",
+    basis=Basis.MEASURED,
 )
 PROBES_REACHED_ONLY_PROXY = FindingType(
     "probes-reached-only-proxy",
@@ -24,6 +27,7 @@ PROBES_REACHED_ONLY_PROXY = FindingType(
     "{flow}: the probes reached only the HTTP proxy on {host}, so the path from the proxy to {destination} "
     "was not tested",
     remedy="send a request from {source} that the HTTP rules allow",
+    basis=Basis.NOT_TESTED,
 )
 ONLY_PROXY_ANSWERED = FindingType(
     "only-proxy-answered",
@@ -31,6 +35,7 @@ ONLY_PROXY_ANSWERED = FindingType(
     BROKEN,
     "{flow}: {destination} received the packets but sent no reply, and only the HTTP proxy answered",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {destination}",
+    basis=Basis.MEASURED,
 )
 PROBES_OK = FindingType("probes-ok", "packets", "ok", "{flow}: {sent} packets reached {destination}{note}; RTT {rtt}")
 PROBES_PARTLY_LOST = FindingType(
@@ -40,6 +45,7 @@ PROBES_PARTLY_LOST = FindingType(
     "{flow}: {lost} of {sent} probes from {source} to {destination} got no reply",
     remedy="check the links and the backends",
     fix_command="weave status",
+    basis=Basis.MEASURED,
 )
 PROBES_NO_ROUTE = FindingType(
     "probes-no-route",
@@ -47,6 +53,7 @@ PROBES_NO_ROUTE = FindingType(
     BROKEN,
     "{flow}: {source} has no route to {destination}",
     remedy="add a route in {source}, such as the default route that `weave attach --default-route` sets",
+    basis=Basis.MEASURED,
 )
 UDP_ARRIVED = FindingType(
     "udp-arrived", "packets", "ok", "{flow}: {sent} datagrams passed {hop} (UDP requires no reply)"
@@ -57,6 +64,7 @@ UDP_UNCONFIRMED = FindingType(
     WARNING,
     "{flow}: {sent} empty datagrams to {destination} got neither a reply nor an error",
     remedy="test with the application's own client",
+    basis=Basis.NOT_TESTED,
 )
 VIP_NO_ARP_REPLY = FindingType(
     "vip-no-arp-reply",
@@ -64,6 +72,7 @@ VIP_NO_ARP_REPLY = FindingType(
     BROKEN,
     "{flow}: {host} gets no ARP or NDP reply for {address} from its owner {owner}",
     remedy="check the LAN, and the ARP and NDP filters of {owner}",
+    basis=Basis.MEASURED,
 )
 REJECTED_UPSTREAM = FindingType(
     "rejected-upstream",
@@ -71,6 +80,7 @@ REJECTED_UPSTREAM = FindingType(
     BROKEN,
     "{flow}: the packets to {address} leave {host}, and a router or firewall on the path rejects them",
     remedy="check that the upstream router has a route to {address}; for the BGP sessions, see `weave status routes`",
+    basis=Basis.MEASURED,
 )
 VIP_ANSWERED_BY_OTHER = FindingType(
     "vip-answered-by-other",
@@ -78,6 +88,7 @@ VIP_ANSWERED_BY_OTHER = FindingType(
     BROKEN,
     "{flow}: the probes to {address} were answered, but not through its owner {owner}",
     remedy="find the machine that answers: `ip neigh show {address}` on {host}",
+    basis=Basis.MEASURED,
 )
 NOT_AN_EXTERNAL_IP = FindingType(
     "not-an-external-ip",
@@ -85,6 +96,7 @@ NOT_AN_EXTERNAL_IP = FindingType(
     BROKEN,
     "{flow}: {address} is not an external IP, and probes via the gateway got no reply",
     remedy="use a service with --external-ip, or route the container range from the gateway to a host",
+    basis=Basis.MEASURED,
 )
 LARGE_SEGMENTS_LOST = FindingType(
     "large-segments-lost",
@@ -93,6 +105,7 @@ LARGE_SEGMENTS_LOST = FindingType(
     "{flow}: connections from {source} to {destination} open, but large packets are lost",
     remedy="check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
     evidence="a segment with 2 bytes was answered, and segments with {size} bytes were not",
+    basis=Basis.MEASURED,
 )
 EPHEMERAL_PORTS_EXHAUSTED = FindingType(
     "ephemeral-ports-exhausted",
@@ -101,6 +114,7 @@ EPHEMERAL_PORTS_EXHAUSTED = FindingType(
     "{container} has run out of ephemeral ports ({strerror})",
     remedy="close connections in the container, or widen its port range",
     fix_command="{nsenter}sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
+    basis=Basis.MEASURED,
 )
 PROBES_FAILED = FindingType(
     "probes-failed",
@@ -109,6 +123,7 @@ PROBES_FAILED = FindingType(
     "{flow}: cannot send packets from {container}: {error}",
     remedy="check that the container is running and has its address",
     fix_command="weave ps",
+    basis=Basis.NOT_TESTED,
 )
 PROBES_NOT_SENT = FindingType(
     "probes-not-sent",
@@ -116,6 +131,7 @@ PROBES_NOT_SENT = FindingType(
     BROKEN,
     "{flow}: the kernel refuses to send the packets from {source} ({error})",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
+    basis=Basis.MEASURED,
 )
 PROBES_REJECTED = FindingType(
     "probes-rejected",
@@ -124,6 +140,7 @@ PROBES_REJECTED = FindingType(
     "{flow}: the packets are rejected after {hop} ({error})",
     remedy="check for a `reject` rule in the firewall of {host}",
     fix_command="nft list ruleset",
+    basis=Basis.MEASURED,
 )
 PROBES_BYPASS_WEAVE = FindingType(
     "probes-bypass-weave",
@@ -131,6 +148,7 @@ PROBES_BYPASS_WEAVE = FindingType(
     BROKEN,
     "{flow}: the packets did not pass any weave interface ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
+    basis=Basis.MEASURED,
 )
 PROBES_LOST_OUTSIDE = FindingType(
     "probes-lost-outside",
@@ -138,6 +156,7 @@ PROBES_LOST_OUTSIDE = FindingType(
     BROKEN,
     "{flow}: the packets left {source}{via}, and were not answered ({sent} probes, no reply)",
     remedy="check that {destination} is up and has a return route, and that no firewall on the path drops the packets",
+    basis=Basis.MEASURED,
 )
 PROBES_LOST_UNCOUNTED = FindingType(
     "probes-lost-uncounted",
@@ -145,6 +164,7 @@ PROBES_LOST_UNCOUNTED = FindingType(
     BROKEN,
     "{flow}: the packets left {host}, and {remote_host} did not report whether they arrived ({sent} probes, no reply)",
     remedy="check {remote_host} and the firewalls between the hosts",
+    basis=Basis.MEASURED,
 )
 PROBES_LOST_BEFORE_BACKEND = FindingType(
     "probes-lost-before-backend",
@@ -152,6 +172,7 @@ PROBES_LOST_BEFORE_BACKEND = FindingType(
     BROKEN,
     "{flow}: the packets were last seen at {hop} ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in the backends of {destination}",
+    basis=Basis.MEASURED,
 )
 PROBES_UNANSWERED = FindingType(
     "probes-unanswered",
@@ -159,6 +180,7 @@ PROBES_UNANSWERED = FindingType(
     BROKEN,
     "{flow}: {destination} received the packets but sent no reply ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {destination}",
+    basis=Basis.MEASURED,
 )
 REPLIES_DROPPED_BY_CLIENT = FindingType(
     "replies-dropped-by-client",
@@ -166,6 +188,7 @@ REPLIES_DROPPED_BY_CLIENT = FindingType(
     BROKEN,
     "{flow}: the replies reached {source}, which dropped them ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
+    basis=Basis.MEASURED,
 )
 PROBES_LOST_IN_SENDER = FindingType(
     "probes-lost-in-sender",
@@ -174,6 +197,7 @@ PROBES_LOST_IN_SENDER = FindingType(
     "{flow}: the {packets} were lost inside {sender}, before {hop} ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {sender}, and `ip neigh` for unanswered ARP or NDP "
     "requests",
+    basis=Basis.MEASURED,
 )
 PROBES_LOST_ON_HOST = FindingType(
     "probes-lost-on-host",
@@ -181,6 +205,7 @@ PROBES_LOST_ON_HOST = FindingType(
     BROKEN,
     "{flow}: the {packets} were lost on {host}, between {first} and {second} ({sent} probes, no reply)",
     remedy="check `nft list ruleset` and `bridge fdb` on {host}",
+    basis=Basis.MEASURED,
 )
 PROBES_LOST_ON_LAN = FindingType(
     "probes-lost-on-lan",
@@ -188,6 +213,7 @@ PROBES_LOST_ON_LAN = FindingType(
     BROKEN,
     "{flow}: the {packets} were lost between {first} and {second} ({sent} probes, no reply)",
     remedy="check the LAN, and the firewalls and IP forwarding of {before} and {after}",
+    basis=Basis.MEASURED,
 )
 PROBES_LOST_IN_TUNNEL = FindingType(
     "probes-lost-in-tunnel",
@@ -196,6 +222,7 @@ PROBES_LOST_IN_TUNNEL = FindingType(
     "{flow}: the {packets} were lost between the hosts {before} and {after} ({sent} probes, no reply)",
     remedy="check that all firewalls between the hosts allow UDP 6783 and 6784; if ping passes, test without "
     "checksum offload (`ethtool -K DEVICE tx off`)",
+    basis=Basis.MEASURED,
 )
 LARGE_SEGMENTS_OK = FindingType("large-segments-ok", "size", "ok", "{flow}: segments with {size} bytes pass")
 LARGE_REPLIES_LOST = FindingType(
@@ -205,6 +232,7 @@ LARGE_REPLIES_LOST = FindingType(
     "large packets from {destination} to {source} are lost, but small packets pass",
     remedy="the path MTU is too small: raise it, or start one router with a smaller --mtu",
     evidence="the replies left {destination}",
+    basis=Basis.MEASURED,
 )
 PROBE_RESPONSE_INVALID = FindingType(
     "probe-response-invalid",
@@ -212,6 +240,7 @@ PROBE_RESPONSE_INVALID = FindingType(
     BROKEN,
     "no probe was sent: the router of {host} sent an invalid response ({error})",
     remedy="upgrade weave on {host}",
+    basis=Basis.NOT_TESTED,
 )
 PROBE_ROUTER_UNRESPONSIVE = FindingType(
     "probe-router-unresponsive",
@@ -219,9 +248,14 @@ PROBE_ROUTER_UNRESPONSIVE = FindingType(
     BROKEN,
     "no probe was sent: the router of {host} does not respond",
     remedy="check whether the router of {host} is suspended, overloaded or of an older version",
+    basis=Basis.NOT_TESTED,
 )
 DNS_NOT_CHECKED = FindingType(
-    "dns-not-checked", "names", WARNING, "the resolv.conf of {source} could not be found, so DNS was not checked"
+    "dns-not-checked",
+    "names",
+    WARNING,
+    "the resolv.conf of {source} could not be found, so DNS was not checked",
+    basis=Basis.NOT_TESTED,
 )
 PORT_NOT_FORWARDED = FindingType(
     "port-not-forwarded", "service", BROKEN, "{address} ({service}) does not forward {flow}", remedy="{remedy}"
@@ -232,6 +266,7 @@ CAUSE_UNKNOWN = FindingType(
     BROKEN,
     "no probe was answered, and the cause is unknown",
     remedy="compare the settings on the path with `weave trace FROM TO`",
+    basis=Basis.MEASURED,
 )
 LARGE_PACKETS_NOT_TESTED = FindingType(
     "large-packets-not-tested",
@@ -239,6 +274,7 @@ LARGE_PACKETS_NOT_TESTED = FindingType(
     WARNING,
     "{flows}: large packets were not tested, because {target} does not answer ping",
     remedy="allow ICMP in network policy and firewalls, or test with a real client",
+    basis=Basis.NOT_TESTED,
 )
 FRAGMENTS_LOST = FindingType(
     "fragments-lost",
@@ -248,6 +284,7 @@ FRAGMENTS_LOST = FindingType(
     "may be lost too",
     remedy="check both endpoints and their hosts for a firewall rule that drops IP fragments, or keep datagrams "
     "below the MTU",
+    basis=Basis.MEASURED,
 )
 PINGS_LOST = FindingType(
     "pings-lost",
@@ -256,6 +293,7 @@ PINGS_LOST = FindingType(
     "{flows} works, but some pings to {target} are lost",
     remedy="check for a firewall rule that limits ICMP, and for loss in `weave status links`",
     evidence="{evidence}",
+    basis=Basis.MEASURED,
 )
 PORTS_NOT_LISTED = FindingType(
     "ports-not-listed",
@@ -263,6 +301,7 @@ PORTS_NOT_LISTED = FindingType(
     WARNING,
     "the ports of {destination} were not tested, because the router of {host} did not list them in time",
     remedy="specify a port",
+    basis=Basis.NOT_TESTED,
 )
 LISTENERS_ON_OTHER_ADDRESSES = FindingType(
     "listeners-on-other-addresses",
@@ -270,6 +309,7 @@ LISTENERS_ON_OTHER_ADDRESSES = FindingType(
     WARNING,
     "{destination} has no server at {address}: it listens on {flows} only at loopback or other addresses",
     remedy="bind the server to all addresses, or to {address}",
+    basis=Basis.INFERRED,
 )
 MTU_BLACK_HOLE = FindingType(
     "mtu-black-hole",
@@ -280,6 +320,7 @@ MTU_BLACK_HOLE = FindingType(
     remedy="raise the MTU of the path, clamp the TCP MSS on its gateway, or attach the container with a smaller "
     "--mtu. If downloads work, the server only filters large pings",
     evidence="{evidence}",
+    basis=Basis.MEASURED,
 )
 REDIRECTED_BY_HOST = FindingType(
     "redirected-by-host",
@@ -290,6 +331,7 @@ REDIRECTED_BY_HOST = FindingType(
     remedy="unless that is a transparent proxy, exclude this traffic from the REDIRECT or DNAT rule. To list the "
     "rules, run",
     fix_command="iptables-save -t nat; nft list ruleset",
+    basis=Basis.MEASURED,
 )
 DNAT_BY_HOST = FindingType(
     "dnat-by-host",
@@ -298,6 +340,7 @@ DNAT_BY_HOST = FindingType(
     "{flow}: a DNAT rule on {host} sends the connections to {target} port {port} instead of {destination}",
     remedy="if that is not intended, correct the rule. To list the rules, run",
     fix_command="iptables-save -t nat; nft list ruleset",
+    basis=Basis.MEASURED,
 )
 SEGMENTS_CLAMPED = FindingType(
     "segments-clamped", "size", "ok", "{flow}: the MSS is clamped, and segments with {size} bytes pass"
@@ -311,6 +354,7 @@ DNAT_IN_CONTAINER = FindingType(
     "{flow}: a NAT rule in {source} sends the connections to {target} port {port}, so the path to {destination} "
     "was not tested",
     remedy="unless that is a sidecar proxy, correct the rule",
+    basis=Basis.MEASURED,
 )
 LARGE_REPLIES_NOT_TESTED = FindingType(
     "large-replies-not-tested",
@@ -319,6 +363,7 @@ LARGE_REPLIES_NOT_TESTED = FindingType(
     "large replies were not tested, because {target} answers only small pings",
     remedy="test a download; if it hangs, check the MTU of the path",
     evidence="{evidence}",
+    basis=Basis.NOT_TESTED,
 )
 LARGE_REPLIES_FRAGMENTED = FindingType(
     "large-replies-fragmented",
@@ -327,6 +372,7 @@ LARGE_REPLIES_FRAGMENTED = FindingType(
     "the return path from {target} has an MTU below {mtu}, so downloads work only if ICMP errors reach that server",
     remedy="test a download; if it hangs, allow the ICMP errors of path MTU discovery, or clamp the TCP MSS",
     evidence="the replies to full-sized pings arrive in fragments",
+    basis=Basis.MEASURED,
 )
 DOWNLOADS_NOT_TESTED = FindingType(
     "downloads-not-tested",
@@ -334,6 +380,7 @@ DOWNLOADS_NOT_TESTED = FindingType(
     WARNING,
     "large packets from {target} were not tested, because {target} does not answer ping",
     remedy="test a download; if it hangs, check the MTU of the path",
+    basis=Basis.NOT_TESTED,
 )
 UDP_REPLIES_NOT_TESTED = FindingType(
     "udp-replies-not-tested",
@@ -341,6 +388,7 @@ UDP_REPLIES_NOT_TESTED = FindingType(
     WARNING,
     "{flow}: the datagrams arrive, but the replies were not tested, because the server ignores empty datagrams",
     remedy="test with the application's own client; if that fails, check the server's access rules",
+    basis=Basis.NOT_TESTED,
 )
 HTTP_REQUESTS_NOT_TESTED = FindingType(
     "http-requests-not-tested",
@@ -349,6 +397,7 @@ HTTP_REQUESTS_NOT_TESTED = FindingType(
     "{flow}: connections open, but HTTP rules filter the requests, and no request was tested",
     remedy="TLS passes only with a rule for its server name. To list the allowed requests, run",
     fix_command="weave policy trace {source} {destination} {flow}",
+    basis=Basis.NOT_TESTED,
 )
 HANDSHAKE_INCOMPLETE = FindingType(
     "handshake-incomplete",
@@ -357,6 +406,7 @@ HANDSHAKE_INCOMPLETE = FindingType(
     "{flow}: connections from {source} to {destination} open, but the segments after the SYN are lost",
     remedy="check for an asymmetric route through a stateful firewall, and route both directions through one gateway",
     evidence="{stalled} of {sent} probes got a SYN-ACK, but no acknowledgement of their next segment",
+    basis=Basis.MEASURED,
 )
 VIP_ARP_NOT_TESTED = FindingType(
     "vip-arp-not-tested",
@@ -365,6 +415,7 @@ VIP_ARP_NOT_TESTED = FindingType(
     "{flow}: ARP or NDP for {address} was not tested, because {host} does not get or accept the replies of the "
     "owner {owner} on {device}",
     remedy="test from an external machine; if that fails, check the LAN, and the ARP and NDP filters of {owner}",
+    basis=Basis.NOT_TESTED,
 )
 VIP_PROBES_NOT_SEEN = FindingType(
     "vip-probes-not-seen",
@@ -372,6 +423,7 @@ VIP_PROBES_NOT_SEEN = FindingType(
     WARNING,
     "{flow}: the backends of {address} were not tested: the probes were answered, but not seen on {owner}",
     remedy="test from an external machine, and check the NAT rules of {owner}",
+    basis=Basis.MEASURED,
 )
 PORT_UNKNOWN = FindingType(
     "port-unknown",
@@ -379,6 +431,7 @@ PORT_UNKNOWN = FindingType(
     WARNING,
     "{destination} was not tested: it answers neither ping nor the default port, and its open ports are unknown",
     remedy="specify a port",
+    basis=Basis.NOT_TESTED,
 )
 NEIGHBOUR_UNRESOLVED = FindingType(
     "neighbour-unresolved",
@@ -386,6 +439,7 @@ NEIGHBOUR_UNRESOLVED = FindingType(
     BROKEN,
     "{flow}: {source} gets no ARP or NDP reply for {address}",
     remedy="check for ebtables, ip6tables or nftables rules that drop ARP or NDP, on {host} and in both endpoints",
+    basis=Basis.MEASURED,
 )
 SNAT_TO_FOREIGN_ADDRESS = FindingType(
     "snat-to-foreign-address",
@@ -394,6 +448,7 @@ SNAT_TO_FOREIGN_ADDRESS = FindingType(
     "{flow}: the packets were not answered, and a NAT rule on {host} SNATs them to {address}, which that host does "
     "not have",
     remedy="remove or correct the SNAT rule on {host}, unless the network routes {address} to that host",
+    basis=Basis.MEASURED,
 )
 REPLIES_FROM_OTHER_ADDRESS = FindingType(
     "replies-from-other-address",
@@ -401,6 +456,7 @@ REPLIES_FROM_OTHER_ADDRESS = FindingType(
     BROKEN,
     "{flow}: the replies come from {actual} instead of {address}, so a connected socket ignores them",
     remedy="bind the server to {address}, or use {actual} as the destination",
+    basis=Basis.MEASURED,
 )
 SNAT_BETWEEN_CONTAINERS = FindingType(
     "snat-between-containers",
@@ -409,6 +465,7 @@ SNAT_BETWEEN_CONTAINERS = FindingType(
     "{flow}: a NAT rule on {host} changes the source of {source} to {address}, and the probes get no reply; network "
     "policy and firewalls see only that address",
     remedy="exclude traffic within {subnet} from the SNAT or MASQUERADE rule of the other program",
+    basis=Basis.MEASURED,
 )
 ADDRESS_NEEDS_FALLBACK = FindingType(
     "address-needs-fallback",
@@ -416,6 +473,7 @@ ADDRESS_NEEDS_FALLBACK = FindingType(
     WARNING,
     "{name} fails at {failing}, but works at {working}, so only clients that try the next address connect",
     remedy="repair that address, or remove it from the name",
+    basis=Basis.MEASURED,
 )
 OTHER_PORTS_ALLOWED = FindingType(
     "other-ports-allowed",
@@ -423,6 +481,7 @@ OTHER_PORTS_ALLOWED = FindingType(
     WARNING,
     "{destination} also listens on {flows}, which no rule blocks, and which was not probed",
     remedy="specify the port that the client uses",
+    basis=Basis.INFERRED,
 )
 PADDED_SYNS_DROPPED = FindingType(
     "padded-syns-dropped",
@@ -430,6 +489,7 @@ PADDED_SYNS_DROPPED = FindingType(
     WARNING,
     "{flow}: large packets were not tested, because the path to {destination} drops even a SYN with {size} bytes",
     remedy="test a large transfer; if it hangs, check for firewall rules that match the packet length",
+    basis=Basis.NOT_TESTED,
 )
 GROUP_ADDRESS = FindingType("group-address", "address", "ok", "{address} is a multicast or broadcast address")
 GROUP_NOT_TESTED = FindingType(
@@ -439,13 +499,7 @@ GROUP_NOT_TESTED = FindingType(
     "{address} is a multicast or broadcast address, so delivery to all members was not tested",
     remedy="test with the application's own client",
     evidence="{evidence}",
-)
-BGP_PROBES_IGNORED = FindingType(
-    "bgp-probes-ignored",
-    "packets",
-    WARNING,
-    "{flow}: {destination} ignores the probes, as a BGP speaker with TCP MD5, TCP-AO or a TTL check (GTSM) does",
-    remedy="check the state of the BGP session",
+    basis=Basis.NOT_TESTED,
 )
 REPLIES_FAIL_RP_FILTER = FindingType(
     "replies-fail-rp-filter",
@@ -455,6 +509,7 @@ REPLIES_FAIL_RP_FILTER = FindingType(
     remedy="if the replies of {destination} arrive on another NIC, route {destination} via that NIC, or set its "
     "rp_filter to 2",
     evidence="TcpExtIPReversePathFilter rose by {count}",
+    basis=Basis.MEASURED,
 )
 REPLIES_FROM_OTHER_PORT = FindingType(
     "replies-from-other-port",
@@ -462,6 +517,7 @@ REPLIES_FROM_OTHER_PORT = FindingType(
     WARNING,
     "{flow}: the replies come from port {port}, as in TFTP, so a connected socket or a stateful firewall ignores them",
     remedy="test with the application's own client",
+    basis=Basis.MEASURED,
 )
 PASSED_ON_RETRY = FindingType(
     "passed-on-retry",
@@ -469,6 +525,7 @@ PASSED_ON_RETRY = FindingType(
     WARNING,
     "only a repeated check passed. In the first attempt: {symptom}",
     remedy="if that recurs, check for a dead LAG member or ECMP path",
+    basis=Basis.MEASURED,
 )
 ONLY_PROBES_FAIL = FindingType(
     "only-probes-fail",
@@ -478,6 +535,7 @@ ONLY_PROBES_FAIL = FindingType(
     "treats the probes differently, or the loss is intermittent",
     remedy="test with the real client",
     evidence="{symptom}",
+    basis=Basis.MEASURED,
 )
 SOME_FLOWS_LOST = FindingType(
     "some-flows-lost",
@@ -485,9 +543,7 @@ SOME_FLOWS_LOST = FindingType(
     WARNING,
     "{dead} of {count} flows between {pair} lose all their packets, and the other flows lose none",
     remedy="check for a dead LAG member or ECMP path between the hosts, or an ACL on the tunnel's UDP source ports",
-)
-LARGE_PINGS_IGNORED = FindingType(
-    "large-pings-ignored", "probe", "ok", "the IP IDs of {target} show that it sends no replies to large pings"
+    basis=Basis.MEASURED,
 )
 INTERCEPTED_BY_HOST = FindingType(
     "intercepted-by-host",
@@ -496,6 +552,7 @@ INTERCEPTED_BY_HOST = FindingType(
     "{flow}: a transparent proxy (TPROXY) on {host} accepts the connections, so the path to {destination} was not "
     "tested",
     remedy="test with the real client; if that fails, read the proxy's log, or exclude this traffic from its rule",
+    basis=Basis.MEASURED,
 )
 CONNECTIONS_SLOW = FindingType(
     "connections-slow",
@@ -503,4 +560,5 @@ CONNECTIONS_SLOW = FindingType(
     WARNING,
     "{flow}: connections take {seconds:.1f} s to open",
     remedy="unless the path is that slow, check for lost SYNs, a rate limit or a full accept queue",
+    basis=Basis.MEASURED,
 )

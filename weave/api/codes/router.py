@@ -1,8 +1,16 @@
 """The codes for the warnings of the router's components."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
+from weave.api.findings import FindingType
+from weave.api.severity import BROKEN, WARNING
 
-RECONCILE_FAILED = FindingType("reconcile-failed", "router", BROKEN, "{message}")
+RECONCILE_FAILED = FindingType(
+    "reconcile-failed",
+    "router",
+    BROKEN,
+    "{message}",
+    meaning="a control loop of the router keeps failing; the finding quotes its error",
+)
 HOST_CLONED = FindingType(
     "host-cloned",
     "router",
@@ -24,7 +32,9 @@ STATE_OUTDATED = FindingType(
     "the state file is older than what other peers have stored about this peer",
     remedy="was it restored from a backup? The missing state was recovered, so no action is needed",
 )
-STATE_NOT_STORED = FindingType("state-not-stored", "router", BROKEN, "{message}")
+STATE_NOT_STORED = FindingType(
+    "state-not-stored", "router", BROKEN, "{message}", meaning="the router cannot write its state file"
+)
 LABELS_UNKNOWN = FindingType(
     "labels-unknown",
     "router",
@@ -34,10 +44,28 @@ LABELS_UNKNOWN = FindingType(
     remedy="if `weave attach` attached it, repeat that command with every --label (if it has none, run "
     "`weave detach {container}` first); otherwise restart the container",
 )
-RANGE_OVERLAPS_ROUTE = FindingType("range-overlaps-route", "router", WARNING, "{message}")
-SLEEVE_FAILED = FindingType("sleeve-failed", "router", WARNING, "{message}")
-DIRECT_ROUTING_FAILED = FindingType("direct-routing-failed", "router", WARNING, "{message}")
-DNS_NOT_LISTENING = FindingType("dns-not-listening", "router", WARNING, "{message}")
+RANGE_OVERLAPS_ROUTE = FindingType(
+    "range-overlaps-route", "router", WARNING, "{message}", meaning="a route of the host overlaps the allocation range"
+)
+SLEEVE_FAILED = FindingType(
+    "sleeve-failed",
+    "router",
+    WARNING,
+    "{message}",
+    explains=("link-down", "no-link"),
+    meaning="the sleeve process cannot run",
+)
+DIRECT_ROUTING_FAILED = FindingType(
+    "direct-routing-failed", "router", WARNING, "{message}", meaning="the kernel refuses the rules for --direct-subnets"
+)
+DNS_NOT_LISTENING = FindingType(
+    "dns-not-listening",
+    "router",
+    WARNING,
+    "{message}",
+    explains=WEAVE_DNS_FAILURES,
+    meaning="weave DNS cannot bind an address",
+)
 SECOND_ROUTER = FindingType(
     "second-router",
     "router",
@@ -59,8 +87,20 @@ TOO_MANY_HOST_ADDRESSES = FindingType(
     "this host has {count} IP addresses, but publishes only {limit}; network policy on other hosts treats the "
     "remaining addresses as external",
 )
-INTERFACE_NOT_REMOVED = FindingType("interface-not-removed", "router", WARNING, "{message}")
-SERVICE_LABEL_INVALID = FindingType("service-label-invalid", "router", BROKEN, "{message}")
+INTERFACE_NOT_REMOVED = FindingType(
+    "interface-not-removed",
+    "router",
+    WARNING,
+    "{message}",
+    meaning="an interface of another network could not be removed from a container",
+)
+SERVICE_LABEL_INVALID = FindingType(
+    "service-label-invalid",
+    "router",
+    BROKEN,
+    "{message}",
+    meaning="the label `weave.service` of a container has no effect",
+)
 DOCKER_SUBNET_MISMATCH = FindingType(
     "docker-subnet-mismatch",
     "router",
@@ -110,8 +150,16 @@ COMPOSE_VOLUME_DUPLICATED = FindingType(
     remedy="run `docker compose rm --stop {service}` on each host that should not run it, and place it with a Compose "
     "profile; if the replicas are intended, add the label `weave.replicas: {count}`",
 )
-SERVICE_FAULT = FindingType("service-fault", "router", BROKEN, "{message}")
-SERVICE_VERSION_MISMATCH = FindingType("service-version-mismatch", "router", WARNING, "{message}")
+SERVICE_FAULT = FindingType(
+    "service-fault", "router", BROKEN, "{message}", meaning="two services use one port of an external IP"
+)
+SERVICE_VERSION_MISMATCH = FindingType(
+    "service-version-mismatch",
+    "router",
+    WARNING,
+    "{message}",
+    meaning="a host's router is too old for a service's options",
+)
 SERVICE_TABLE_FAILED = FindingType(
     "service-table-failed", "router", BROKEN, "{container} cannot reach services: {error}"
 )
@@ -122,8 +170,8 @@ SERVICE_NETNS_UNKNOWN = FindingType(
     "{container} cannot reach services: its network namespace is unknown",
     remedy="restart the container",
 )
-VIP_FAULT = FindingType("vip-fault", "router", BROKEN, "{message}")
-EGRESS_FAULT = FindingType("egress-fault", "router", WARNING, "{message}")
+VIP_FAULT = FindingType("vip-fault", "router", BROKEN, "{message}", meaning="no host is eligible to own a VIP")
+EGRESS_FAULT = FindingType("egress-fault", "router", WARNING, "{message}", meaning="an egress rule does not work")
 BGP_NOT_EXPOSED = FindingType(
     "bgp-not-exposed",
     "router",

@@ -1,6 +1,7 @@
 """The codes for services, VIPs and egress IPs."""
 
-from weave.api.findings import BROKEN, NOTE, WARNING, FindingType
+from weave.api.findings import Basis, FindingType
+from weave.api.severity import BROKEN, NOTE, WARNING
 
 LAN_NOT_TESTED = FindingType(
     "lan-not-tested",
@@ -8,6 +9,22 @@ LAN_NOT_TESTED = FindingType(
     WARNING,
     "the LAN was not tested: no other host can reach {address} through the LAN, so {host} sent the probes itself",
     remedy="test from an external machine",
+    basis=Basis.NOT_TESTED,
+)
+EXTERNAL_PATH_NOT_TESTED = FindingType(
+    "external-path-not-tested",
+    "lan",
+    NOTE,
+    "the route from external clients to {addresses} was not tested",
+    remedy="test from an external machine; with BGP, check that the upstream router accepts the routes",
+    basis=Basis.NOT_TESTED,
+)
+LOAD_BALANCER_PENDING = FindingType(
+    "load-balancer-pending",
+    "service",
+    WARNING,
+    "the LoadBalancer service {service} is pending: it has no external IP",
+    remedy="read the reason in the service's events, with `kubectl describe service -n {namespace} {name}`",
 )
 CLIENT_PATH_NOT_TESTED = FindingType(
     "client-path-not-tested",
@@ -15,14 +32,16 @@ CLIENT_PATH_NOT_TESTED = FindingType(
     WARNING,
     "the probes came from {host} ({sender}), so the path between {client} and the LAN was not tested",
     remedy="test from the client; if that fails, check its routes, and the gateway's ARP or NDP entry for {address}",
+    basis=Basis.NOT_TESTED,
 )
-CLIENT_DENIED = FindingType("client-denied", "packets", BROKEN, "{flow}: policy denies {client}")
+CLIENT_DENIED = FindingType("client-denied", "packets", BROKEN, "{flow}: policy denies {client}", basis=Basis.INFERRED)
 ONLY_PROBES_BLOCKED = FindingType(
     "only-probes-blocked",
     "packets",
     WARNING,
     "{flow}: the probes came from {sender}, not from {client}, and {host} blocks only {sender}",
     remedy="test from the client",
+    basis=Basis.NOT_TESTED,
 )
 CLIENT_POLICY_NOT_EVALUATED = FindingType(
     "client-policy-not-evaluated",
@@ -31,6 +50,7 @@ CLIENT_POLICY_NOT_EVALUATED = FindingType(
     "{flow}: policy was not evaluated for {client}, because the router or weave-npc on {peer} did not respond",
     remedy="check both processes on that host",
     fix_command="weave policy status",
+    basis=Basis.NOT_TESTED,
 )
 EGRESS_NOT_TESTED = FindingType(
     "egress-not-tested",
@@ -38,14 +58,18 @@ EGRESS_NOT_TESTED = FindingType(
     WARNING,
     "{target} was not tested, because the default gateway of {host} is missing, is link-local or does not answer ping",
     remedy="test a connection from {source} to an external server",
+    basis=Basis.NOT_TESTED,
 )
-ADDRESS_NOT_TESTED = FindingType("address-not-tested", "probe", WARNING, "{target} was not tested: {error}")
+ADDRESS_NOT_TESTED = FindingType(
+    "address-not-tested", "probe", WARNING, "{target} was not tested: {error}", basis=Basis.NOT_TESTED
+)
 ADDRESS_TIMED_OUT = FindingType(
     "address-timed-out",
     "probe",
     WARNING,
     "{target} was not tested, because the probes did not finish in {deadline_s:g} s",
     remedy="test that address alone, with {sender} as FROM and {address} as TO",
+    basis=Basis.NOT_TESTED,
 )
 TOO_MANY_ADDRESSES = FindingType(
     "too-many-addresses",
@@ -53,6 +77,7 @@ TOO_MANY_ADDRESSES = FindingType(
     "note",
     "only {max_addresses} of {count} VIPs and service IPs were probed",
     remedy="to probe another address, specify FROM and TO",
+    basis=Basis.NOT_TESTED,
 )
 PARTLY_TESTED = FindingType(
     "partly-tested",
@@ -60,6 +85,7 @@ PARTLY_TESTED = FindingType(
     WARNING,
     "only {tested} of the {count} {what} of {destination} were probed",
     remedy="to probe one of the others, specify it",
+    basis=Basis.NOT_TESTED,
 )
 SOURCES_PARTLY_TESTED = FindingType(
     "sources-partly-tested",
@@ -67,14 +93,23 @@ SOURCES_PARTLY_TESTED = FindingType(
     NOTE,
     "{source} matches {count} containers, but the probes came only from {senders}",
     remedy="to test another container, specify its IP as FROM",
+    basis=Basis.NOT_TESTED,
 )
-PROBES_NOT_ALLOWED = FindingType("probes-not-allowed", "firewall", WARNING, "{target} was not tested")
+PROBES_NOT_ALLOWED = FindingType(
+    "probes-not-allowed",
+    "firewall",
+    WARNING,
+    "{target} was not tested",
+    basis=Basis.NOT_TESTED,
+    meaning="a VIP or service IP was not tested, because a firewall allows only certain clients or limits connections",
+)
 SERVICE_IGNORES_HOST = FindingType(
     "service-ignores-host",
     "service",
     WARNING,
     "{target} works for the container {client}, but not for the host {host}",
     remedy="if processes on the host need the service, check the source filters of its backends",
+    basis=Basis.MEASURED,
 )
 PORT_RANGE_NOT_TESTED = FindingType(
     "port-range-not-tested",
@@ -82,6 +117,7 @@ PORT_RANGE_NOT_TESTED = FindingType(
     WARNING,
     "only the first port of {protocol}/{first_port}-{last_port} was tested",
     remedy="to test another port, specify it",
+    basis=Basis.NOT_TESTED,
 )
 EGRESS_IP_OWNERLESS = FindingType(
     "egress-ip-ownerless",
@@ -106,6 +142,7 @@ CLIENT_BLOCKED = FindingType(
     BROKEN,
     "{flow}: the probes came from {sender}, not from {client}",
     remedy="on {host}, {text}",
+    basis=Basis.INFERRED,
 )
 SERVICES_UNSUPPORTED = FindingType(
     "services-unsupported",
@@ -169,6 +206,7 @@ RETURN_ROUTE_BYPASSES_WEAVE = FindingType(
     "{backend} routes its replies to {client} via another interface than weave's, so the VIP's owner cannot "
     "translate them",
     remedy="remove the conflicting route in {backend}",
+    basis=Basis.INFERRED,
 )
 
 
@@ -187,6 +225,7 @@ EGRESS_IP_BYPASSED = FindingType(
     "the egress IP {address} is not used: {host} SNATs the connections of {source} to {actual}",
     remedy="check for a firewall rule that overwrites the packet mark (weave needs the bit {mark:#x}), and for "
     "another SNAT rule",
+    basis=Basis.MEASURED,
 )
 EGRESS_FAMILY_MISSING = FindingType(
     "egress-family-missing",
@@ -194,6 +233,7 @@ EGRESS_FAMILY_MISSING = FindingType(
     BROKEN,
     "{container} has only the egress IP {egress_ip}, so weave drops its IPv{version} packets to external addresses",
     remedy="add an IPv{version} egress IP for {container} with `weave egress add`",
+    basis=Basis.INFERRED,
 )
 EGRESS_IP_NOT_ROUTED = FindingType(
     "egress-ip-not-routed",
@@ -201,6 +241,7 @@ EGRESS_IP_NOT_ROUTED = FindingType(
     WARNING,
     "the egress IP {egress_ip} is not used: {container} routes {address} via {device}, outside the weave network",
     remedy="unless that is intended, remove that route, or run `weave attach --default-route CONTAINER`",
+    basis=Basis.INFERRED,
 )
 EGRESS_IP_NOT_SEEN = FindingType(
     "egress-ip-not-seen",
@@ -210,6 +251,7 @@ EGRESS_IP_NOT_SEEN = FindingType(
     "on {owner}",
     remedy="check which source a server sees; if it is another, check for a firewall rule that overwrites the packet "
     "mark (weave needs the bit {mark:#x}), and for another SNAT rule",
+    basis=Basis.MEASURED,
 )
 VIP_WITHOUT_BACKENDS = FindingType(
     "vip-without-backends",

@@ -1,6 +1,7 @@
 """The codes for sites. No message has the value of a label, which may be a secret."""
 
-from weave.api.findings import BROKEN, NOTE, WARNING, FindingType
+from weave.api.findings import FindingType
+from weave.api.severity import BROKEN, NOTE, WARNING
 
 SITE_LABEL_INVALID = FindingType(
     "site-label-invalid",

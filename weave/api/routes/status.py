@@ -39,7 +39,10 @@ async def _run_trace(call: ApiCall) -> ApiReply:
 
 async def _run_check(call: ApiCall) -> ApiReply:
     check_report = await call.components.diagnosis.check(
-        call.text_argument("from"), call.text_argument("to"), call.text_argument("port")
+        call.text_argument("from"),
+        call.text_argument("to"),
+        call.text_argument("port"),
+        record=call.bool_argument("record"),
     )
     return ApiReply(render_check(check_report), check_report)
 
@@ -123,6 +126,7 @@ OPERATIONS = (
             ),
             ArgumentSpec("to", ArgumentType.TEXT, _END, "web.weave.local"),
             _PORT,
+            ArgumentSpec("record", ArgumentType.FLAG, "Include the observations, for a support bundle.", "true"),
         ),
     ),
     Operation(

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from weave.addresses import is_address
 from weave.api.check import LABELS, CheckReport, FindingReport, PathCheckReport, ProbeHopReport
-from weave.api.findings import BROKEN
+from weave.api.severity import BROKEN
 from weave.api.trace import DIRECTIONS, TraceReport, format_endpoint
 
 

@@ -6,16 +6,20 @@ import shlex
 import subprocess
 import tarfile
 import time
+import zlib
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
 import click
 
 from weave.api.check import CheckReport, is_healthy
+from weave.api.client import Refused
 from weave.api.codes import advised_router_option
-from weave.api.findings import WARNING, join_cause_and_fix
+from weave.api.findings import join_cause_and_fix
 from weave.api.legacy_text import upgrade_legacy_check_report
+from weave.api.severity import WARNING
 from weave.api.text.check import render_check
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, router_option_hint, with_output_options
@@ -25,11 +29,17 @@ from weave.cli.watch import watch_page
 from weave.errors import LocalError
 
 DEADLINE_S = 30.0
+BUNDLE_DIRECTORY = "weave-check"
+OBSERVATIONS_FILE = "observations.json"
+MAX_OBSERVATIONS_BYTES = 64 << 20
 
 
 def write_support_bundle(path: Path, report: CheckReport, hosts: Mapping[str, Mapping[str, str]]) -> int:
     """Write the check report and the hosts' files to a tar.gz that only its owner can read; return the file count."""
-    files = {"check.txt": render_check(report), "check.json": json.dumps(report, indent=1)}
+    result = {key: value for key, value in report.items() if key != "Observations"}
+    files = {"check.txt": render_check(report), "check.json": json.dumps(result, indent=1)}
+    if "Observations" in report:  # an older router has none
+        files[OBSERVATIONS_FILE] = json.dumps(report["Observations"], indent=1)
     files |= {f"{host.replace('/', '-')}/{name}": text for host, found in hosts.items() for name, text in found.items()}
     now = int(time.time())
     try:
@@ -37,12 +47,34 @@ def write_support_bundle(path: Path, report: CheckReport, hosts: Mapping[str, Ma
             path.chmod(0o600)
             for name, text in files.items():
                 content = text.encode(errors="replace")
-                entry = tarfile.TarInfo(f"weave-check/{name}")
+                entry = tarfile.TarInfo(f"{BUNDLE_DIRECTORY}/{name}")
                 entry.size, entry.mtime, entry.mode = len(content), now, 0o600
                 archive.addfile(entry, io.BytesIO(content))
     except OSError as exc:
         raise LocalError(f"cannot write {path}: {exc.strerror}; choose another file") from exc
     return len(files)
+
+
+def read_recorded_observations(path: Path) -> object:
+    """Return the JSON of the observations in a support bundle; raise `LocalError` if the bundle has none."""
+    try:
+        with tarfile.open(path) as archive:
+            member = archive.extractfile(f"{BUNDLE_DIRECTORY}/{OBSERVATIONS_FILE}")
+            return json.loads(b"" if member is None else member.read(MAX_OBSERVATIONS_BYTES))
+    except KeyError as exc:
+        raise LocalError(
+            f"{path} has no observations: it is from an older router, or about a site; read check.txt"
+        ) from exc
+    except (OSError, EOFError, ValueError, RecursionError, tarfile.TarError, zlib.error) as exc:
+        raise LocalError(f"cannot read the support bundle {path}: {exc}") from exc
+
+
+def _replay_support_bundle(path: Path) -> CheckReport:
+    from weave.features.diagnosis.judge.verdict import judge
+    from weave.features.diagnosis.recording import parse_observations
+    from weave.features.diagnosis.results import check_result_to_json
+
+    return check_result_to_json(judge(parse_observations(read_recorded_observations(path))))
 
 
 def prompt_and_run_fixes(report: CheckReport) -> int:
@@ -52,7 +84,7 @@ def prompt_and_run_fixes(report: CheckReport) -> int:
     """
     fixed = 0
     for item in report["Findings"]:
-        if item["State"] not in ("broken", WARNING):
+        if item["State"] not in ("broken", WARNING) or item.get("ExplainedBy"):
             continue
         click.echo(f"{item['Cause']}" + (f" (on {item['Host']})" if item["Host"] else ""))
         if not item["Safe"]:
@@ -77,6 +109,11 @@ def _run_fix_command(command: str) -> bool:
     return True
 
 
+_VERBOSE = click.option(
+    "-v", "--verbose", "is_verbose", is_flag=True, help="On a terminal, also show symptoms, notes and probe counters."
+)
+
+
 @click.command(epilog="Example: weave check web db tcp/5432")
 @click.argument(
     "source", metavar="[FROM", required=False, shell_complete=completion.make_report_completer("endpoint_names")
@@ -99,6 +136,14 @@ def _run_fix_command(command: str) -> bool:
     is_flag=True,
     help="Offer to run the fix of each finding, if the fix is safe. Then check again.",
 )
+@click.option(
+    "--replay",
+    "bundle",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Evaluate the observations in an archive of --save, without a router.",
+)
+@_VERBOSE
 @with_output_options
 def check(
     source: str | None,
@@ -107,6 +152,8 @@ def check(
     is_watching: bool,
     archive: Path | None,
     is_fixing: bool,
+    bundle: Path | None,
+    is_verbose: bool,
     as_json: bool,
 ) -> None:
     """Find the cause of a network problem, on all hosts or between two endpoints.
@@ -122,17 +169,24 @@ def check(
         raise click.UsageError("--watch cannot be combined with JSON output or --save")
     if is_fixing and (as_json or is_watching or archive is not None):
         raise click.UsageError("--fix is interactive, and cannot be combined with other options")
-    if is_watching:
-        watch_page("weave check", lambda: _render_check_report(_run_check(source, destination, port)))
+    if bundle is not None:
+        if source is not None or is_watching or is_fixing or archive is not None:
+            raise click.UsageError("--replay cannot be combined with FROM and TO, --watch, --fix or --save")
+        _print_check_report(_replay_support_bundle(bundle), as_json=as_json, is_verbose=is_verbose)
         return
-    report = _run_check(source, destination, port)
+    if is_watching:
+        watch_page(
+            "weave check", lambda: _render_check_report(_run_check(source, destination, port), is_verbose=is_verbose)
+        )
+        return
+    report = _run_check(source, destination, port, record=archive is not None)
     has_safe_fix = any(finding["Safe"] for finding in report["Findings"])
     if is_fixing and (has_safe_fix or not is_healthy(report)) and prompt_and_run_fixes(report):
         report = _run_check(source, destination, port)
     if archive is not None:
         _save_support_bundle(archive, report)
         return
-    _print_check_report(report, as_json=as_json)
+    _print_check_report(report, as_json=as_json, is_verbose=is_verbose)
 
 
 @click.command(epilog="Example: weave ping shop/web shop/db")
@@ -143,8 +197,9 @@ def check(
     metavar="[FROM] TO",
     shell_complete=completion.make_report_completer("endpoint_names"),
 )
+@_VERBOSE
 @with_output_options
-def ping(endpoints: tuple[str, ...], as_json: bool) -> None:
+def ping(endpoints: tuple[str, ...], is_verbose: bool, as_json: bool) -> None:
     """Send ICMP probes to a container or a host, and show where they are lost.
 
     FROM is a container on any host; the default is this host. This command is `weave check FROM TO icmp`.
@@ -152,15 +207,15 @@ def ping(endpoints: tuple[str, ...], as_json: bool) -> None:
     if len(endpoints) > 2:
         raise click.UsageError("specify TO, or FROM and TO; to probe a port, run `weave check FROM TO PORT`")
     source, destination = ("host", *endpoints)[-2:]
-    _print_check_report(_run_check(source, destination, "icmp"), as_json=as_json)
+    _print_check_report(_run_check(source, destination, "icmp"), as_json=as_json, is_verbose=is_verbose)
 
 
-def _print_check_report(report: CheckReport, *, as_json: bool) -> None:
+def _print_check_report(report: CheckReport, *, as_json: bool, is_verbose: bool) -> None:
     """Print the result of a check; exit with status 1 if something is broken."""
     if as_json:
         print_json(report)
     else:
-        click.echo(_render_check_report(report), nl=False)
+        click.echo(_render_check_report(report, is_verbose=is_verbose), nl=False)
         for hint in dict.fromkeys(
             filter(None, (router_option_hint(advised_router_option(finding["Code"])) for finding in report["Findings"]))
         ):
@@ -169,26 +224,33 @@ def _print_check_report(report: CheckReport, *, as_json: bool) -> None:
         raise click.exceptions.Exit(1)
 
 
-def _render_check_report(report: CheckReport) -> str:
+def _render_check_report(report: CheckReport, *, is_verbose: bool) -> str:
     """Format a check result: as a page on a terminal, otherwise as one line per finding."""
     from weave.cli.diagnosis.check_page import render_page
 
     screen = detect_terminal()
-    return render_check(report) if screen is None else render_page(report, screen)
+    return render_check(report) if screen is None else render_page(report, screen, is_verbose=is_verbose)
 
 
-def _run_check(source: str | None, destination: str | None, port: str | None) -> CheckReport:
+def _run_check(source: str | None, destination: str | None, port: str | None, *, record: bool = False) -> CheckReport:
     """Run the check on the router. If the router does not respond, check only this host."""
     why = diagnose_router(router_client())
     if why is not None:
-        return check_host_while_router_down(why)
+        return check_host_while_router_down(why, record=record)
     if source is not None and destination is None:
         from weave.cli.diagnosis.site_check import check_site
 
         return check_site(source, _run_check)
+    if record:
+        with suppress(Refused):  # an older router refuses the argument; any other refusal is repeated below
+            return _request_check(source, destination, port, record="true")
+    return _request_check(source, destination, port)
+
+
+def _request_check(source: str | None, destination: str | None, port: str | None, **options: str) -> CheckReport:
     if source is None or destination is None:
-        return upgrade_legacy_check_report(router_client().request_json("GET", "check"))
-    return upgrade_legacy_check_report(request_path_diagnosis("check", source, destination, port))
+        return upgrade_legacy_check_report(router_client().request_json("GET", "check", query=options))
+    return upgrade_legacy_check_report(request_path_diagnosis("check", source, destination, port, **options))
 
 
 def _save_support_bundle(path: Path, report: CheckReport) -> None:

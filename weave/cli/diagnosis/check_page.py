@@ -1,54 +1,80 @@
-"""Format the result of `weave check` for a terminal, as a compiler formats errors. No I/O.
+"""Format the result of `weave check` for a terminal. No I/O.
 
-    BROKEN[interface-down] web does not reach db (10.40.0.1)
-      cause:     ethwe is down in db
+    BROKEN[interface-down] web does not reach db (10.40.0.1): ethwe is down in db
       evidence:  tcp/80: the packets were lost on h2, between the tunnel and the veth of db
       on h2:     nsenter --net=/run/netns/db ip link set ethwe up
 
-If the output is not a terminal, each finding is one line (`weave.api.text.check`).
+The first line is the verdict and its most likely cause. The page has only the most severe root causes; their symptoms,
+the notes and the probe counters need `--verbose`. Scripts get one line for each finding (`weave.api.text.check`).
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
-from weave.api.check import LABELS, CheckReport, FindingReport
-from weave.api.findings import BROKEN, WARNING
+from weave.api.check import LABELS, BreakdownReport, CheckReport, FindingReport, pluralise
+from weave.api.findings import Basis
+from weave.api.severity import BROKEN, NOTE, OK, WARNING
 from weave.api.text.check import format_probe_results
 from weave.cli.tables import Terminal
 
-COLOURS = {BROKEN: "bad", WARNING: "warning", "repaired": "ok", "note": "ok", "ok": "ok"}
+COLOURS = {BROKEN: "bad", WARNING: "warning", "repaired": "ok", NOTE: "faint", OK: "ok"}
+MAX_ROOT_CAUSES = 3
 
 
-def render_page(report: CheckReport, screen: Terminal) -> str:
+def render_page(report: CheckReport, screen: Terminal, *, is_verbose: bool = False) -> str:
     """Format the result of `weave check` for a terminal."""
-    verdict = report["Verdict"]
     findings = report["Findings"]
-    blocks: list[list[str]] = []
-    if verdict["State"] != BROKEN:
-        label = "ok" if verdict["State"] == "ok" else LABELS[WARNING]
-        blocks.append([f"{screen.colourise(label, COLOURS[verdict['State']])} {verdict['Text']}"])
-    for finding in findings:
-        headline = verdict["Text"] if report["Paths"] and not blocks else ""
-        blocks.append([*finding_lines(finding, screen, headline)])
-    quoted = {text for finding in findings for text in (finding["Cause"], finding["Seen"])}
-    blocks += [
-        [screen.colourise(line, "faint") for line in format_probe_results(path, quoted)] for path in report["Paths"]
-    ]
+    problems = [finding for finding in findings if finding["State"] in (BROKEN, WARNING)]
+    shown = findings if is_verbose else _worst_root_causes(problems)
+    blocks = [] if problems else [[_verdict_line(report, screen)]]
+    for finding in shown:
+        headline = _path_headline(report) if not blocks else ""
+        blocks.append([*_finding_lines(finding, screen, headline, is_verbose=is_verbose)])
+    if is_verbose:
+        quoted = {text for finding in findings for text in (finding["Cause"], finding["Seen"])}
+        blocks += [
+            [screen.colourise(line, "faint") for line in format_probe_results(path, quoted)] for path in report["Paths"]
+        ]
+    elif hidden := len(problems) - len(shown):
+        blocks[-1].append(screen.colourise(f"--verbose shows {pluralise(hidden, 'more finding')}", "faint"))
     return "\n".join("".join(f"{line}\n" for line in block) for block in blocks)
 
 
-def finding_lines(finding: FindingReport, screen: Terminal, headline: str = "") -> Iterator[str]:
+def _worst_root_causes(problems: Sequence[FindingReport]) -> list[FindingReport]:
+    roots = [finding for finding in problems if not finding.get("ExplainedBy")]
+    return ([finding for finding in roots if finding["State"] == BROKEN] or roots)[:MAX_ROOT_CAUSES]
+
+
+def _verdict_line(report: CheckReport, screen: Terminal) -> str:
+    """Return the only line of a check without problems. The line also says what no check can test from here."""
+    state = report["Verdict"]["State"]
+    untested = [finding["Cause"] for finding in report["Findings"] if finding.get("Basis") == Basis.NOT_TESTED]
+    return f"{screen.colourise(LABELS[state], COLOURS[state])} {'; '.join([report['Verdict']['Text'], *untested])}"
+
+
+def _path_headline(report: CheckReport) -> str:
+    return report["Summary"] if report["Paths"] else ""
+
+
+def _finding_lines(finding: FindingReport, screen: Terminal, headline: str, *, is_verbose: bool) -> Iterator[str]:
     """Yield the lines of one finding. The command is not wrapped, so that users can copy it."""
-    host = finding["Host"]
-    command = finding["Command"]
-    label = screen.colourise(f"{LABELS[finding['State']]}[{finding['Code']}]", COLOURS[finding["State"]])
-    subject = f"{finding['Subject']} on {host}" if host else finding["Subject"]
-    yield f"{label} {headline or subject}"
-    run = f"on {host}:" if host else "run:"
-    fix = f"fix on {host}:" if headline and host and not command else "fix:"
-    width = max(len(name) for name in ("evidence:", fix, run if command else ""))
+    host, command, state = finding["Host"], finding["Command"], finding["State"]
+    breakdown = finding.get("Breakdown") or BreakdownReport(Summary=finding["Cause"], Hosts={})
+    label = f"{NOTE if state == NOTE else LABELS[state]}[{finding['Code']}]"
+    place = headline or (f"on {host}" if host else finding["Subject"])
+    yield f"{screen.colourise(label, COLOURS[state])} {place}: {breakdown['Summary']}"
     remedy = finding["Remedy"].replace(f"`{command}`", "the command below") if command else finding["Remedy"]
-    for name, text in (("cause:", finding["Cause"]), ("evidence:", finding["Seen"]), (fix, remedy)):
+    is_about_peer = finding["Subject"] == "mesh" and bool(finding["Other"])
+    rows = [
+        *breakdown["Hosts"].items(),
+        ("evidence", finding["Seen"]),
+        ("caused by", finding.get("ExplainedBy", "")),
+        ("rule", finding.get("Rule", "") if is_verbose else ""),
+        (f"fix on {host}" if headline and host and not (command or is_about_peer) else "fix", remedy),
+    ]
+    run = f"on {host}" if host else "run"
+    width = 1 + max((len(name) for name, text in (*rows, (run, command)) if text), default=0)
+    for name, text in rows:
         if text:
-            yield from screen.wrap_paragraph(f"  {name:<{width}}  {text}", " " * (width + 4))
+            yield from screen.wrap_paragraph(f"  {name + ':':<{width}}  {text}", " " * (width + 4))
     if command:
-        yield f"  {run:<{width}}  {command}"
+        yield f"  {run + ':':<{width}}  {command}"

@@ -77,13 +77,15 @@ def require_router_not_suspended(router: Client) -> None:
         )
 
 
-def check_host_while_router_down(why: Finding) -> CheckReport:
+def check_host_while_router_down(why: Finding, *, record: bool = False) -> CheckReport:
     """Check this host's sysctls, firewall, routes and bridge directly, because the router does not respond."""
     from weave.features.diagnosis.findings.host import host_findings
     from weave.features.diagnosis.findings.offline import router_down_finding
-    from weave.features.diagnosis.findings.verdict import merge_findings
     from weave.features.diagnosis.gather.offline import read_host_state
-    from weave.features.diagnosis.results import CheckResult, check_result_to_json
+    from weave.features.diagnosis.judge.verdict import judge
+    from weave.features.diagnosis.observations import NetworkObservations
+    from weave.features.diagnosis.recording import observations_to_json
+    from weave.features.diagnosis.results import check_result_to_json
 
     host = why.host
     findings = [why]
@@ -92,4 +94,6 @@ def check_host_while_router_down(why: Finding) -> CheckReport:
         findings += [router_down_finding(host, facts), *host_findings(status, facts, vxlan_port=6784, is_gateway=False)]
     except WeaveError as exc:
         findings.append(codes.KERNEL_NOT_CHECKED.finding(host, message=str(exc)))
-    return check_result_to_json(CheckResult(merge_findings(findings), checked_hosts=[], unresponsive_hosts=[host]))
+    observations = NetworkObservations(findings, checked_hosts=[], unresponsive_hosts=[host])
+    report = check_result_to_json(judge(observations))
+    return {**report, "Observations": observations_to_json(observations)} if record else report

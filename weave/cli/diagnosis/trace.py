@@ -59,20 +59,22 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
         )
 
 
-def request_path_diagnosis(operation: str, source: str, destination: str, port: str | None = None) -> "TraceReport":
+def request_path_diagnosis(
+    operation: str, source: str, destination: str, port: str | None = None, **options: str
+) -> "TraceReport":
     """Ask the router to trace or check the path from `source` to `destination`.
 
     If the router does not know a container name, look up the container's ID locally and retry with that ID.
     """
     try:
-        return _call_trace_api(operation, source, destination, port)
+        return _call_trace_api(operation, source, destination, port, **options)
     except Refused as exc:
         if exc.reason != "not-found":
             raise
         args = _name_to_container_id(source), _name_to_container_id(destination)
         if args == (source, destination):
             raise
-    result = _call_trace_api(operation, *args, port)
+    result = _call_trace_api(operation, *args, port, **options)
     if "From" in result:
         result["From"]["Word"], result["To"]["Word"] = source, destination
     return result
@@ -84,8 +86,8 @@ def resolve_endpoint_addresses(source: str, destination: str) -> tuple[str, str]
     return result["From"]["Address"], result["To"]["Address"]
 
 
-def _call_trace_api(operation: str, source: str, destination: str, port: str | None) -> "TraceReport":
-    query = {"from": source, "to": destination, **({"port": port} if port else {})}
+def _call_trace_api(operation: str, source: str, destination: str, port: str | None, **options: str) -> "TraceReport":
+    query = {"from": source, "to": destination, **options, **({"port": port} if port else {})}
     return cast("TraceReport", router_client().request_json("GET", operation, query=query))
 
 

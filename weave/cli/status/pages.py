@@ -6,7 +6,7 @@ If the output is not a terminal, the pages have the format for scripts (`weave.a
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from weave.addresses import parse_host_ip
-from weave.api.check import LABELS
+from weave.api.check import LABELS, pluralise
 from weave.api.clusters import summarise_clusters
 from weave.api.codes import advised_router_option
 from weave.api.findings import Finding
@@ -19,8 +19,8 @@ from weave.api.text.status import all_control_connections, bgp_route_lines, form
 from weave.cli.common import router_option_hint
 from weave.cli.service_tables import render_service_tables
 from weave.cli.tables import Cell, Terminal, Value
-from weave.features.diagnosis.findings.mesh import mesh_findings
-from weave.features.diagnosis.findings.verdict import merge_findings
+from weave.features.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
+from weave.features.diagnosis.judge.causes import merge_host_findings
 from weave.features.diagnosis.status import parse_status
 
 _STATES = {"established": "ok", "pending": "warning", "connecting": "warning", "waiting": "faint"}
@@ -36,15 +36,16 @@ def render_page(report: Report, page_name: str | None, screen: Terminal) -> str:
 
 
 def _render_overview(report: Report, screen: Terminal) -> Iterable[str]:
-    findings = merge_findings(mesh_findings(parse_status(report)))
+    status = parse_status(report)
+    findings = [finding for finding in merge_host_findings(mesh_findings(status)) if not finding.explained_by]
     broken = sum(finding.is_broken for finding in findings)
     others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != report["Router"]["Name"]]
     reached = sum(peer["Reachable"] for peer in others)
-    verdict = (
-        screen.colourise("ok", "ok")
-        if not broken
-        else screen.colourise(f"{broken} problem{'' if broken == 1 else 's'}", "bad")
-    )
+    verdict = screen.colourise("ok", "ok")
+    if broken:
+        verdict = screen.colourise(pluralise(broken, "problem"), "bad")
+    elif unreachable := unreachable_hosts(status):
+        verdict = screen.colourise(f"{pluralise(len(unreachable), 'host')} unreachable", "warning")
     yield (
         f"{screen.colourise(report['Router']['NickName'], 'bold')}: {verdict}, {reached} of {len(others)} other "
         f"host{'' if len(others) == 1 else 's'} connected, weave {report['Version']}"

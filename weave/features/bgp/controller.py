@@ -16,9 +16,10 @@ import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_network, join_host_port, mac_bytes
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
 from weave.api.report import BgpReport
 from weave.api.samples import Metric, Sample, SampleKind
+from weave.api.severity import Qualifier
 from weave.config.bgp import BgpPeerConfig
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
@@ -379,10 +380,8 @@ class BgpSpeaker:
         has_session = any(neighbour.session is not None for neighbour in self._neighbours)
         return [
             codes.BGP_SESSION_DOWN.finding(
-                severity=WARNING if has_session else BROKEN,
-                neighbour=neighbour.peer_config.address,
-                error=neighbour.last_error,
-            )
+                neighbour=neighbour.peer_config.address, error=neighbour.last_error
+            ).qualified_if(has_session, Qualifier.DEGRADED)
             for neighbour in self._neighbours
             if neighbour.last_error and neighbour.state_changed_at <= due
         ]

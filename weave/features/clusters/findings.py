@@ -11,8 +11,9 @@ from itertools import product
 from weave.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
 from weave.api import codes
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, ClusterReport, summarise_clusters
-from weave.api.findings import BROKEN, THIS_HOST, WARNING, Finding
+from weave.api.findings import THIS_HOST, Finding
 from weave.api.report import EndpointReport
+from weave.api.severity import Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.clusters import Cluster
 from weave.features.clusters.state import ClusterState
@@ -37,7 +38,9 @@ def explain_isolated_client_subnet(
 
 def unreachable_cluster_finding(cluster: ClusterReport) -> Finding:
     """Return the finding for an unreachable cluster. A relay has no containers, so its loss is only a warning."""
-    return codes.CLUSTER_UNREACHABLE.finding(severity=BROKEN if cluster["Ranges"] else WARNING, cluster=cluster["Name"])
+    return codes.CLUSTER_UNREACHABLE.finding(cluster=cluster["Name"]).qualified_if(
+        not cluster["Ranges"], Qualifier.UNUSED
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +75,10 @@ class ClusterHealth:
                 hosts = [peer for peer, cluster in peers.items() if cluster.name == row["Name"]]
                 yield from self._host_findings(row["Name"], hosts)
         if self.reaches_all_joined_clusters:  # otherwise the router reports these failures as errors
-            yield from (replace(failure, host=THIS_HOST, severity=WARNING) for failure in self.cluster_peer_dial_errors)
+            yield from (
+                replace(failure, host=THIS_HOST).qualified(Qualifier.DEGRADED)
+                for failure in self.cluster_peer_dial_errors
+            )
         working = [row for row in rows if row["State"] in (LOCAL, CONNECTED) and not row.get("HostsWithoutDataPath")]
         if len(working) > 1:
             yield codes.CLUSTERS_JOINED.finding(message=summarise_clusters(working))
@@ -106,7 +112,7 @@ class ClusterHealth:
             yield codes.CLUSTER_ADDRESS_UNKNOWN.finding(cluster=cluster.name, destination=destination)
         else:
             for host_finding in self._host_findings(cluster.name, [owner]):
-                yield replace(host_finding, severity=BROKEN)
+                yield host_finding.qualified(Qualifier.BLOCKS_PATH)
 
     def _host_findings(self, cluster: str, hosts: Sequence[PeerName]) -> Iterator[Finding]:
         if down := [peer for peer in hosts if peer not in self.reachable_peers]:

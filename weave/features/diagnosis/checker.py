@@ -1,9 +1,12 @@
-"""Run `weave check`: find the problems of all hosts, or of the path between two endpoints.
+"""Collect the observations of `weave check`: about all hosts, or about the path between two endpoints.
+
+This module asks the judge only to decide what to probe next.
 
 A request to another router names its operation in the key "o":
 
     operation  message   keys
-    host       request   "v": 2 to ask for structured findings
+    host       request   "v": 2 to ask for structured findings; "s": true to ask only for the findings about
+                         settings, without probes. An older router ignores "s".
                response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings
                          (see `trace.messages`)
     alive      response  none; the response proves that the router is responsive
@@ -12,7 +15,8 @@ For the operations path, ports, resolve, lan, watch, count and bundle, see `path
 `bundles`.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -22,9 +26,10 @@ import trio
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.errors import NotFound
-from weave.api.findings import BROKEN, NOTE, WARNING, Finding
+from weave.api.findings import Finding
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
+from weave.api.severity import NOTE, Qualifier
 from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
@@ -33,29 +38,11 @@ from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, PeerMustRestartEr
 from weave.errors import LocalError, WeaveError
 from weave.features.diagnosis.bundles import BundleCollector
 from weave.features.diagnosis.capture import CaptureServer
-from weave.features.diagnosis.conclusion.check_result import (
-    build_check_result,
-    combine_ip_versions,
-    report_first_attempt,
-)
-from weave.features.diagnosis.conclusion.path_findings import partly_tested_warnings
-from weave.features.diagnosis.conclusion.path_verdict import (
-    are_only_refused,
-    failed_flow_names,
-    is_ipv6_disabled_in_source,
-    is_path_working,
-)
-from weave.features.diagnosis.conclusion.reassessment import (
-    add_bgp_outage,
-    has_unexplained_loss,
-    reassess_check_without_port,
-    reassess_loss_beyond_gateway,
-)
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings
-from weave.features.diagnosis.findings.evidence import downgrade_unconfirmed_errors
-from weave.features.diagnosis.findings.mesh import hosts_possibly_off_on_purpose, unreachable_hosts
+from weave.features.diagnosis.findings.mesh import hosts_possibly_off_on_purpose, mesh_findings, unreachable_hosts
 from weave.features.diagnosis.findings.names import stale_record_findings
 from weave.features.diagnosis.findings.network import (
+    observe_usage,
     policy_denial_findings,
     summarise_mesh_size,
     unique_peer_display_names,
@@ -66,29 +53,43 @@ from weave.features.diagnosis.findings.underlay import (
     proxy_arp_findings,
     setting_mismatch_findings,
 )
-from weave.features.diagnosis.findings.verdict import (
-    LINK,
-    merge_findings,
-    omit_unconfirmed_loss_causes,
-    sort_by_severity,
-)
 from weave.features.diagnosis.host_check import HostChecker
+from weave.features.diagnosis.judge.addresses import address_findings
+from weave.features.diagnosis.judge.causes import LINK, merge_host_findings, sort_by_severity
+from weave.features.diagnosis.judge.check_result import build_check_result
+from weave.features.diagnosis.judge.path_findings import partly_tested_warnings
+from weave.features.diagnosis.judge.path_verdict import (
+    are_only_refused,
+    failed_flow_names,
+    is_ipv6_disabled_in_source,
+    is_path_working,
+)
+from weave.features.diagnosis.judge.reassessment import has_unexplained_loss
+from weave.features.diagnosis.judge.verdict import judge, may_have_cause_on_host
 from weave.features.diagnosis.lan_check import LanPathChecker
 from weave.features.diagnosis.link_quality import is_any_link_changing_mode
+from weave.features.diagnosis.observations import (
+    AddressObservations,
+    ConnectionObservations,
+    NetworkObservations,
+    ProbedPaths,
+)
 from weave.features.diagnosis.path_check import (
     MAX_PROBES,
     MAX_SERVICES,
     PathChecker,
+    find_cluster_ip,
     flows_for_service_ports,
     is_denied_by_policy,
     recently_used_flows,
 )
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.prober import ContainerProber
-from weave.features.diagnosis.results import CheckResult, PathCheckResult
-from weave.features.diagnosis.status import DnsRecord, RouterStatus
+from weave.features.diagnosis.results import PathCheckResult
+from weave.features.diagnosis.status import DnsRecord, Peer, RouterStatus
 from weave.features.diagnosis.trace.endpoints import (
     LAN,
+    EndpointKind,
     TraceEndpoint,
     UntestablePathError,
     endpoint_at,
@@ -124,6 +125,8 @@ TIMEOUT_S = 6.0
 EXTRA_TIMEOUT_S = 12.0
 """The timeout extension for a router that answered the liveness request and may have many containers to check."""
 FLOWS_S = 3.0
+SUSPECTS_S = 5.0
+"""The timeout for the hosts on a failing path to report their settings."""
 SETTLE_S = (1.5, 4.0)
 """The delays before a path is checked again. A link changes its mode in about a second; the sleeve needs longer."""
 MAX_ADDRESSES = 8
@@ -143,6 +146,13 @@ INCONCLUSIVE_LOOKUPS = (codes.FIREWALL_MATCHES_CLIENT, codes.DNS_NOT_CHECKED, co
 MISSING_RECORDS = (codes.DNS_NO_RECORD, codes.DNS_QUERY_REJECTED)
 """The findings that a router with another DNS domain causes for the names of its containers."""
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
+
+
+class ResolvedName(NamedTuple):
+    """The source and the destination for each address of a name, or else why the name does not resolve."""
+
+    pairs: list[tuple[TraceEndpoint, TraceEndpoint]]
+    causes: Sequence[Finding]
 
 
 class HostCheckResponse(NamedTuple):
@@ -185,30 +195,56 @@ class NetworkChecker:
         self._cached_status = status
         self._mesh = mesh
 
-    async def check_connectivity(self, source: str, destination: str, flow: TracedFlow) -> CheckResult:
-        """Check the path from the source to each address of the destination."""
+    async def observe_connection(self, source: str, destination: str, flow: TracedFlow) -> ConnectionObservations:
+        """Probe the path from the source to each address of the destination. After a failure, read its hosts."""
         source, destination = normalise_address_argument(source), normalise_address_argument(destination)
         try:
-            result = await self._check_all_addresses(source, destination, flow)
+            observed = await self._observe_all_addresses(source, destination, flow)
         except UntestablePathError as exc:
-            return _untested_result(self._cached_status().nickname, source, destination, str(exc))
+            host = self._cached_status().nickname
+            untested = codes.ADDRESS_NOT_TESTED.finding(host, target=destination, error=str(exc))
+            return ConnectionObservations(source, destination, host, findings=[untested])
+        result = judge(observed)
         if result.path_results and any(error.has_code(*MISSING_RECORDS) for error in result.errors):
-            mismatches = _domain_mismatches(await self.check_all_hosts())
-            return replace(result, findings=[*result.findings, *mismatches])
-        return result
+            mismatches = _domain_mismatches((await self.observe_network()).findings)
+            return replace(observed, findings=[*observed.findings, *mismatches])
+        if not may_have_cause_on_host(result.findings):
+            return observed
+        hosts = {*result.checked_hosts, *(finding.host for finding in result.findings)}
+        return replace(observed, suspects=await self._read_suspects(hosts))
 
-    async def _check_all_addresses(self, source: str, destination: str, flow: TracedFlow) -> CheckResult:
+    async def _read_suspects(self, hosts: Collection[str]) -> list[Finding]:
+        """Return the findings about the settings of some hosts, and about those hosts that are unreachable."""
+        status = self._cached_status()
+        suspects = [
+            finding
+            for finding in mesh_findings(status)
+            if (finding.other_host or finding.host) in hosts or finding.has_code(codes.LAN_UNREACHABLE)
+        ]
+
+        async def read(peer: Peer) -> list[Finding]:
+            with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the symptoms are reported without a cause
+                if peer.name == status.peer_name:
+                    return await self._host_checker.check_settings(status)
+                body = await self.rpc.call(PeerName(peer.name), {"o": "host", "v": STRUCTURED, "s": True})
+                return decode_findings(body, peer.nickname)
+            return []
+
+        peers = [peer for peer in status.peers if peer.is_reachable and peer.nickname in hosts]
+        return [*suspects, *(finding for findings in await gather(read, peers) for finding in findings)]
+
+    async def _observe_all_addresses(self, source: str, destination: str, flow: TracedFlow) -> ConnectionObservations:
         status = status_with_resolved_name(self._cached_status(), destination, self._components.resolve_name)
         not_found, pairs = None, []
+        observed = ConnectionObservations(source, destination, status.nickname, is_explicit_port=flow.is_explicit_port)
         try:
             pairs = find_endpoint_pairs(status, source, destination, self._components.virtual_servers())
         except NotFound as exc:
             not_found = exc
         if not_found is not None:
-            resolved = await self._resolve_unknown_argument(status, source, destination, not_found)
-            if isinstance(resolved, CheckResult):
-                return resolved
-            pairs = resolved
+            pairs, causes = await self._resolve_unknown_argument(status, source, destination, not_found)
+            if not pairs:
+                return replace(observed, findings=causes)
         pairs = [
             (
                 src,
@@ -232,33 +268,38 @@ class NetworkChecker:
             or dst.virtual_server.backends
             or (dst.virtual_server.target_ports and dst.address.version == pairs[0][1].address.version)
         ] or pairs
-        result = await self._check_paths_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
-        if not_found is not None and pairs[0][1].address.version == 4:
-            result = await self._add_ipv6_paths(status, source, destination, flow, result)
-        result = reassess_loss_beyond_gateway(result, status.warnings, is_partitioned=bool(unreachable_hosts(status)))
-        result = add_bgp_outage(result, status.warnings, status.nickname)
-        skipped = partly_tested_warnings(destination, "addresses", len(pairs), MAX_ADDRESSES)
-        skipped += untested_source_notes(status, source, [src for src, _ in pairs[:MAX_ADDRESSES]])
-        result = replace(result, findings=[*result.findings, *unserved, *skipped])
+        probed = await self._check_paths_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         gone = [
             arg
             for arg in (source, destination)
             if matches_any_endpoint(status, arg) and not matches_any_endpoint(self._cached_status(), arg)
         ]
-        if (lost := _detached_container_result(await self._check_hosts_for(gone), gone)) is not None:
-            return lost
-        if flow.should_resolve_dns_name and any(finding.has_code(*NAME_OVERRIDES) for finding in result.findings):
-            result = await self._check_overridden_name(status, pairs[0][0], destination, flow) or result
-        return result if flow.is_explicit_port else reassess_check_without_port(result)
+        if lost := _detached_container_findings(await self._check_hosts_for(gone), gone):
+            return replace(observed, findings=lost)
+        if not_found is not None and pairs[0][1].address.version == 4:
+            observed = replace(observed, ipv6_paths=await self._probe_ipv6_addresses(status, source, destination, flow))
+        skipped = partly_tested_warnings(destination, "addresses", len(pairs), MAX_ADDRESSES)
+        skipped += untested_source_notes(status, source, [src for src, _ in pairs[:MAX_ADDRESSES]])
+        observed = replace(
+            observed,
+            probed=probed,
+            findings=[*unserved, *skipped],
+            is_partitioned=bool(unreachable_hosts(status)),
+            router_warnings=status.warnings,
+        )
+        lookups = (step for path in probed.paths for step in path.dns_and_quality_findings)
+        if flow.runs_extra_tests and any(step.has_code(*NAME_OVERRIDES) for step in lookups):
+            return await self._observe_overridden_name(status, pairs[0][0], destination, flow) or observed
+        return observed
 
     async def _resolve_unknown_argument(
         self, status: RouterStatus, source: str, destination: str, not_found: NotFound
-    ) -> list[tuple[TraceEndpoint, TraceEndpoint]] | CheckResult:
+    ) -> ResolvedName:
         """Resolve a destination that weave does not know as the source does, or report why an argument is unknown."""
         unknown = [arg for arg in (source, destination) if arg != LAN and not matches_any_endpoint(status, arg)]
         network = await self._check_hosts_for(unknown)
-        if (lost := _detached_container_result(network, unknown)) is not None:
-            return lost
+        if lost := _detached_container_findings(network, unknown):
+            return ResolvedName([], lost)
         is_external_name = may_be_external_name(status, destination)
         if is_external_source(status, source) and is_external_name and "." in destination:
             raise UntestablePathError("the resolver of an external client is unknown; specify the address as TO")
@@ -271,28 +312,28 @@ class NetworkChecker:
             if is_external_name and "." in destination:
                 raise
             raise NotFound(message) from None
-        if not isinstance(resolved, CheckResult):
+        if resolved.pairs:
             return resolved
         if not is_external_name or find_source_per_ip_version(status, source)[0].is_host:
             raise NotFound(message)
-        if "." not in destination and resolved.errors:  # more likely the mistyped name of a container
-            raise NotFound(f"{message}. As a DNS name: {resolved.errors[0].cause}")
+        errors = [cause for cause in resolved.causes if cause.is_broken]
+        if "." not in destination and errors:  # more likely the mistyped name of a container
+            raise NotFound(f"{message}. As a DNS name: {errors[0].cause}")
         return resolved
 
-    async def _add_ipv6_paths(
-        self, status: RouterStatus, source: str, name: str, flow: TracedFlow, over_ipv4: CheckResult
-    ) -> CheckResult:
-        """Check the IPv6 addresses of an external name too, if the source has an IPv6 address."""
-        pairs = await self._resolve_external_name(status, source, name, versions=(6,))
-        if isinstance(pairs, CheckResult):
-            return over_ipv4
-        flow = replace(flow, should_resolve_dns_name=False)
-        over_ipv6 = await self._check_paths_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=False)
-        return combine_ip_versions(over_ipv4, over_ipv6)
+    async def _probe_ipv6_addresses(
+        self, status: RouterStatus, source: str, name: str, flow: TracedFlow
+    ) -> Sequence[PathCheckResult]:
+        """Probe the IPv6 addresses of an external name, if the source has an IPv6 address."""
+        pairs, _ = await self._resolve_external_name(status, source, name, versions=(6,))
+        if not pairs:
+            return ()
+        flow = replace(flow, runs_extra_tests=False)
+        return (await self._check_paths_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=False)).paths
 
-    async def _check_overridden_name(
+    async def _observe_overridden_name(
         self, status: RouterStatus, src: TraceEndpoint, name: str, flow: TracedFlow
-    ) -> CheckResult | None:
+    ) -> ConnectionObservations | None:
         """Check the address that a local container's hosts file or nameserver gives for a weave name, if possible."""
         if not src.is_local:
             return None
@@ -300,14 +341,13 @@ class NetworkChecker:
         overrides = [step for step in steps if step.has_code(*NAME_OVERRIDES)]
         if not overrides or not addresses or addresses[0] == src.address:
             return None
-        flow = replace(flow, should_resolve_dns_name=False)
-        result = await self.check_connectivity(src.user_argument, str(addresses[0]), flow)
-        override = replace(overrides[0], host=src.host, severity=BROKEN if result.errors else WARNING)
-        return replace(result, findings=[override, *result.findings])
+        flow = replace(flow, runs_extra_tests=False)
+        observed = await self._observe_all_addresses(src.user_argument, str(addresses[0]), flow)
+        return replace(observed, name_overrides=[replace(overrides[0], host=src.host)])
 
     async def _check_paths_with_retry(
         self, pairs: Sequence[tuple[TraceEndpoint, TraceEndpoint]], flow: TracedFlow, *, is_thorough: bool
-    ) -> CheckResult:
+    ) -> ProbedPaths:
         """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
         errors: list[LocalError] = []
 
@@ -320,7 +360,7 @@ class NetworkChecker:
                 errors.append(exc)
                 return []
 
-        async def check_all() -> CheckResult:
+        async def check_all() -> list[PathCheckResult]:
             path_groups = await gather(check, pairs)
             if errors:  # `gather` would wrap the error in an exception group
                 raise errors[0]
@@ -334,28 +374,28 @@ class NetworkChecker:
             if others and are_only_refused(first):  # the server may listen only on IPv6
                 second = [path for paths in await gather(partial(check, is_needed=True), others) for path in paths]
                 if all(map(is_path_working, second)):
-                    return build_check_result([*first, *second])
+                    return [*first, *second]
             all_paths = [path for paths in path_groups for path in paths]
             uses_fallback = all(map(is_path_working, first)) and not any(map(is_ipv6_disabled_in_source, all_paths))
-            return build_check_result(all_paths if uses_fallback else first)
+            return all_paths if uses_fallback else first
 
         status = first_status = self._cached_status()
         deadline = trio.current_time() + (THOROUGH_RETRY_DEADLINE_S if is_thorough else QUICK_RETRY_DEADLINE_S)
-        result = first_attempt = await check_all()
+        latest = first_attempt = await check_all()
         with trio.move_on_at(deadline):
             for delay_s in SETTLE_S:
                 before, status = status, self._cached_status()
-                if not has_unexplained_loss(result) or (
+                if not has_unexplained_loss(build_check_result(latest)) or (
                     delay_s != SETTLE_S[0] and not is_any_link_changing_mode(before, status)
                 ):
                     break
                 await trio.sleep(delay_s)
                 flow = replace(flow, uses_long_timeout=is_thorough)
-                result = await check_all()
-        if not is_thorough or result is first_attempt:
-            return result
+                latest = await check_all()
+        if latest is first_attempt:
+            return ProbedPaths(latest)
         has_link_changed = is_any_link_changing_mode(first_status, self._cached_status())
-        return report_first_attempt(result, first_attempt, has_link_changed=has_link_changed)
+        return ProbedPaths(latest, first_attempt, has_link_changed)
 
     async def _check_path_to_address(
         self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, *, is_fallback: bool, is_thorough: bool
@@ -379,22 +419,25 @@ class NetworkChecker:
                 listening,
                 should_repair_datapath=flow.should_repair_datapath,
                 uses_long_timeout=flow.uses_long_timeout,
-                should_resolve_dns_name=flow.should_resolve_dns_name and not is_fallback,
+                runs_extra_tests=flow.runs_extra_tests and not is_fallback,
             )
             for listening in listening_flows or [flow]
         ]
-        if src.overlay_endpoint is None:
+        if not src.is_on_overlay:
             path = await self._lan_checker.check(src, dst, flows)
         else:
             path = await self._path_checker.probe_and_trace(
                 src, dst, [*flows, PING] if flow.port and server is None else flows, listening_flows
             )
+        if dst.kind is EndpointKind.EXTERNAL and (cluster_ip := find_cluster_ip(path)) is not None:
+            dst = replace(dst, virtual_server=cluster_ip)
+            return await self._check_path_to_address(src, dst, flow, is_fallback=is_fallback, is_thorough=is_thorough)
         if is_fallback and not listening_flows and is_denied_by_policy(path.trace):
             return []  # no client uses the guessed port
         untested = [
             warning for warning in untested if warning.has_code(codes.OTHER_PORTS_ALLOWED) != is_path_working(path)
         ]
-        if src.overlay_endpoint is not None and server is not None and not flow.is_explicit_port:
+        if src.is_on_overlay and server is not None and not flow.is_explicit_port:
             untested += server.untested_port_range_warnings()
         conflicts = [
             finding
@@ -402,7 +445,7 @@ class NetworkChecker:
             if not flow.is_explicit_port or port == (flow.protocol, flow.port)
         ]
         path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *conflicts, *untested])
-        if src.overlay_endpoint is None or server is None or path.trace.directions[0].steps:
+        if not src.is_on_overlay or server is None or path.trace.directions[0].steps:
             return [path]
         if is_path_working(path) and any(
             probes.verdict.has_code(codes.ONLY_PROBES_FAIL) for probes in path.probe_results
@@ -431,7 +474,7 @@ class NetworkChecker:
         src = path.trace.source
         status, failed = self._cached_status(), failed_flow_names(path)
         targets = [
-            replace(flow, port=port, should_resolve_dns_name=False)
+            replace(flow, port=port, runs_extra_tests=False)
             for flow in sorted(flows, key=lambda flow: flow.display_name not in failed)
             if (port := server.target_port(flow.protocol, flow.port))
         ][:MAX_SERVICES]
@@ -442,55 +485,65 @@ class NetworkChecker:
             backends[:MAX_BACKENDS],
         )
         remaining = {backend for current in self._components.virtual_servers() for backend in current.backends}
-        return [backend_path for backend_path in paths if backend_path.trace.destination.address in remaining]
+        return [
+            backend_path
+            for backend_path in paths
+            if server.is_foreign or backend_path.trace.destination.address in remaining
+        ]
 
-    async def _find_local_problems(self, status: RouterStatus, *, is_initiator: bool) -> list[Finding]:
-        """Return this host's findings. If `weave check` ran here (`is_initiator`), also probe service IPs and VIPs."""
+    async def _find_local_problems(
+        self, status: RouterStatus, *, is_initiator: bool
+    ) -> tuple[list[Finding], list[AddressObservations]]:
+        """Return this host's findings, and its probes of egress IPs. The initiator also probes service IPs and VIPs."""
         servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
-        checked, uncovered, resolved, observed, probed = await gather(
-            lambda job: job(),
-            [
-                partial(self._host_checker.check_host, status, is_initiator=is_initiator),
-                partial(self._coverage_checker.check, status),
-                partial(self._path_checker.check_local_resolvers, status),
-                partial(self._path_checker.traffic_checker.check_local_containers, status),
-                partial(
-                    probe_vips_and_egress_ips,
-                    status,
-                    servers,
-                    lambda src, dst, flow: self._check_paths_with_retry([(src, dst)], flow, is_thorough=False),
-                ),
-            ],
-        )
-        for finding in self._components.check_only_findings():
-            if finding.host or is_initiator:
-                checked.append(replace(finding, host=finding.host and host))
-        service_ips = {str(server.address) for server in self._components.virtual_servers()}
-        return [*checked, *uncovered, *resolved, *observed, *probed, *stale_record_findings(status, service_ips)]
+        addresses: list[AddressObservations] = []
 
-    async def _check_hosts_for(self, unknown_args: Sequence[str]) -> CheckResult:
-        """Check all hosts if an unknown argument may refer to a container. Otherwise return an empty result."""
+        async def probe_path(src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> Sequence[PathCheckResult]:
+            return (await self._check_paths_with_retry([(src, dst)], flow, is_thorough=False)).paths
+
+        async def probe_addresses() -> list[Finding]:
+            probed, untested = await probe_vips_and_egress_ips(status, servers, probe_path)
+            addresses.extend(probed)
+            return untested
+
+        jobs: list[Callable[[], Awaitable[list[Finding]]]] = [
+            partial(self._host_checker.check_host, status, is_initiator=is_initiator),
+            partial(self._coverage_checker.check, status),
+            partial(self._path_checker.check_local_resolvers, status),
+            partial(self._path_checker.traffic_checker.check_local_containers, status),
+            probe_addresses,
+        ]
+        checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
+        checked += [
+            replace(finding, host=finding.host and host)
+            for finding in self._components.check_only_findings()
+            if finding.host or is_initiator
+        ]
+        service_ips = {str(server.address) for server in self._components.virtual_servers()}
+        return [*checked, *stale_record_findings(status, service_ips)], addresses
+
+    async def _check_hosts_for(self, unknown_args: Sequence[str]) -> Sequence[Finding]:
+        """Check all hosts if an unknown argument may refer to a container. Otherwise return no findings."""
         if not unknown_args or any("." in arg for arg in unknown_args):  # external
-            return CheckResult([], [])
-        return await self.check_all_hosts()
+            return []
+        return (await self.observe_network()).findings
 
     async def _resolve_external_name(
         self, status: RouterStatus, source: str, name: str, versions: Sequence[int] = (4, 6)
-    ) -> list[tuple[TraceEndpoint, TraceEndpoint]] | CheckResult:
-        """Resolve an external DNS name with the resolver that `source` uses.
-
-        Return the source and the destination for each address, or a report of why the name does not resolve.
-        """
+    ) -> ResolvedName:
+        """Resolve an external DNS name with the resolver that `source` uses."""
         steps: list[Finding] = []
         for src in (src for src in find_source_per_ip_version(status, source) if src.address.version in versions):
             steps, addresses = await self._path_checker.resolve_name_on_source_host(status, src, name)
             if addresses:
-                return [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)]
+                return ResolvedName(
+                    [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)], []
+                )
         host = find_source_per_ip_version(status, source)[0].host
-        if any(step.has_code(*INCONCLUSIVE_LOOKUPS) for step in steps):
-            return CheckResult([replace(step, host=host) for step in steps], [host], f"{source} may reach {name}")
-        causes = [replace(finding, severity=BROKEN, host=host) for finding in steps]
-        return CheckResult(causes, [host])
+        is_conclusive = not any(step.has_code(*INCONCLUSIVE_LOOKUPS) for step in steps)
+        return ResolvedName(
+            [], [replace(step, host=host).qualified_if(is_conclusive, Qualifier.BLOCKS_PATH) for step in steps]
+        )
 
     async def _choose_ports_to_probe(
         self, src: TraceEndpoint, dst: TraceEndpoint
@@ -508,16 +561,19 @@ class NetworkChecker:
                 flows = recently_used_flows(await self._query_flow_reports(query))
         return flows, warnings
 
-    async def check_all_hosts(self) -> CheckResult:
-        """Check all hosts and return the merged findings."""
+    async def observe_network(self) -> NetworkObservations:
+        """Collect the observations of all hosts."""
         status = self._cached_status()
         local: list[Finding] = []
+        addresses: list[AddressObservations] = []
         settings: dict[str, ComparedHostSettings] = {}
         arp_replies: dict[str, ArpReplies] = {}
         host = status.nickname
 
         async def check_host() -> None:
-            local.extend(await self._find_local_problems(status, is_initiator=True))
+            findings, probed = await self._find_local_problems(status, is_initiator=True)
+            local.extend(findings)
+            addresses.extend(probed)
 
         async def check_network() -> None:
             settings[host] = await self._host_checker.read_compared_settings(status)
@@ -564,9 +620,8 @@ class NetworkChecker:
             *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in old),
         ]
         checked, unused = [host, *responses], hosts_possibly_off_on_purpose(status)
-        findings = downgrade_unconfirmed_errors(findings, status, self._components.virtual_servers(), checked)
-        return CheckResult(
-            omit_unconfirmed_loss_causes(merge_findings(findings)),
+        return NetworkObservations(
+            findings,
             checked_hosts=checked,
             unresponsive_hosts=[
                 *unresponsive,
@@ -574,6 +629,8 @@ class NetworkChecker:
                 *(name for name in unreachable_hosts(status) if name not in unused),
             ],
             summary=summarise_mesh_size(status, 1 + len(responses)),
+            addresses=addresses,
+            usage=observe_usage(status, self._components.virtual_servers()),
         )
 
     async def _query_host(self, peer: PeerName, host: str) -> HostCheckResponse:
@@ -593,12 +650,16 @@ class NetworkChecker:
     async def _respond_with_findings(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with the findings of this host."""
         status = self._cached_status()
-        findings = await self._find_local_problems(status, is_initiator=False)
+        if request.get("s") is True:
+            return encode_findings(
+                [*await self._host_checker.check_settings(status), *status.warnings], structured=True
+            )
+        findings, addresses = await self._find_local_problems(status, is_initiator=False)
+        findings += [finding for address in addresses for finding in address_findings(address)]
         structured = request.get("v") == STRUCTURED  # that router merges the findings, and needs the symptoms
         return {
             **encode_findings(
-                sort_by_severity(findings) if structured else omit_unconfirmed_loss_causes(merge_findings(findings)),
-                structured=structured,
+                sort_by_severity(findings) if structured else merge_host_findings(findings), structured=structured
             ),
             **encode_host_settings(await self._host_checker.read_compared_settings(status)),
         }
@@ -642,23 +703,17 @@ def status_with_resolved_name(
     return replace(status, dns=replace(dns, records=[*dns.records, *added]))
 
 
-def _untested_result(host: str, source: str, destination: str, reason: str) -> CheckResult:
-    warning = codes.ADDRESS_NOT_TESTED.finding(host, target=destination, error=reason)
-    return CheckResult([warning], [host], f"{source} may reach {destination}")
-
-
-def _detached_container_result(network: CheckResult, args: Sequence[str]) -> CheckResult | None:
-    """Return a report on the containers in `args` that have lost their weave interface; None if there are none."""
-    findings = [
+def _detached_container_findings(network: Sequence[Finding], args: Sequence[str]) -> list[Finding]:
+    """Return the findings about the containers in `args` that have lost their weave interface."""
+    return [
         finding
-        for finding in network.findings
+        for finding in network
         if finding.container is not None and any(refers_to_container(arg, finding.container) for arg in args)
     ]
-    return CheckResult(findings, network.checked_hosts) if findings else None
 
 
-def _domain_mismatches(network: CheckResult) -> list[Finding]:
-    return [finding for finding in network.findings if finding.has_code(codes.DNS_DOMAIN_MISMATCH)]
+def _domain_mismatches(network: Sequence[Finding]) -> list[Finding]:
+    return [finding for finding in network if finding.has_code(codes.DNS_DOMAIN_MISMATCH)]
 
 
 def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[str]:

@@ -65,7 +65,7 @@ PUBLIC_NAME = "example.com."
 UNANSWERED_QUERY_AGE_S = 300.0
 """How long after its timeout a client's query is repeated by a check."""
 MAX_CONTAINERS = 16
-"""The number of containers on other hosts whose routes are checked."""
+"""The number of containers whose routes are checked."""
 
 
 class HostChecker:
@@ -151,6 +151,10 @@ class HostChecker:
             host, await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_nicknames_by_underlay_ip(status)))
         )
         return [*findings, *link_findings, *reported]
+
+    async def check_settings(self, status: RouterStatus) -> list[Finding]:
+        """Return the findings about this host's sysctls, firewall and routes. Send no probes, and repair nothing."""
+        return self._evaluate_facts(status, await self._gather_facts(status))
 
     async def _find_spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
@@ -274,13 +278,19 @@ def _read_host_facts(settings: Settings, bridge: str, addresses: list[IPAddress]
 
 
 def _underlay_and_sample_container_ips(status: RouterStatus) -> Iterator[IPAddress]:
-    """Yield the IPs whose routes are checked: the hosts' underlay IPs, and a sample of remote container IPs."""
+    """Yield the IPs whose routes are checked: the hosts' underlay IPs, and a sample of container IPs."""
     yield from {*peer_nicknames_by_underlay_ip(status), *local_underlay_ips(status).values()}
     subnets = [address.network for address in status.bridge.addresses]
-    remote = (address.ip for endpoint in status.endpoints if not endpoint.is_local for address in endpoint.addresses)
+    endpoints = sorted(status.endpoints, key=lambda endpoint: endpoint.is_local)
+    others = (
+        address.ip
+        for endpoint in endpoints
+        if not (endpoint.is_local and endpoint.is_host)
+        for address in endpoint.addresses
+    )
     on_link = (
         address
-        for address in remote
+        for address in others
         if any(address in subnet for subnet in subnets if subnet.version == address.version)
     )
     yield from (address for address, _ in zip(on_link, range(MAX_CONTAINERS), strict=False))

@@ -14,10 +14,11 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import BROKEN, Qualifier
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
-from weave.features.diagnosis.conclusion.path_findings import untested_request_warnings
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
+from weave.features.diagnosis.judge.path_findings import untested_request_warnings
 from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace, is_denied_by_policy
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
@@ -84,7 +85,7 @@ class LanPathChecker:
             send = partial(self._probe_from_peer, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
             sent = [
                 await send(flows[0]),
-                *await gather(send, [replace(flow, should_resolve_dns_name=False) for flow in flows[1:]]),
+                *await gather(send, [replace(flow, runs_extra_tests=False) for flow in flows[1:]]),
             ]
             if all(sent):
                 packets, sources = zip(*filter(None, sent), strict=True)
@@ -109,7 +110,7 @@ class LanPathChecker:
         self, hosts: Sequence[str], dst: TraceEndpoint, flows: Sequence[TracedFlow]
     ) -> tuple[TraceEndpoint, PathCheckResult]:
         """Probe `dst` from the bridge of the first of `hosts` that has a route to `dst`. Also return that bridge."""
-        flows = [replace(flow, should_resolve_dns_name=False) for flow in flows]  # the client has its own resolver
+        flows = [replace(flow, runs_extra_tests=False) for flow in flows]  # the client has its own resolver
         for local in filter(None, (find_bridge_endpoint(self._status(), host, dst) for host in hosts[:MAX_SENDERS])):
             path = await self._paths.probe_without_trace(local, dst, flows, flows)
             if not any(probes.verdict.has_code(codes.PROBES_NO_ROUTE) for probes in path.probe_results):
@@ -211,7 +212,7 @@ class LanPathChecker:
                 direction,
                 steps=(
                     [
-                        step if is_entry or not step.has_code(*ROUTED_DROPS) else replace(step, severity=WARNING)
+                        step.qualified_if(not is_entry and step.has_code(*ROUTED_DROPS), Qualifier.UNCONFIRMED)
                         for step in steps
                     ]
                 ),
@@ -283,8 +284,8 @@ def infer_verdict_for_lan_client(
         host, _ = only_client[0]
         block = client_blocks[only_client[0]]
         return codes.CLIENT_BLOCKED.finding(
-            severity=block.severity, flow=probes.flow_name, sender=sender, client=client, host=host, text=block.text
-        )
+            flow=probes.flow_name, sender=sender, client=client, host=host, text=block.text
+        ).qualified_if(not block.is_broken, Qualifier.UNCONFIRMED)
     if probes.verdict.is_broken and sender_blocks.keys() > client_blocks.keys():
         host, _ = min(sender_blocks.keys() - client_blocks.keys())
         return codes.ONLY_PROBES_BLOCKED.finding(flow=probes.flow_name, sender=sender, client=client, host=host)
@@ -297,7 +298,7 @@ def reassess_loss_before_owner(probes: ProbeResult) -> Finding:
     A switch ACL, a private VLAN or a security group may separate the hosts, but admit that client.
     """
     is_lost = probes.verdict.has_code(codes.PROBES_LOST_ON_LAN) and not any(hop.probe_count for hop in probes.hops[1:])
-    return replace(probes.verdict, severity=WARNING) if is_lost else probes.verdict
+    return probes.verdict.qualified_if(is_lost, Qualifier.SENT_FROM_HOST)
 
 
 def unevaluated_policy_warnings(trace: TwoWayTrace, flow: TracedFlow, client: str) -> list[Finding]:

@@ -20,15 +20,13 @@ import trio
 
 from weave.addresses import IPAddress, ip_address, is_address
 from weave.api import codes
-from weave.api.findings import WARNING, Finding
+from weave.api.findings import Finding
 from weave.api.flows import FlowReport
+from weave.api.severity import Qualifier
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion.path_findings import partly_tested_warnings, untested_request_warnings
-from weave.features.diagnosis.conclusion.path_verdict import FIREWALL_DENIALS, QUALITY, SILENT_UDP, is_path_working
-from weave.features.diagnosis.conclusion.reassessment import reassess_indirect_probes, reassess_ping_findings
 from weave.features.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.features.diagnosis.findings.names import (
     DEFAULT_NAMESERVER,
@@ -45,6 +43,9 @@ from weave.features.diagnosis.findings.packets import explain_send_error
 from weave.features.diagnosis.firewall.required_flows import client_specific_rule_findings
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.host_check import add_upstream_firewall_cause
+from weave.features.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
+from weave.features.diagnosis.judge.path_verdict import FIREWALL_DENIALS, QUALITY, SILENT_UDP, is_path_working
+from weave.features.diagnosis.judge.reassessment import reassess_indirect_probes, reassess_ping_findings
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.features.diagnosis.status import Endpoint, RouterStatus
@@ -57,7 +58,7 @@ from weave.features.diagnosis.trace.endpoints import (
     named_endpoint_at,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
-from weave.features.diagnosis.trace.path import TracedFlow
+from weave.features.diagnosis.trace.path import TracedFlow, parse_flow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.features.diagnosis.traffic_check import TrafficChecker
 from weave.names import PeerName
@@ -131,7 +132,7 @@ class PathChecker:
         status = self._get_status()
         path = await self.probe_without_trace(src, dst, flows, listening_flows)
         path = await self.add_failure_cause(src, dst, flows, trace, path)
-        if dst.overlay_endpoint is None or dst.is_host or not is_path_working(path):
+        if not dst.is_on_overlay or dst.is_host or not is_path_working(path):
             return path
         drops = await self._check_server_traffic(dst)
         return replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *drops])
@@ -155,10 +156,7 @@ class PathChecker:
         async def send(flow: TracedFlow) -> tuple[list[ProbeResult], list[Finding]]:
             async with self.probe_concurrency_limiter:
                 return await self._probe_flow(
-                    status,
-                    src,
-                    dst,
-                    replace(flow, should_resolve_dns_name=flow.should_resolve_dns_name and flow is flows[0]),
+                    status, src, dst, replace(flow, runs_extra_tests=flow.runs_extra_tests and flow is flows[0])
                 )
 
         status = self._get_status()
@@ -225,7 +223,7 @@ class PathChecker:
         if not dst.is_host:  # the router's own ports would exceed the limit
             tcp_port_count = sum(protocol == "tcp" for protocol, _ in ports)
             warnings += partly_tested_warnings(dst.user_argument, "TCP ports", tcp_port_count, MAX_SERVICES)
-        if src.overlay_endpoint is None:
+        if not src.is_on_overlay:
             return flows, warnings
         status = self._get_status()
         unprobed = unprobed_server_flows(ports)
@@ -237,7 +235,7 @@ class PathChecker:
         ]:
             warnings.append(codes.OTHER_PORTS_ALLOWED.finding(destination=dst.display_name, flows=", ".join(allowed)))
         denials = [
-            replace(step, severity=WARNING, host=direction.host)
+            replace(step, host=direction.host).qualified(Qualifier.UNCONFIRMED)
             for trace in traces
             for direction in trace.directions
             for step in direction.steps
@@ -317,13 +315,13 @@ class PathChecker:
             sent = await self.traffic_checker.reassess_lost_probes(src, dst, flow, sent)
             packets.append(sent)
             if sent.verdict.is_broken and flow.port:  # such as the errors of failing reconcilers
-                steps += [replace(warning, severity=WARNING) for warning in status.warnings]
+                steps += [warning.qualified(Qualifier.UNCONFIRMED) for warning in status.warnings]
             if sent.is_answered or sent.verdict.has_code(*SILENT_UDP):
                 steps += await self.traffic_checker.check_path(status, src, dst, flow)
             return steps
 
         async def resolve() -> list[Finding]:
-            if not flow.should_resolve_dns_name or not (name := _dns_name_of_endpoint(status, dst)):
+            if not flow.runs_extra_tests or not (name := _dns_name_of_endpoint(status, dst)):
                 return []
             if src.is_host and (name != dst.user_argument or "." not in name):  # a short name only selects a container
                 return []
@@ -345,8 +343,6 @@ class PathChecker:
         """
         weave_dns = {*map(str, status.bridge.ips), *(status.dns.anycast_server_ips if status.dns else ())}
 
-        dns_clients: list[TraceEndpoint] = []
-
         async def check(endpoint: Endpoint) -> list[Finding] | None:
             src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
             name = next((record.hostname for record in status.dns_records if record.ip == str(src.address)), "")
@@ -357,8 +353,6 @@ class PathChecker:
             try:
                 steps, _ = await self.resolve_name_as_container(status, src, name, src)
                 faults = [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
-                if self.traffic_checker.may_resolve_names(src):
-                    dns_clients.append(src)
             except WeaveError as exc:
                 target = f"the resolver of {src.display_name}"
                 faults = [codes.ADDRESS_NOT_TESTED.finding(status.nickname, target=target, error=exc)]
@@ -367,13 +361,13 @@ class PathChecker:
         local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
         containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
         faults_by_container = [faults for faults in await gather(check, containers) if faults is not None]
-        return escalate_if_dns_down_for_all(faults_by_container, is_dns_in_use=bool(dns_clients))
+        return escalate_if_dns_down_for_all(faults_by_container)
 
     async def handle_probe_request(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
         decoded, status = messages.decode_request(request), self._get_status()
         src = endpoint_at(status, decoded.source, decoded.source_and_destination_args[0])
-        if src.overlay_endpoint is None or not src.is_local:
+        if not src.is_on_overlay or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
         packets, steps = await self._probe_locally(
             status, src, self.resolve_request_destination(status, decoded), decoded.flow
@@ -419,12 +413,6 @@ class PathChecker:
         self, status: RouterStatus, src: TraceEndpoint, name: str, dst: TraceEndpoint | None = None
     ) -> tuple[list[Finding], list[IPAddress]]:
         """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
-        async with self.traffic_checker.excluding_own_queries(src):
-            return await self._resolve_name(status, src, name, dst)
-
-    async def _resolve_name(
-        self, status: RouterStatus, src: TraceEndpoint, name: str, dst: TraceEndpoint | None
-    ) -> tuple[list[Finding], list[IPAddress]]:
         dns, is_requested = status.dns, dst is None or name == dst.user_argument
         full = bare_and_qualified_names(dns, name)
         netns = HOST_NETNS if src.is_host else self._reader.netns_path_of(src)
@@ -546,6 +534,21 @@ def unprobed_server_flows(ports: Sequence[tuple[str, int]]) -> list[TracedFlow]:
         for protocol, port in ports
         if (protocol, port) not in probed and (protocol == "tcp" or port < FIRST_EPHEMERAL_PORT)
     ][:MAX_SERVICES]
+
+
+def find_cluster_ip(path: PathCheckResult) -> VirtualServer | None:
+    """Return the service that an address is, if the sender's host has DNATed the probes of `path` to pods."""
+    translated = [probes for probes in path.probe_results if probes.pod_targets]
+    if not translated:
+        return None
+    flows = [parse_flow(probes.flow_name) for probes in translated]
+    return VirtualServer(
+        path.trace.destination.user_argument,
+        path.trace.destination.address,
+        {(flow.protocol, flow.port): probes.pod_targets[0][1] for flow, probes in zip(flows, translated, strict=True)},
+        backends=tuple(dict.fromkeys(pod for probes in translated for pod, _ in probes.pod_targets)),
+        is_foreign=True,
+    )
 
 
 def flows_for_service_ports(server: VirtualServer) -> list[TracedFlow]:

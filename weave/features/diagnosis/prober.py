@@ -1,7 +1,7 @@
 """Send probes from a local endpoint or from the LAN interface, and count them along the path on both hosts."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -11,7 +11,8 @@ import trio
 from weave.addresses import IPAddress, ip_network, is_address
 from weave.api import codes
 from weave.api.check import PACKETS, HopKind
-from weave.api.findings import BROKEN, OK, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import OK, Qualifier
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import RpcChannel
@@ -23,7 +24,6 @@ from weave.features.diagnosis.capture import (
     find_dnat_target,
     omit_idle_tunnel_hops,
 )
-from weave.features.diagnosis.conclusion.path_verdict import QUALITY
 from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, peer_nicknames_by_underlay_ip
 from weave.features.diagnosis.findings.packets import (
@@ -37,7 +37,6 @@ from weave.features.diagnosis.findings.packets import (
     explain_loss_by_snat,
     explain_partial_external_failure,
     large_segment_loss_finding,
-    reassess_single_server_verdict,
     third_party_dnat_finding,
     verdict_from_probe_outcomes,
 )
@@ -52,18 +51,20 @@ from weave.features.diagnosis.gather.probes import (
     ConnectivityProbe,
     ProbeOutcome,
     SegmentTest,
-    are_large_pings_ignored,
     count_ping_replies_per_flow,
     open_probes,
     probe_large_segments,
 )
 from weave.features.diagnosis.gather.process import run_command
 from weave.features.diagnosis.gather.underlay import resolve_gateway_macs, resolve_vip_and_owner_macs
+from weave.features.diagnosis.judge.path_verdict import QUALITY
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.features.diagnosis.status import RouterStatus, parse_endpoint
 from weave.features.diagnosis.trace.endpoints import (
+    EndpointKind,
     TraceEndpoint,
     egress_ip_of,
+    endpoint_at,
     find_bridge_endpoint,
     is_external,
     is_group_address,
@@ -71,6 +72,7 @@ from weave.features.diagnosis.trace.endpoints import (
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import TracedFlow
+from weave.labels import pod_key_of
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import HTTP_PROXY, LAN_PROBE
 from weave.system.concurrency import gather
@@ -123,17 +125,13 @@ class ContainerProber:
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> tuple[ProbeResult, list[Finding]]:
         """Send probes from a local endpoint. If they are answered, also test large packets and the path's quality."""
-        source = src.address if is_address(src.user_argument) and dst.overlay_endpoint is not None else None
-        if dst.overlay_endpoint is None and dst.virtual_server is None:  # the address may be in a joined cluster
+        source = src.address if is_address(src.user_argument) and dst.is_on_overlay else None
+        if dst.kind is EndpointKind.EXTERNAL:  # the address may be in a joined cluster
             located = self._components.find_endpoint(dst.address)
             dst = replace(dst, overlay_endpoint=None if located is None else parse_endpoint(located))
         hop_devices, watched = await self._choose_capture_points(status, src, dst)
 
-        is_beyond_host = (
-            dst.overlay_endpoint is None
-            and dst.virtual_server is None
-            and kernel.find_route(dst.address).device != "lo"
-        )
+        is_beyond_host = dst.kind is EndpointKind.EXTERNAL and kernel.find_route(dst.address).device != "lo"
 
         async def send(padding: int = 0) -> ProbeOutcomesAndHops:
             job = partial(
@@ -144,27 +142,26 @@ class ContainerProber:
                 attempts, flow, src, watched, hop_devices, padding=padding, detects_proxy=is_beyond_host
             )
 
-        reverse_path_drops = kernel.read_reverse_path_drop_count() if dst.overlay_endpoint is None else 0
+        reverse_path_drops = kernel.read_reverse_path_drop_count() if not dst.is_on_overlay else 0
         sent = await send()
         names = src.display_name, dst.display_name
         result = _summarise_probes(flow, names, sent.outcomes, sent.hops, src.host if dst.virtual_server else dst.host)
-        if dst.overlay_endpoint is None and dst.virtual_server is None:
+        if dst.kind is EndpointKind.EXTERNAL:
+            if pods := _find_pod_targets(status, sent.outcomes):  # the caller checks the paths to the pods
+                return replace(result, pod_targets=pods), []
             result = replace(result, verdict=_reassess_external_verdict(result.verdict, sent.outcomes))
-        if result.answered_count and dst.virtual_server is None and not result.is_answered_by_http_proxy:
+        if result.answered_count and not dst.is_service and not result.is_answered_by_http_proxy:
             dnat = await self._detect_third_party_dnat(status, src, dst, flow, sent)
             if dnat is not None:  # a target that accepts the connections may be a working proxy
                 is_failing = result.verdict.is_broken and flow.is_explicit_port
-                failure = replace(dnat, severity=BROKEN, evidence=result.verdict.cause)
+                failure = replace(dnat, evidence=result.verdict.cause).qualified(Qualifier.BLOCKS_PATH)
                 result = replace(result, verdict=failure if is_failing else dnat)
-        if not result.answered_count and dst.virtual_server is None:
+        if not result.answered_count and not dst.is_service:
             verdict = await self._explain_loss(status, src, dst, result, sent, reverse_path_drops)
             # With an egress IP, the probes use the gateway of its owner.
             result = replace(result, verdict=verdict if watched else await _check_gateway(verdict, dst.address))
-        if dst.virtual_server is None:
-            statuses = [outcome.status for outcome in sent.outcomes]
-            result = replace(result, verdict=reassess_single_server_verdict(result, statuses, dst.display_name))
         egress: list[Finding] = []
-        if watched is not None and dst.overlay_endpoint is None and not dst.address.is_link_local:
+        if watched is not None and not dst.is_on_overlay and not dst.address.is_link_local:
             entry = _find_conntrack_entry(sent.outcomes)
             if entry is None or entry.server_address == dst.address:  # kube-proxy may DNAT the probes to a pod
                 egress = egress_ip_findings(
@@ -173,13 +170,13 @@ class ContainerProber:
         if flow.protocol == "icmp" and result.verdict.has_code(codes.PROBES_LOST_IN_TUNNEL):  # the pings are one flow
             return result, await self._find_dead_flows(src, dst, source)
         is_ping = flow.protocol == "icmp" and flow.is_explicit_port and result.answered_count
-        if not (is_ping or (flow.protocol == "tcp" and dst.virtual_server is None and result.is_answered)):
+        if not (is_ping or (flow.protocol == "tcp" and not dst.is_service and result.is_answered)):
             return result, egress
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
         mtu = min(filter(None, (status.bridge.mtu, sent.destination_veth_mtu, *map(mtus.get, hop_devices.values()))))
         if is_ping:
             findings = await self._measure_path_quality(src, dst, source, mtu, send)
-            if not findings and dst.overlay_endpoint is not None and mtu == status.bridge.mtu:
+            if not findings and dst.is_on_overlay and mtu == status.bridge.mtu:
                 findings = await self._probe_fragments(src, dst, flow, source, mtu)
             return result, [*egress, *findings]
         mss = min(outcome.mss for outcome in sent.outcomes)
@@ -189,17 +186,17 @@ class ContainerProber:
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint
     ) -> tuple[dict[CapturePoint, str], TraceEndpoint | None]:
         """Return the local interfaces at which probes are counted, and the endpoint whose host also counts them."""
-        if dst.overlay_endpoint is not None and not dst.is_local:
+        if dst.is_on_overlay and not dst.is_local:
             return self._capture_server.devices_by_capture_point(src, is_first=True), dst
         hop_devices = self._reader.bridge_port_by_capture_point(src)
-        if dst.virtual_server is None:  # a service's backends are probed one by one
+        if not dst.is_service:  # a service's backends are probed one by one
             hop_devices[HTTP_PROXY_PORT] = HTTP_PROXY
         if dst.is_local:
             return hop_devices | self._reader.bridge_port_by_capture_point(dst), None
         if await self._bypasses_bridge(src, dst):
             return {}, None
         is_host = dst.address in hosts_by_underlay_ip(status)  # hosts are exempt from egress rules
-        uses_egress_rules = dst.virtual_server is None and is_external(status, dst) and not is_host
+        uses_egress_rules = not dst.is_service and is_external(status, dst) and not is_host
         return hop_devices, _egress_ip_owner(status, src) if uses_egress_rules else None
 
     async def _explain_loss(
@@ -213,13 +210,13 @@ class ContainerProber:
     ) -> Finding:
         """Refine the verdict on unanswered probes with the replies' source, neighbours, rp_filter and conntrack."""
         verdict, flow = probes.verdict, probes.flow_name
-        if verdict.has_code(codes.PROBES_LOST_OUTSIDE) and dst.address.version == 4 and flow.startswith("tcp/"):
+        if verdict.has_code(codes.PROBES_LOST_OUTSIDE) and dst.address.version == 4 and probes.protocol == "tcp":
             count = kernel.read_reverse_path_drop_count() - earlier_reverse_path_drops
             if count >= 2 * probes.sent_count:  # each probe sends two SYNs
                 return codes.REPLIES_FAIL_RP_FILTER.finding(
                     flow=flow, host=src.host, destination=dst.address, count=count
                 )
-        if flow.startswith("udp/") and verdict.subject == PACKETS and is_group_address(dst.address, src):
+        if probes.protocol == "udp" and verdict.subject == PACKETS and is_group_address(dst.address, src):
             member = sent.other_reply_source  # a member replies from its unicast IP, or not at all
             evidence = f"a member replied from {member}" if member else verdict.cause
             return codes.GROUP_NOT_TESTED.finding(address=dst.address, evidence=evidence)
@@ -244,13 +241,8 @@ class ContainerProber:
             entry = _find_conntrack_entry(sent.outcomes)
             if entry is not None and entry.server_address == dst.address and entry.snat_address != entry.client_address:
                 return codes.SNAT_BETWEEN_CONTAINERS.finding(
-                    severity=WARNING if flow.startswith("udp/") else BROKEN,  # a UDP server may ignore the probes
-                    flow=flow,
-                    host=src.host,
-                    source=src.display_name,
-                    address=entry.snat_address,
-                    subnet=src.subnet,
-                )
+                    flow=flow, host=src.host, source=src.display_name, address=entry.snat_address, subnet=src.subnet
+                ).qualified_if(probes.protocol == "udp", Qualifier.UNCONFIRMED)
         return verdict
 
     async def _detect_third_party_dnat(
@@ -298,7 +290,7 @@ class ContainerProber:
         """Measure loss, latency and the path MTU with bursts of pings."""
         quality = await self._measure_ping_burst(src, dst, source, mtu)
         if (
-            dst.overlay_endpoint is None and not quality.large_reply_count
+            not dst.is_on_overlay and not quality.large_reply_count
         ):  # an ICMP error may have reported a smaller path MTU
             path_mtu = await self._reader.run_in_endpoint_netns(src, partial(kernel.path_mtu, dst.address))
             if path_mtu < mtu:
@@ -312,14 +304,8 @@ class ContainerProber:
             else finding
             for finding in findings
         ]
-        if dst.overlay_endpoint is None and quality.has_fragmented_replies:
+        if not dst.is_on_overlay and quality.has_fragmented_replies:
             findings.append(codes.LARGE_REPLIES_FRAGMENTED.finding(target=dst.user_argument, mtu=mtu))
-        is_external_ipv4 = dst.overlay_endpoint is None and dst.address.version == 4
-        if is_external_ipv4 and any(finding.has_code(codes.LARGE_PINGS_LOST) for finding in findings):
-            with suppress(OSError, EnvironmentFailure):  # the loss then stands
-                test = partial(are_large_pings_ignored, source, dst.address, mtu - HEADERS[4])
-                if await self._reader.run_in_endpoint_netns(src, test):
-                    findings.append(codes.LARGE_PINGS_IGNORED.finding(target=dst.user_argument))
         return findings or await self._find_dead_flows(src, dst, source)
 
     async def _probe_fragments(
@@ -339,7 +325,7 @@ class ContainerProber:
 
     async def _find_dead_flows(self, src: TraceEndpoint, dst: TraceEndpoint, source: IPAddress | None) -> list[Finding]:
         """Return a warning if the path to an IPv4 address on another host drops only some flows."""
-        if dst.overlay_endpoint is None or dst.is_local or dst.address.version == 6:
+        if not dst.is_on_overlay or dst.is_local or dst.address.version == 6:
             return []
         try:
             replies = await self._reader.run_in_endpoint_netns(
@@ -360,8 +346,7 @@ class ContainerProber:
         if test is SegmentTest.UNANSWERED:
             return []
         if fault := _segment_test_finding(test, flow, (src.display_name, dst.display_name), size):
-            recovers = await self._reader.run_in_endpoint_netns(src, kernel.is_tcp_mtu_probing_enabled)
-            return [replace(fault, subject=SIZE, severity=WARNING if recovers else fault.severity)]
+            return [replace(fault, subject=SIZE)]
         if 0 < mss < mtu - TCP_OVERHEAD[dst.address.version]:
             return [codes.SEGMENTS_CLAMPED.finding(flow=flow.display_name, size=size)]
         return [codes.LARGE_SEGMENTS_OK.finding(flow=flow.display_name, size=size)]
@@ -398,7 +383,7 @@ class ContainerProber:
             route = kernel.find_route(EXTERNAL[dst.address.version])
         if route.source is None or route.device == "lo" or (ingress.is_host and route.gateway and not is_overlay):
             return None
-        if flow.should_resolve_dns_name:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
+        if flow.runs_extra_tests:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
             try:
                 await trio.to_thread.run_sync(
                     partial(run_command, "ip", "neighbour", "flush", "to", str(dst.address), must_finish=True)
@@ -435,7 +420,7 @@ class ContainerProber:
                 )
                 fault = confirm_vip_fault_by_arp(fault, flow.display_name, host, ingress.host, neighbours)
             packets = replace(packets, verdict=fault)
-        elif size and packets.answered_count and flow.should_resolve_dns_name and not is_overlay:
+        elif size and packets.answered_count and flow.runs_extra_tests and not is_overlay:
             test = await trio.to_thread.run_sync(
                 probe_large_segments, route.source, dst.address, flow.port, size, LAN_PROBE
             )
@@ -510,12 +495,12 @@ async def _explain_large_ping_loss(
     send_padded: Callable[[int], Awaitable[ProbeOutcomesAndHops]],
 ) -> Finding:
     """Find out whether the replies are lost, which TCP probes do not test, or an external server filters by size."""
-    sizes = [mtu] if dst.overlay_endpoint is not None else [mtu, min(mtu, SMALLEST_PATH_MTU)]
+    sizes = [mtu] if dst.is_on_overlay else [mtu, min(mtu, SMALLEST_PATH_MTU)]
     runs = await gather(send_padded, [size - HEADERS[dst.address.version] for size in sizes])
     large, smallest = runs[0], runs[-1]
     if large.hops and large.hops[-1].reply_count and not any(outcome.status for outcome in large.outcomes):
         return codes.LARGE_REPLIES_LOST.finding(destination=dst.display_name, source=src.display_name)
-    if dst.overlay_endpoint is None and not any(outcome.status == ANSWERED for outcome in smallest.outcomes):
+    if not dst.is_on_overlay and not any(outcome.status == ANSWERED for outcome in smallest.outcomes):
         return codes.LARGE_REPLIES_NOT_TESTED.finding(target=dst.user_argument, evidence=loss.evidence)
     return loss
 
@@ -533,6 +518,16 @@ def _reassess_external_verdict(verdict: Finding, outcomes: Sequence[ProbeOutcome
     if not (has_passed and verdict.has_code(codes.PROBES_PARTLY_LOST, codes.CONNECTION_REFUSED)):
         return verdict
     return explain_partial_external_failure(verdict, snat_ports(has_passed=True), snat_ports(has_passed=False))
+
+
+def _find_pod_targets(status: RouterStatus, outcomes: Sequence[ProbeOutcome]) -> list[NatTarget]:
+    """Return the pods and ports to which this host has DNATed probes, according to conntrack."""
+    targets = dict.fromkeys(filter(None, (find_dnat_target([outcome.five_tuple]) for outcome in outcomes)))
+    return [
+        (address, port)
+        for address, port in targets
+        if port and (endpoint := endpoint_at(status, address).overlay_endpoint) and pod_key_of(endpoint.labels)
+    ]
 
 
 def _find_conntrack_entry(outcomes: Sequence[ProbeOutcome]) -> NatEntry | None:

@@ -3,8 +3,11 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from weave.addresses import IPAddress
+from weave.api import codes
 from weave.api.check import (
     CheckReport,
+    FindingReport,
     HopKind,
     PathCheckReport,
     ProbeResultReport,
@@ -12,7 +15,8 @@ from weave.api.check import (
     build_verdict,
     finding_to_json,
 )
-from weave.api.findings import OK, Finding
+from weave.api.findings import Finding
+from weave.api.severity import OK, deciding_rule
 from weave.api.trace import DIRECTIONS, TraceReport, step_to_json
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 
@@ -66,11 +70,18 @@ class ProbeResult:
     rtt_ms: float | None
     hops: Sequence[HopPacketCounts]
     verdict: Finding
+    pod_targets: Sequence[tuple[IPAddress, int]] = ()
+    """The pods and ports to which the sender's host has DNATed the probes, as kube-proxy does for a ClusterIP."""
+
+    @property
+    def protocol(self) -> str:
+        """Return the protocol of the flow. Routers exchange it as a part of the flow's name."""
+        return self.flow_name.partition("/")[0]
 
     @property
     def is_answered(self) -> bool:
         """Return whether the probes were answered and passed. SCTP is probed only with ICMP, so it never counts."""
-        return bool(self.answered_count) and self.verdict.severity == OK and self.flow_name.partition("/")[0] != "sctp"
+        return bool(self.answered_count) and self.verdict.severity == OK and self.protocol != "sctp"
 
     @property
     def is_answered_by_http_proxy(self) -> bool:
@@ -146,7 +157,7 @@ def check_result_to_json(result: CheckResult) -> CheckReport:
     """Render the result of a check for the API."""
     return {
         "Verdict": _verdict_to_json(result),
-        "Findings": [*map(finding_to_json, result.findings)],
+        "Findings": [*map(_judged_finding_to_json, result.findings)],
         "Hosts": list(result.checked_hosts),
         "Silent": list(result.unresponsive_hosts),
         "Summary": result.summary,
@@ -154,8 +165,18 @@ def check_result_to_json(result: CheckResult) -> CheckReport:
     }
 
 
+def _judged_finding_to_json(finding: Finding) -> FindingReport:
+    rule = deciding_rule(finding.qualifiers)
+    return {
+        **finding_to_json(finding),
+        "Basis": codes.basis_of(finding),
+        "Rule": "" if rule is None else rule.qualifier,
+        "ExplainedBy": finding.explained_by,
+    }
+
+
 def _verdict_to_json(result: CheckResult) -> VerdictReport:
-    severities = [finding.severity for finding in result.findings]
+    severities = [finding.severity for finding in result.findings if not finding.explained_by]
     verdict = build_verdict(severities, result.checked_hosts, result.unresponsive_hosts, result.summary)
     if result.errors and result.path_results:
         verdict["Text"] = result.summary if result.has_failed_path else f"{result.summary}, with {verdict['Text']}"

@@ -24,14 +24,17 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Flows, NetworkChecker
 from weave.features.diagnosis.host_check import HostChecker
+from weave.features.diagnosis.judge.verdict import judge
+from weave.features.diagnosis.observations import Observations
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
-from weave.features.diagnosis.results import CheckResult, check_result_to_json, trace_to_json
+from weave.features.diagnosis.recording import observations_to_json
+from weave.features.diagnosis.results import check_result_to_json, trace_to_json
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import flow_with_target_port, parse_flow
 from weave.features.diagnosis.trace.policy import NpcClient
-from weave.features.diagnosis.trace.published import PublishedPortTracer, conclude_without_probes
+from weave.features.diagnosis.trace.published import PublishedPortTracer, observe_without_probes
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.foreign_interfaces import ForeignInterface
 from weave.mesh.service import MeshService
@@ -123,15 +126,24 @@ class DiagnosisService:
         )
 
     async def check(
-        self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
+        self,
+        source: str | None,
+        destination: str | None,
+        port: str | None,
+        *,
+        repair: bool = True,
+        record: bool = False,
     ) -> CheckReport:
-        """Check all hosts, or the path between two endpoints."""
-        result = await self._run_check(source, destination, port, repair=repair)
-        known = codes.finding_types_by_code()  # the codes of newer routers must not add labels without a limit
+        """Check all hosts, or the path between two endpoints. With `record`, include the observations."""
+        observations = await self._observe(source, destination, port, repair=repair)
+        result = judge(observations)
+        # The codes of newer routers must not add labels without a limit.
+        known = {*codes.finding_types_by_code(), *codes.RETIRED_CODES}
         self._finding_counts.update(
             (finding.code if finding.code in known else UNCLASSIFIED, finding.severity) for finding in result.findings
         )
-        return check_result_to_json(result)
+        report = check_result_to_json(result)
+        return {**report, "Observations": observations_to_json(observations)} if record else report
 
     def metrics(self) -> list[Sample]:
         """Return the number of findings that checks on this host have reported, by code and severity."""
@@ -146,21 +158,21 @@ class DiagnosisService:
             for (code, severity), count in sorted(self._finding_counts.items())
         ]
 
-    async def _run_check(
+    async def _observe(
         self, source: str | None, destination: str | None, port: str | None, *, repair: bool
-    ) -> CheckResult:
+    ) -> Observations:
         self._cached_status.invalidate()
         if source is None and destination is None:
-            return await self.checker.check_all_hosts()
+            return await self.checker.observe_network()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         destination, port = split_destination(destination, port)
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         flow = replace(parse_flow(port), should_repair_datapath=repair)
         published = await self._published_tracer.trace(self._cached_status(), source, destination, flow)
-        if published is not None and (result := conclude_without_probes(published)) is not None:
-            return result
-        return await self.checker.check_connectivity(source, destination, flow)
+        if published is not None and (observed := observe_without_probes(published)) is not None:
+            return observed
+        return await self.checker.observe_connection(source, destination, flow)
 
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""

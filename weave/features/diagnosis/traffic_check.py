@@ -5,9 +5,9 @@ address, a connection that a gateway has expired, or a source address that weave
 while an application works if a filter treats the two differently.
 """
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 
@@ -50,18 +50,6 @@ NEW_CONNECTION_S = 1.2
 """How long a check waits for an application that uses a server to open another connection."""
 
 
-@dataclass(slots=True)
-class _ContainerHistory:
-    """What earlier checks have seen in one container."""
-
-    counters: CounterHistory = field(default_factory=CounterHistory)
-    sent_datagram_count: int = 0
-    """The number of UDP datagrams that the container had sent at the end of the router's last DNS lookup."""
-    running_lookups: int = 0
-    has_sent_datagrams: bool = False
-    """The count has changed between the router's lookups."""
-
-
 class TrafficChecker:
     """Finds failures of real traffic in the network namespaces of local endpoints."""
 
@@ -70,7 +58,7 @@ class TrafficChecker:
         self._components = components
         self._forwarded_by_port: dict[str, tuple[int, float]] = {}
         """The count of forwarded packets of each container that forwards, and when a check first saw that count."""
-        self._history_by_netns: dict[tuple[Path, str], _ContainerHistory] = {}
+        self._history_by_netns: dict[tuple[Path, str], CounterHistory] = {}
         """The histories by the path of the network namespace and the bridge port."""
         self._host_counters = CounterHistory()
 
@@ -92,7 +80,7 @@ class TrafficChecker:
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> list[Finding]:
         """Return the warnings about the traffic of `src`, whose probes of `flow` to `dst` have just been answered."""
-        checks_source = flow.should_resolve_dns_name and not src.is_host  # once per check
+        checks_source = flow.runs_extra_tests and not src.is_host  # once per check
         connections = await self._read_connections(src) if checks_source or flow.protocol == "tcp" else ()
         findings = []
         if flow.protocol == "tcp":
@@ -104,13 +92,15 @@ class TrafficChecker:
     async def check_drop_counters(self, container: TraceEndpoint) -> list[Finding]:
         """Return the warnings about the packets that the kernel has dropped in a local container."""
         try:
-            history = self._history_of(container)
+            key = self._reader.netns_path_of(container), self._reader.bridge_port_of(container)
             counts = await self._reader.run_in_endpoint_netns(container, kernel.read_counters)
         except WeaveError:  # other findings report a missing network namespace
             return []
         sample = CounterSample.of(counts, trio.current_time())
-        history.counters = history.counters.with_sample(sample)
-        return drop_counter_findings(container.display_name, CONTAINER_DROP_COUNTERS, sample, history.counters.baseline)
+        history = self._history_by_netns[key] = self._history_by_netns.pop(key, CounterHistory()).with_sample(sample)
+        if len(self._history_by_netns) > MAX_HISTORIES:
+            del self._history_by_netns[next(iter(self._history_by_netns))]  # the least recently used
+        return drop_counter_findings(container.display_name, CONTAINER_DROP_COUNTERS, sample, history.baseline)
 
     async def reassess_lost_probes(
         self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, probes: ProbeResult
@@ -136,37 +126,6 @@ class TrafficChecker:
                     )
                     return replace(probes, verdict=verdict)
         return probes
-
-    @asynccontextmanager
-    async def excluding_own_queries(self, src: TraceEndpoint) -> AsyncIterator[None]:
-        """Keep the DNS queries that the router sends from `src` in this context out of `may_resolve_names`."""
-        if src.is_host:
-            yield
-            return
-        history = self._history_of(src)
-        read = partial(self._reader.run_in_endpoint_netns, src, traffic.read_sent_datagram_count)
-        is_first = not history.running_lookups
-        history.running_lookups += 1
-        try:
-            if is_first and await read() != history.sent_datagram_count:
-                history.has_sent_datagrams = True
-            yield
-            history.sent_datagram_count = await read()
-        finally:
-            history.running_lookups -= 1
-
-    def may_resolve_names(self, container: TraceEndpoint) -> bool:
-        """Return whether a container had sent a UDP datagram before the router's last DNS lookup in it."""
-        return self._history_of(container).has_sent_datagrams
-
-    def _history_of(self, container: TraceEndpoint) -> _ContainerHistory:
-        """Return the history of a container. Raise `WeaveError` if its network namespace is unknown."""
-        key = self._reader.netns_path_of(container), self._reader.bridge_port_of(container)
-        history = self._history_by_netns.pop(key, None) or _ContainerHistory()
-        self._history_by_netns[key] = history
-        if len(self._history_by_netns) > MAX_HISTORIES:
-            del self._history_by_netns[next(iter(self._history_by_netns))]  # the least recently used
-        return history
 
     async def _check_source(
         self, status: RouterStatus, src: TraceEndpoint, connections: Sequence[WaitingConnection]

@@ -21,6 +21,7 @@ from weave.features.load_balancers.spec import (
     NodeStates,
     build_backend_pools,
     parse_service,
+    pending_service_findings,
     vip_requests,
     virtual_servers,
 )
@@ -73,6 +74,7 @@ class LoadBalancerServiceTracker:
             name="Kubernetes load balancers",
             restore_state=self.load_stored_services,
             on_peers_changed=lambda _reachable: self._update_pools_and_vips(),
+            check_only_findings=lambda: pending_service_findings(self._services.values()),
             virtual_servers=lambda: virtual_servers(self._services.values()),
         )
 

@@ -10,6 +10,8 @@ from ipaddress import collapse_addresses
 from itertools import product
 
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
+from weave.api import codes
+from weave.api.findings import Finding
 from weave.api.vip import VipOwnerPolicy
 from weave.api.virtual_servers import VirtualServer
 from weave.cni.reading import JsonFields, invalid_config_error
@@ -132,6 +134,13 @@ def vip_requests(services: Iterable[LoadBalancerService], nodes: Mapping[PeerNam
             owner_policy=VipOwnerPolicy(excluded_hosts=excluded),
         )
     return requests
+
+
+def pending_service_findings(services: Iterable[LoadBalancerService]) -> Iterator[Finding]:
+    """Yield a warning for each service that has no external IP."""
+    for key in sorted(service.name for service in services if not service.addresses):
+        namespace, _, name = key.partition("/")
+        yield codes.LOAD_BALANCER_PENDING.finding(service=key, namespace=namespace, name=name)
 
 
 def virtual_servers(services: Iterable[LoadBalancerService]) -> Iterator[VirtualServer]:

@@ -20,10 +20,11 @@ from weave.api import codes
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict
-from weave.api.findings import WARNING, Finding
+from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ANY, ServiceReport, ServiceSpec, duplicate_service_warnings
+from weave.api.severity import Qualifier
 from weave.api.text.ids import short_id
 from weave.config.settings import Settings
 from weave.controllers.component import Component
@@ -655,7 +656,7 @@ class ServiceController:
     def _warnings(self) -> Iterable[Finding]:
         reports = self.reports()
         yield from (
-            codes.SERVICE_FAULT.finding(severity=WARNING, message=conflict)
+            codes.SERVICE_FAULT.finding(message=conflict).qualified(Qualifier.DEGRADED)
             for conflict in duplicate_service_warnings(reports)
         )
         yield from (conflict.to_finding() for conflict in self._external_ip_controller.port_conflicts())

@@ -2,13 +2,13 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import replace
 
 from weave.addresses import IPAddress, ip_address, ip_interface
 from weave.api import codes
-from weave.api.findings import BROKEN, Finding
+from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.services import BackendReport, ServiceReport, parse_port, parse_selector_labels, service_add_command
+from weave.api.severity import Qualifier
 from weave.api.text.hosts import EXPOSE
 from weave.api.virtual_servers import VirtualServer
 from weave.features.services.port_conflicts import PortConflict
@@ -61,7 +61,7 @@ def explain_failure(
         if not healthy:
             rows = _backends_of(service, destination)
             finding = _backends_down_finding({**service, "Backends": rows}) if rows else _no_backends_finding(service)
-            yield replace(finding, severity=BROKEN)
+            yield finding.qualified(Qualifier.BLOCKS_PATH)
         elif client is None or (client["ContainerID"] == EXPOSE and str(destination) not in service["Addresses"]):
             continue  # a host DNATs an external IP to the backends of all subnets
         elif client["Peer"] in outdated:

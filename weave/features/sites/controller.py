@@ -17,8 +17,9 @@ from weave.addresses import IPAddress, ip_address, is_address
 from weave.api import codes
 from weave.api.check import finding_to_json
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import NOTE, THIS_HOST, Finding
+from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import ServiceReport
+from weave.api.severity import NOTE
 from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
 from weave.controllers.component import Component
 from weave.controllers.replicated import COMPACT_INTERVAL_S

@@ -19,11 +19,10 @@ from math import ceil
 import trio
 
 from weave.addresses import IPAddress
-from weave.api import codes
 from weave.api.errors import Conflict
 from weave.api.presence import HostState
 from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.vip import VipReport, invalid_vip_error, unowned_vip_warnings
+from weave.api.vip import VipReport, invalid_vip_error, unowned_vip_findings
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
@@ -141,7 +140,7 @@ class VipController:
             on_graceful_shutdown=self.shut_down,
             gossip_handlers={CHANNEL: self._claims.receive},
             message_handlers={CHANNEL: rpc.receive_message},
-            warnings=codes.VIP_FAULT.make_warnings_callback(self._warnings),
+            warnings=lambda: unowned_vip_findings(self.vip_reports()),
             metrics=self._metrics,
             explain_unreachable=lambda client, address: (
                 () if client else explain_ownerless_vip(self.vip_reports(), address)
@@ -356,9 +355,6 @@ class VipController:
 
     def _nickname(self, peer: PeerName) -> str:
         return self._mesh.core.nicknames().get(peer) or peer
-
-    def _warnings(self) -> Iterable[str]:
-        return unowned_vip_warnings(self.vip_reports())
 
     def _metrics(self) -> Iterable[Metric]:
         yield Sample("weave_host_drained", "Whether this host is drained.", SampleKind.GAUGE, self._is_drained)

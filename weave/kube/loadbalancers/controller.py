@@ -21,7 +21,7 @@ from weave.kube.events import EventRecorder
 from weave.kube.informer import Informer, ObjectUpdate
 from weave.kube.loadbalancers.allocator import ExternalIpAllocator, keep_if_load_balancer
 from weave.kube.loadbalancers.assignment import protected_addresses
-from weave.kube.loadbalancers.destinations import load_balancer_services_json
+from weave.kube.loadbalancers.destinations import load_balancer_services_json, pending_services_json
 from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, read_slice
 from weave.kube.loadbalancers.requests import status_addresses
 from weave.kube.loadbalancers.statuses import announced_event, not_announced_event
@@ -157,6 +157,7 @@ class LoadBalancerController:
             options.pod_ranges,
             self._protected_addresses or (),
         )
+        documents |= pending_services_json(services, options.external_ip_pools)
         exclusion = {"excluded": [options.node]} if self._is_local_node_excluded else {}
         return {key: {**document, **exclusion} for key, document in documents.items()}
 

@@ -9,6 +9,8 @@ announce the IPs. The optional key `excluded` names the local node if that node 
 The optional key `sources` has the `loadBalancerSourceRanges` of a service. Backends outside the pod network have
 `"host": true`. A service with `sources` or host backends lists its ports in `extended_ports`. An older router ignores
 that key and leaves the service to kube-proxy, so the source ranges still apply.
+
+A pending service has no addresses and no ports. The router only reports it in `weave check`.
 """
 
 import json
@@ -54,6 +56,16 @@ def load_balancer_services_json(
             for address in addresses:
                 used[address].update(map(parse_service_port, _non_conflicting_ports(service, taken)))
     return documents
+
+
+def pending_services_json(services: Mapping[str, Object], pool_config: PoolConfig) -> dict[str, Document]:
+    """Return a document for each service that waits for an external IP from weave."""
+    return {
+        key: {"service": key, "addresses": [], "nodes": [], "ports": []}
+        for key, service in services.items()
+        if is_weave_load_balancer(service, is_default_class=pool_config.is_default_class)
+        and not status_addresses(service)
+    }
 
 
 def _non_conflicting_ports(service: Object, taken: Collection[Port]) -> list[Object]:

@@ -243,6 +243,10 @@ class DialPlanner:
         for known in (self._targets.get(key or ""), self._discovery.find_neighbour(peer)):
             if known is not None:
                 known.on_connect(peer)
+        for configured in self._targets.values():
+            is_same_host = configured.peer == peer or host_of(configured.dial_address) == host_of(address)
+            if is_same_host and not (outbound or configured.has_permanent_failure):
+                configured.last_failure = None  # it must not be taken for the cause of a later outage
         self._schedule_replan(now)
 
     def on_disconnect(self, connection_id: int, reason: ConnectionFailure, now: float) -> None:

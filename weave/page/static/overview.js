@@ -5,7 +5,7 @@ import { byName, moment, number, plural } from "./format.js";
 import { connections, data, hostState, hosts, serviceState, summarise } from "./model.js";
 import { href, searched, viewHref } from "./route.js";
 import { plainTable } from "./table.js";
-import { badge, finding, hint, pairLink, section } from "./widgets.js";
+import { badge, finding, hint, pairLink, rootCauses, section } from "./widgets.js";
 
 const MAX_DENIALS = 4;
 const MAX_FINDINGS = 50;
@@ -15,7 +15,7 @@ export function networkVerdict() {
   if (data.failure) return ["bad", "Disconnected", `No updates from the router: ${data.failure}.`];
   if (!data.report) return ["quiet", "Connecting…", ""];
   const { Verdict, Findings = [], Summary = "", Error: error } = data.check ?? {};
-  const count = (/** @type {string} */ state) => Findings.filter((found) => found.State === state).length;
+  const count = (/** @type {string} */ state) => rootCauses(Findings).filter((found) => found.State === state).length;
   const down = data.report.Unreachable;
   const who = down.length === 1 ? `Host ${down[0]} is` : `${down.length} hosts are`;
   const outage = down.length ? `${who} not reachable from ${data.report.Host}.` : "";
@@ -38,7 +38,7 @@ export function overviewView(report) {
   const denied = connections().filter((row) => row.denied);
   const denials = summarise(denied, (end) => end.group);
   // The list of denied connections replaces the check's note about them.
-  const findings = (data.check?.Findings ?? []).filter(
+  const findings = rootCauses(data.check?.Findings ?? []).filter(
     (found) => !(found.Subject === "policy" && found.State === "note"),
   );
   const heading = title === "Healthy" ? "The network is healthy" : title;

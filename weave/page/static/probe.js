@@ -5,7 +5,7 @@ import { plural } from "./format.js";
 import { data } from "./model.js";
 import { redraw } from "./route.js";
 import { query } from "./router.js";
-import { badge, finding, hint, prose, section } from "./widgets.js";
+import { badge, finding, hint, prose, rootCauses, section } from "./widgets.js";
 
 const MAX_SUGGESTIONS = 20;
 /** @type {Record<"ok" | "doubt" | "broken", [Tone, string]>} */
@@ -132,7 +132,7 @@ function result({ Verdict, Findings = [], Paths = [], Error: error = "" }) {
       h(
         "ul",
         { class: "findings" },
-        Findings.map((found) => finding({ ...found, Seen: withNames(found.Seen) })),
+        rootCauses(Findings).map((found) => finding({ ...found, Seen: withNames(found.Seen) })),
       ),
   ];
 }

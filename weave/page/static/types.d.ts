@@ -127,6 +127,8 @@ interface Finding {
   Remedy: string;
   Command: string;
   Seen: string;
+  ExplainedBy?: string;
+  Breakdown?: { Summary: string; Hosts: Record<string, string> };
 }
 
 interface Probes {

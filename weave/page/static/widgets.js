@@ -69,12 +69,19 @@ export function prose(text) {
   return text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 }
 
+/** Return the findings that no other finding explains. @param {Finding[]} findings */
+export function rootCauses(findings) {
+  return findings.filter((found) => !found.ExplainedBy);
+}
+
 /** Return a finding of `weave check` with its fix. @param {Finding} found */
 export function finding(found) {
   const [tone, label] = SEVERITIES[found.State];
   const [, before, quoted] = (!found.Command && /^(.*)`([^`]+)`$/.exec(found.Remedy)) || [];
   const [remedy, fix] = quoted ? [before ?? "", quoted] : [found.Remedy, found.Command];
   const place = found.Host ? ` on ${found.Host}` : "";
+  const cause = found.Breakdown?.Summary ?? found.Cause;
+  const hosts = Object.entries(found.Breakdown?.Hosts ?? {});
   // The advice about an unreachable peer concerns that peer. Only the command runs on the host of the finding.
   const isAboutPeer = found.Subject === "mesh" && (!fix || remedy.endsWith("run"));
   const fixLabel = `${found.State === "note" ? "Hint" : "Fix"}${isAboutPeer ? "" : place}: `;
@@ -87,9 +94,10 @@ export function finding(found) {
       { class: "cause" },
       badge(tone, label),
       " ",
-      prose(found.Cause.replace(/^(?=(the|this|no|a|an|all) )./, (first) => first.toUpperCase())),
+      prose(cause.replace(/^(?=(the|this|no|a|an|all) )./, (first) => first.toUpperCase())),
     ),
-    found.Seen && hint("Seen: ", prose(found.Seen)),
+    hosts.map(([host, text]) => h("p", {}, h("b", {}, `${host}: `), prose(text))),
+    found.Seen && hint("Evidence: ", prose(found.Seen)),
     (remedy || fix) && h("p", {}, h("b", {}, fixLabel), prose(advice)),
     fix && command(fix),
   );

@@ -49,6 +49,24 @@ def test_an_archive_has_the_files_of_each_host(router: FakeControl, run: Run, tm
     assert "choose another file" in run("check", "--save", str(path)).stderr
 
 
+def test_an_archive_is_judged_again_without_a_router(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WEAVE_SOCKET", str(tmp_path / "weave.sock"))
+    path = tmp_path / "report.tar.gz"
+    run("check", "--save", str(path))
+    with tarfile.open(path) as archive:
+        saved = archive.extractfile("weave-check/check.txt")
+        assert saved is not None
+        replayed = run("check", "--replay", str(path))
+        assert (replayed.exit_code, replayed.stdout) == (1, saved.read().decode())
+
+
+def test_an_archive_without_observations_cannot_be_replayed(router: FakeControl, run: Run, tmp_path: Path) -> None:
+    path = tmp_path / "report.tar.gz"
+    assert "cannot read the support bundle" in run("check", "--replay", str(path)).stderr
+    run("check", "--save", str(path))
+    assert "has no observations" in run("check", "--replay", str(path)).stderr
+
+
 def test_a_missing_router_is_reported(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WEAVE_SOCKET", str(tmp_path / "weave.sock"))
     result = run("check")

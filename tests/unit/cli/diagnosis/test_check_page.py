@@ -3,11 +3,12 @@
 from dataclasses import replace
 
 from tests.unit.features.diagnosis.builders import check_report
-from tests.unit.features.diagnosis.test_conclusion import DROP, SHUT, path
+from tests.unit.features.diagnosis.test_conclusion import DROP, OPEN, SHUT, path
 from weave.api import codes
+from weave.api.findings import Breakdown
 from weave.cli.diagnosis.check_page import render_page
 from weave.cli.tables import Terminal
-from weave.features.diagnosis.conclusion.check_result import build_check_result
+from weave.features.diagnosis.judge.check_result import build_check_result
 from weave.features.diagnosis.results import check_result_to_json
 
 SCREEN = Terminal(80, False)
@@ -16,10 +17,9 @@ SCREEN = Terminal(80, False)
 def test_a_finding_has_a_verdict_with_its_code_and_shows_its_command_once() -> None:
     finding = codes.PROCESS_STOPPED.finding("h2", name="router", pid=7)
     assert render_page(check_report([finding], hosts=["h2"], unresponsive=(), summary=""), SCREEN).splitlines() == [
-        "BROKEN[process-stopped] router on h2",
-        "  cause:     the router process 7 is stopped (state T), for example by SIGSTOP",
-        "  fix:       the command below resumes it",
-        "  on h2:     kill -CONT 7",
+        "BROKEN[process-stopped] on h2: the router process 7 is stopped (state T), for example by SIGSTOP",
+        "  fix:    the command below resumes it",
+        "  on h2:  kill -CONT 7",
     ]
 
 
@@ -27,9 +27,41 @@ def test_the_evidence_of_a_broken_path_is_shown_once() -> None:
     page = render_page(
         check_result_to_json(build_check_result([path(SHUT, cause=replace(DROP, code="firewall-drops"))])), SCREEN
     )
-    assert page.splitlines()[:3] == [
-        "BROKEN[firewall-drops] c1 does not reach c3 (10.40.0.1)",
-        "  cause:     a rule drops tcp/5432",
+    assert page.splitlines()[:2] == [
+        "BROKEN[firewall-drops] c1 does not reach c3 (10.40.0.1): a rule drops tcp/5432",
         "  evidence:  tcp/5432: 0 answered",
     ]
     assert page.count("0 answered") == 1
+
+
+def test_a_healthy_check_is_one_line_that_says_what_was_not_tested() -> None:
+    notes = [
+        codes.LINK_BEHIND_NAT.finding("h1", peer="h2"),
+        codes.EXTERNAL_PATH_NOT_TESTED.finding(addresses="203.0.113.80"),
+    ]
+    assert render_page(check_report(notes, hosts=["h1"], summary="1 host"), SCREEN) == (
+        "ok 1 host; the route from external clients to 203.0.113.80 was not tested\n"
+    )
+    healthy = check_result_to_json(build_check_result([path(OPEN)]))
+    assert render_page(healthy, SCREEN) == "ok c1 reaches c3 (10.40.0.1)\n"
+    assert "tcp/5432: 3 answered" in render_page(healthy, SCREEN, is_verbose=True)
+
+
+def test_symptoms_and_milder_findings_need_verbose() -> None:
+    symptom = replace(codes.PEER_UNREACHABLE.finding("h1", peer="h2"), explained_by="npc-stopped")
+    report = check_report([codes.NPC_STOPPED.finding("h1"), symptom, codes.HOST_DRAINED.finding("h1")], hosts=["h1"])
+    assert render_page(report, SCREEN).splitlines()[1:] == [
+        "  fix:  start weave-npc",
+        "--verbose shows 2 more findings",
+    ]
+    assert "caused by:  npc-stopped" in render_page(report, SCREEN, is_verbose=True)
+
+
+def test_a_cause_that_differs_between_hosts_has_one_line_for_each_host() -> None:
+    breakdown = Breakdown("no host can own the VIP", (("h1", "drained"), ("h2", "no carrier")))
+    fault = replace(codes.VIP_FAULT.finding("h1", message="one long sentence"), breakdown=breakdown)
+    assert render_page(check_report([fault], hosts=["h1"]), SCREEN).splitlines() == [
+        "BROKEN[vip-fault] on h1: no host can own the VIP",
+        "  h1:  drained",
+        "  h2:  no carrier",
+    ]

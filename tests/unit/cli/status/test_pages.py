@@ -34,7 +34,13 @@ def test_a_partitioned_host_is_not_shown_as_healthy() -> None:
     text = render_page(state, None, PLAIN)
     assert text.startswith("h1: 1 problem, 0 of 1 other host connected")
     assert "unreachable  -" in text
-    assert "BROKEN mesh on h1: this host cannot reach any peer" in text
+    assert "BROKEN mesh on h1: h2 may be off" in text
+
+
+def test_the_overview_is_not_ok_while_a_drained_host_is_down() -> None:
+    state = mesh()
+    state["Router"]["Peers"][0]["Reachable"] = False
+    assert render_page({**state, "Drained": ["h2"]}, None, PLAIN).startswith("h1: 1 host unreachable, 0 of 1")
 
 
 def test_the_overview_names_the_components_without_their_c_library() -> None:

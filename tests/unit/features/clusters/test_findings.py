@@ -12,7 +12,7 @@ from weave.controllers.lww import VersionedValue
 from weave.features.clusters.findings import ClusterHealth, explain_isolated_client_subnet
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster
 from weave.features.clusters.state import ClusterState
-from weave.features.diagnosis.findings.verdict import merge_findings
+from weave.features.diagnosis.judge.causes import merge_findings
 from weave.names import PeerName
 
 WEST, EAST, TWIN = map(decode_cluster, ("west 10.32.0.0/13", "east 10.40.0.0/14", "twin 10.40.0.0/13"))

@@ -14,29 +14,23 @@ from weave.addresses import ip_address
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import Finding
+from weave.api.severity import Qualifier
 from weave.api.text.check import format_probe_results
 from weave.api.virtual_servers import VirtualServer
-from weave.features.diagnosis.conclusion.check_result import (
-    build_check_result,
-    combine_ip_versions,
-    report_first_attempt,
-)
-from weave.features.diagnosis.conclusion.path_findings import partly_tested_warnings, untested_request_warnings
-from weave.features.diagnosis.conclusion.path_verdict import are_only_refused
-from weave.features.diagnosis.conclusion.reassessment import (
+from weave.features.diagnosis.facts import GatewayArpReplies
+from weave.features.diagnosis.findings.packets import SIZE, explain_partial_external_failure
+from weave.features.diagnosis.findings.underlay import add_gateway_fault
+from weave.features.diagnosis.judge.addresses import DROPS_INSIDE_WEAVE, first_unintended_path_fault
+from weave.features.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
+from weave.features.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
+from weave.features.diagnosis.judge.path_verdict import are_only_refused
+from weave.features.diagnosis.judge.reassessment import (
     add_bgp_outage,
     has_unexplained_loss,
     reassess_check_without_port,
     reassess_indirect_probes,
     reassess_ping_findings,
 )
-from weave.features.diagnosis.facts import GatewayArpReplies
-from weave.features.diagnosis.findings.packets import (
-    SIZE,
-    explain_partial_external_failure,
-    reassess_single_server_verdict,
-)
-from weave.features.diagnosis.findings.underlay import add_gateway_fault
 from weave.features.diagnosis.lan_check import reassess_loss_before_owner, unevaluated_policy_warnings
 from weave.features.diagnosis.results import (
     HTTP_PROXY_PORT,
@@ -52,7 +46,6 @@ from weave.features.diagnosis.results import (
 from weave.features.diagnosis.status import Endpoint
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.path import TracedFlow
-from weave.features.diagnosis.vip_check import DROPS_INSIDE_WEAVE, first_unintended_path_fault
 
 C1 = TraceEndpoint("c1", ip_address("10.32.0.9"), Endpoint("c0ffee", "ethwe", "", (), ME, "h1", True, {}))
 C3 = TraceEndpoint("c3", ip_address("10.40.0.1"), Endpoint("beef", "eth0", "", (), YOU, "h2", False, {}))
@@ -293,7 +286,7 @@ def test_packets_that_were_lost_at_the_same_place_are_shown_once() -> None:
 
 
 LARGE_PINGS = codes.LARGE_PINGS_LOST.finding(pair="c1 and c3", answered="60 of 60", large=101, subject="quality")
-IGNORED = codes.LARGE_PINGS_IGNORED.finding(target="c3")
+
 CLAMPED = codes.SEGMENTS_CLAMPED.finding(flow="tcp/5432", size=1300)
 
 
@@ -301,20 +294,12 @@ CLAMPED = codes.SEGMENTS_CLAMPED.finding(flow="tcp/5432", size=1300)
     ("peer", "sizes", "expected"),
     [
         ("", (LARGE_PASS,), [("mtu-black-hole", "broken")]),
-        ("", (LARGE_PASS, IGNORED), [("large-replies-not-tested", "doubt")]),
-        ("", (IGNORED,), [("mtu-black-hole", "broken")]),
+        ("", (), [("mtu-black-hole", "broken")]),
         ("", (CLAMPED,), []),
         ("h2", (LARGE_PASS,), [("large-replies-not-tested", "doubt")]),
         ("h2", (), [("large-pings-lost", "broken")]),
     ],
-    ids=[
-        "external",
-        "ICMP filter",
-        "large packets never arrive",
-        "MSS clamping",
-        "ICMP filter in the container",
-        "no TCP",
-    ],
+    ids=["external", "large packets never arrive", "MSS clamping", "ICMP filter in the container", "no TCP"],
 )
 def test_lost_large_pings_are_a_fault_unless_tcp_refutes_them(
     peer: str, sizes: tuple[Finding, ...], expected: list[Any]
@@ -338,7 +323,7 @@ def test_fragmented_replies_are_a_warning_unless_the_mss_is_clamped(size: Findin
 
 
 def test_a_stuck_accept_queue_is_the_cause_of_unanswered_probes() -> None:
-    stuck = codes.SERVER_NOT_ACCEPTING.finding(severity="doubt", port=5432, container="c3", waiting=6)
+    stuck = codes.SERVER_NOT_ACCEPTING.finding(port=5432, container="c3", waiting=6).qualified(Qualifier.DEGRADED)
     unanswered = replace(SHUT, verdict=replace(SHUT.verdict, code=codes.PROBES_UNANSWERED.code))
     findings = build_check_result([path(unanswered, cause=stuck)]).findings
     assert [(finding.code, finding.severity) for finding in findings] == [("server-not-accepting", "broken")]
@@ -354,7 +339,7 @@ def test_a_missing_udp_listener_is_not_called_silent() -> None:
 
 def test_a_tripped_connection_limit_is_no_fault_and_hides_none() -> None:
     limited = path(SHUT, cause=codes.CONNECTION_LIMIT.finding(cause="a rule"))
-    assert outcome(limited)[:2] == ("doubt", "c1 may reach c3 (10.40.0.1); 1 warning")
+    assert outcome(limited)[:2] == ("doubt", "c1 may reach c3 (10.40.0.1); 2 warnings")
     assert [finding.code for finding in first_unintended_path_fault(build_check_result([limited]), "the VIP")] == [
         "probes-not-allowed"
     ]
@@ -553,10 +538,10 @@ def test_without_a_port_the_client_may_use_another_port(checked: PathCheckResult
     assert verdict_of(reassess_check_without_port(build_check_result([checked])))[0] == state
 
 
-def test_an_ip_rule_for_other_sockets_explains_every_fault_but_a_missing_server() -> None:
+def test_an_ip_rule_for_other_sockets_excuses_only_a_loss_without_a_cause() -> None:
     rule = codes.FIREWALL_MATCHES_CLIENT.finding(subject="route", place="c1", flow="tcp/5432", rule="uid 1000")
-    causes = (step("route", "broken", "no route"), DROP, NO_LISTENER)
-    assert [state_of(path(SHUT, at_source=rule, cause=cause)) for cause in causes] == ["doubt", "doubt", "broken"]
+    causes = (None, step("route", "broken", "no route"), DROP)
+    assert [state_of(path(SHUT, at_source=rule, cause=cause)) for cause in causes] == ["doubt", "broken", "broken"]
 
 
 def test_probes_that_could_not_be_sent_prove_nothing() -> None:
@@ -589,7 +574,7 @@ SILENT = replace(sent("udp/514", 0), verdict=codes.UDP_ARRIVED.finding(flow="udp
 
 
 def test_a_silent_udp_server_needs_no_return_path() -> None:
-    rule = codes.FIREWALL_DROPS.finding(severity="doubt", cause="a rule drops the replies", command="nft ...")
+    rule = codes.FIREWALL_DROPS.finding(cause="a rule drops the replies", command="nft ...").qualified(Qualifier.UNUSED)
     for cause in (step("route", "broken", "no route"), rule):
         checked = path(SILENT, cause=cause, services=("udp/514",))
         assert outcome(checked)[2] == [("doubt", cause.subject, "")]
@@ -606,21 +591,6 @@ def test_a_rate_limit_on_ping_breaks_no_other_flow() -> None:
 def test_a_filter_for_padded_syns_leaves_large_packets_untested() -> None:
     filtered = codes.PADDED_SYNS_DROPPED.finding(flow="tcp/5432", destination="c3", size=256)
     assert codes_of(path(OPEN, names=(filtered, LARGE_PINGS), destination=EXTERNAL)) == [(filtered.code, "doubt")]
-
-
-@pytest.mark.parametrize(
-    ("probes", "outcomes", "severity"),
-    [
-        (failed("tcp/5005", "connection-refused"), ["answered", "refused", "refused"], "doubt"),
-        (failed("tcp/5005", "connection-refused"), ["refused"] * 3, "broken"),
-        (failed("tcp/179", "probes-unanswered"), [""] * 3, "doubt"),
-        (failed("tcp/179", "probes-lost-in-tunnel"), [""] * 3, "broken"),
-    ],
-)
-def test_a_server_may_accept_one_client_or_only_signed_segments(
-    probes: ProbeResult, outcomes: list[str], severity: str
-) -> None:
-    assert reassess_single_server_verdict(probes, outcomes, "c3").severity == severity
 
 
 def test_connections_that_need_the_long_timeout_are_not_ok() -> None:

@@ -11,12 +11,14 @@ import trio
 from tests.unit.api.fake import report
 from weave.api import codes
 from weave.api.findings import Finding
+from weave.api.severity import Qualifier
 from weave.api.virtual_servers import VirtualServer
 from weave.features.diagnosis import host_check
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
-from weave.features.diagnosis.findings.evidence import downgrade_unconfirmed_errors
+from weave.features.diagnosis.findings.network import observe_usage
 from weave.features.diagnosis.findings.underlay import duplicate_address_findings
 from weave.features.diagnosis.gather.process import CommandTimeout
+from weave.features.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.features.diagnosis.status import EgressIp, Peer, RouterStatus, parse_status
 
 VIP, BACKEND = ip_address("192.0.2.50"), ip_address("10.40.0.1")
@@ -33,7 +35,7 @@ SETTINGS = [
 
 def severity(*findings: Finding, status: RouterStatus = STATUS, servers: Sequence[VirtualServer] = ()) -> str:
     """Return the severity of the first finding."""
-    evaluated = downgrade_unconfirmed_errors(findings, status, servers, ["h1", "h2"])
+    evaluated = downgrade_unconfirmed_errors(findings, observe_usage(status, servers), ["h1", "h2"])
     assert [finding.code for finding in evaluated] == [finding.code for finding in findings]
     return evaluated[0].severity
 
@@ -48,7 +50,7 @@ def test_a_setting_of_the_underlay_is_an_error_only_if_traffic_between_hosts_fai
     assert severity(setting) == severity(setting, relayed) == severity(setting, dead_link("h1", "h3")) == "doubt"
     assert severity(setting, dead_link("h2", "h1")) == "broken"
     assert severity(setting, codes.PEER_UNREACHABLE.finding("h1", other_host="h2", peer="h2")) == "broken"
-    assert severity(replace(setting, evidence="0 of 3 probes arrived")) == "broken"
+    assert severity(setting.qualified(Qualifier.EXPLAINS_FAILURE)) == "broken"
 
 
 def test_an_address_conflict_is_an_error_if_the_link_of_its_host_loses_packets() -> None:
@@ -57,7 +59,9 @@ def test_an_address_conflict_is_an_error_if_the_link_of_its_host_loses_packets()
         settings = {"h2": ComparedHostSettings(6784, "", ("own",))}
         return severity(*duplicate_address_findings("h1", replies, settings, ["h2"], reported), *reported)
 
-    loss = codes.PACKET_LOSS.finding("h1", severity="doubt", other_host="h2", percent=3, pair="", answered="")
+    loss = codes.PACKET_LOSS.finding("h1", other_host="h2", percent=3, pair="", answered="").qualified(
+        Qualifier.DEGRADED
+    )
     limit = replace(loss, code=codes.PING_LIMITED.code, subject=codes.PING_LIMITED.subject, other_host="")
     assert conflict(loss) == "broken"
     assert conflict() == conflict(replace(loss, other_host="h3")) == "doubt"
@@ -115,7 +119,9 @@ def test_lost_pings_between_hosts_are_an_error_only_with_other_evidence(loss: Fi
     reverse = replace(loss, host="h2", other_host="h1")
     assert severity(loss) == severity(loss, reverse) == severity(loss, dead_link("h1", "h3")) == "doubt"
     for evidence in (
-        codes.LINK_LOSS.finding("h2", severity="doubt", other_host="h1", loss_percent=20, peer="h1", remedy=""),
+        codes.LINK_LOSS.finding("h2", other_host="h1", loss_percent=20, peer="h1", remedy="").qualified(
+            Qualifier.DEGRADED
+        ),
         codes.UNDERLAY_MTU_TOO_SMALL.finding("h2", device="eth0", mtu=1300, needed=1500),
         codes.QDISC.finding("h1", kind="netem", device="eth0"),
     ):

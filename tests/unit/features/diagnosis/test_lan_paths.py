@@ -20,17 +20,17 @@ from tests.unit.features.diagnosis.test_trace_steps import KERNEL, found, networ
 from weave.api import codes
 from weave.api.findings import FindingType
 from weave.api.virtual_servers import VirtualServer
-from weave.features.diagnosis.conclusion.check_result import build_check_result
-from weave.features.diagnosis.conclusion.reassessment import reassess_loss_beyond_gateway
 from weave.features.diagnosis.facts import HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
+from weave.features.diagnosis.judge.addresses import first_unintended_path_fault
+from weave.features.diagnosis.judge.check_result import build_check_result
+from weave.features.diagnosis.judge.reassessment import reassess_loss_beyond_gateway
 from weave.features.diagnosis.lan_check import find_blocking_steps, infer_verdict_for_lan_client
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import PathCheckResult, ProbeResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
 from weave.features.diagnosis.trace.path import PathKernelState, TracedFlow, traces_to_run_on_gateway
-from weave.features.diagnosis.vip_check import first_unintended_path_fault
 
 CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
 EGRESS = TracedFlow("tcp", 443, transit_container_ip=ip_address("10.40.0.1"))
@@ -183,13 +183,10 @@ def test_a_rule_on_the_source_mac_is_reported_if_it_can_drop_the_probes(
     assert ("source MAC" in on_owner(VIP, rules)["firewall"][1]) == is_reported
 
 
-def test_a_mac_filter_excuses_only_probes_that_did_not_pass_the_owner() -> None:
+def test_a_mac_filter_is_named_beside_the_lost_probes() -> None:
     rule, stopped = codes.FIREWALL_FILTERS_MAC.finding(rule="a rule"), sent("tcp/5432", 0, arrived=0)
     filtered = from_client(path(stopped, cause=rule))
-    assert codes_of(filtered) == [("firewall-filters-mac", "doubt")]
-    assert first_unintended_path_fault(build_check_result([filtered]), "the VIP")[0].code == "probes-not-allowed"
-    assert build_check_result([from_client(path(SHUT, cause=rule))]).errors
-    assert build_check_result([from_client(path(stopped, cause=rule, at_source=step("route", "broken", "")))]).errors
+    assert codes_of(filtered) == [("unclassified", "broken"), ("firewall-filters-mac", "doubt")]
     assert not find_blocking_steps(filtered.trace)
 
 

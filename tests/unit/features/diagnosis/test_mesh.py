@@ -5,8 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from tests.unit.api.fake import ME, YOU, report
+from weave.api import codes
 from weave.api.report import BEHIND_NAT, MODE_SLEEVE, NOT_DIRECT, SLEEVE_STARTS, VXLAN_FAILED, ConnectionReport, Report
 from weave.features.diagnosis.findings.mesh import mesh_findings
+from weave.features.diagnosis.judge.causes import merge_host_findings
 from weave.features.diagnosis.status import parse_status
 from weave.mesh.handshake.reasons import RefusalReason
 
@@ -23,7 +25,13 @@ def healthy() -> Report:
 
 
 def found(reported: Report) -> list[str]:
-    return [f"{item.severity} {item.subject}: {item.text}" for item in mesh_findings(parse_status(reported))]
+    findings = [finding for finding in mesh_findings(parse_status(reported)) if not finding.has_code(codes.PEER_DOWN)]
+    return [f"{finding.severity} {finding.subject}: {finding.text}" for finding in findings]
+
+
+def root_causes(reported: Report) -> list[tuple[str, str]]:
+    findings = merge_host_findings(mesh_findings(parse_status(reported)))
+    return [(finding.code, finding.severity) for finding in findings if not finding.explained_by]
 
 
 def test_a_healthy_mesh_has_no_findings() -> None:
@@ -41,14 +49,14 @@ def test_an_unreachable_host_without_containers_may_be_off_on_purpose() -> None:
     reported = healthy()
     unreachable(reported)
     reported["Endpoints"].pop()
-    assert [finding.severity for finding in mesh_findings(parse_status(reported))] == ["doubt"]
+    assert root_causes(reported) == [("peer-down", "doubt")]
 
 
 def test_a_drained_host_may_be_off_for_maintenance() -> None:
     reported = healthy()
     unreachable(reported)
     reported["Drained"] = ["h3"]
-    assert [finding.severity for finding in mesh_findings(parse_status(reported))] == ["doubt"]
+    assert root_causes(reported) == [("peer-down", "doubt")]
 
 
 @pytest.mark.parametrize(
@@ -301,6 +309,36 @@ def test_each_problem_is_reported_once_with_a_fix(change: Callable[[Report], Non
     reported = healthy()
     change(reported)
     assert found(reported) == ([text] if text else [])
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        ("no answer", "peer-down"),
+        ("connection refused", "peer-unreachable"),
+        (RefusalReason.WRONG_PASSWORD.message, "peer-unreachable"),
+    ],
+)
+def test_a_host_may_be_off_only_if_nothing_answers_at_its_address(error: str, cause: str) -> None:
+    reported = healthy()
+    refused(reported)
+    reported["Router"]["Connections"][-1]["Info"] = error
+    assert root_causes(reported) == [(cause, "broken")]
+
+
+def test_an_isolated_host_does_not_blame_its_peers() -> None:
+    reported = healthy()
+    unreachable(reported)
+    reported["Router"]["Isolated"] = True
+    assert root_causes(reported) == [("lan-unreachable", "broken")]
+
+
+def test_the_private_address_of_a_connected_host_at_another_site_is_no_problem() -> None:
+    reported = healthy()
+    reported["Router"]["Connections"].append(
+        {**failure("192.168.1.13:6783", "no route to host"), "Attrs": {"peer": YOU}}
+    )
+    assert found(reported) == []
 
 
 def test_a_second_connection_that_fails_is_no_problem() -> None:

@@ -16,6 +16,7 @@ from tests.unit.features.diagnosis.builders import finding
 from tests.unit.features.diagnosis.test_trace_steps import network
 from weave.addresses import ip_address
 from weave.api import codes
+from weave.api.severity import Qualifier
 from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis import host_check
@@ -263,15 +264,14 @@ def test_a_refusing_upstream_server_is_reported_unless_another_one_resolves() ->
     assert not list(upstream_dns_findings("h1", [refusing, FOUND]))
 
 
-@pytest.mark.parametrize(
-    ("failing", "working", "is_used", "severity"),
-    [(2, 0, True, "broken"), (2, 0, False, "doubt"), (2, 1, True, "doubt"), (1, 0, True, "doubt")],
-)
+@pytest.mark.parametrize(("failing", "working", "severity"), [(2, 0, "broken"), (2, 1, "doubt"), (1, 0, "doubt")])
 def test_weave_dns_is_broken_if_it_responds_to_none_of_several_containers(
-    failing: int, working: int, is_used: bool, severity: str
+    failing: int, working: int, severity: str
 ) -> None:
-    timeout = codes.DNS_SERVER_DOWN.finding(severity="doubt", container="c", name="c", server=WEAVE_DNS, failure="")
-    faults = escalate_if_dns_down_for_all([[timeout]] * failing + [[]] * working, is_dns_in_use=is_used)
+    timeout = codes.DNS_SERVER_DOWN.finding(container="c", name="c", server=WEAVE_DNS, failure="").qualified(
+        Qualifier.UNUSED
+    )
+    faults = escalate_if_dns_down_for_all([[timeout]] * failing + [[]] * working)
     assert [fault.severity for fault in faults] == [severity] * failing
 
 

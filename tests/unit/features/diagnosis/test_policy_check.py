@@ -14,12 +14,13 @@ from tests.unit.npc.test_npc_source import upsert
 from weave.addresses import ip_address, ip_interface
 from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component, ComponentRegistry
+from weave.features.diagnosis.judge.verdict import judge
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace import policy, published
 from weave.features.diagnosis.trace.path import parse_flow
 from weave.features.diagnosis.trace.policy import NpcClient
-from weave.features.diagnosis.trace.published import PublishedPortTracer, conclude_without_probes
+from weave.features.diagnosis.trace.published import PublishedPortTracer, observe_without_probes
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.foreign_interfaces import ForeignInterface
 from weave.npc.endpoints import HostNetwork, parse_router_endpoints
@@ -96,9 +97,9 @@ async def test_a_published_port_has_the_verdict_of_its_container(
         assert await ports.trace(parse_status(report()), source, destination, parse_flow("8081")) is None
         trace = await ports.trace(parse_status(report()), source, destination, parse_flow("8080"))
     assert trace is not None
-    result = conclude_without_probes(trace)
+    result = observe_without_probes(trace)
     assert result is not None
-    assert [error.code for error in result.errors] == ["policy-denies"] * is_denied
+    assert [error.code for error in judge(result).errors] == ["policy-denies"] * is_denied
 
 
 @pytest.mark.parametrize(("owner_labels", "expected"), [({}, ["policy-misses-shared-netns"]), (LABELS, [])])

@@ -14,6 +14,7 @@ DEFECTS = [
     (ProbeBurstResult(60, 0, 5, 0, 24, 0), "", ""),  # nothing comes back: the reason is found elsewhere
     (replace(FINE, small_reply_count=59), "", ""),
     (replace(FINE, back_to_back_reply_count=20), "", ""),
+    (ProbeBurstResult(60, 60, 5, 5, 96, 23, 0.02, 1e7), "", ""),  # the queue of a 10 Mbit/s uplink
     (
         replace(FINE, small_reply_count=54, back_to_back_reply_count=20),
         "doubt",
@@ -38,6 +39,12 @@ def test_a_degraded_path_is_reported_with_a_fix_and_evidence(quality: ProbeBurst
     found = list(path_quality_findings(quality, "h1 and h2"))
     assert [item.severity for item in found] == ([state] if state else [])
     assert all(text in item.cause and item.remedy and item.evidence for item in found)
+
+
+def test_links_that_share_a_slow_uplink_are_healthy() -> None:
+    share = ProbeBurstResult(60, 60, 5, 5, 96, 8, 0.02, 2e6)
+    assert not list(link_quality_findings("h1", {f"h{number}": share for number in range(2, 7)}))
+    assert [finding.other_host for finding in link_quality_findings("h1", {"h2": share, "h3": FINE})] == ["h2"]
 
 
 def test_a_link_has_two_hosts() -> None:

@@ -8,8 +8,9 @@ from weave.api import codes
 from weave.api.check import finding_to_json, is_healthy
 from weave.api.findings import Finding
 from weave.api.legacy_text import parse_legacy_finding, upgrade_legacy_check_report
+from weave.api.severity import Qualifier
 from weave.api.text.check import render_check
-from weave.features.diagnosis.findings.verdict import merge_findings
+from weave.features.diagnosis.judge.causes import merge_findings
 
 
 def link(host: str, other: str, state: Any = "broken", cause: str = "nothing comes back") -> Finding:
@@ -30,7 +31,7 @@ def test_a_symptom_is_dropped_if_its_cause_is_known() -> None:
 
 def test_one_rule_stops_the_links_to_all_hosts() -> None:
     rule = finding("doubt", "firewall", "h2", "a rule drops UDP 6784", "accept it", "nft ...", other="h3")
-    lossy = replace(link("h1", "h2", "doubt"), evidence="50 of 60 came back")
+    lossy = replace(link("h1", "h2", "doubt"), code="packet-loss")
     assert merge_findings([link("h1", "h2", "doubt"), rule]) == [rule]
     assert merge_findings([link("h1", "h2"), lossy, rule])[0] == link("h1", "h2")  # it is worse than this rule explains
 
@@ -49,23 +50,28 @@ def test_a_wrong_route_explains_an_unresponsive_router() -> None:
 def test_a_queue_is_the_cause_of_a_slow_link_and_a_filter_of_one_that_carries_nothing() -> None:
     queue = finding("doubt", "queue", "h2", "eth0 may limit what it sends", "remove it", "tc ...")
     tc = finding("doubt", "filter", "h2", "a tc filter may drop packets", "remove it", "tc ...")
-    slow = replace(link("h1", "h2", "doubt", "it carries 1 Mbit/s"), evidence="22 packets came one by one")
+    slow = replace(
+        link("h1", "h2", "doubt", "it carries 1 Mbit/s"), code="low-bandwidth", evidence="22 packets came one by one"
+    )
     assert merge_findings([slow, queue, link("h1", "h3")]) == [
         link("h1", "h3"),
-        replace(queue, evidence="it carries 1 Mbit/s"),
+        replace(queue, evidence="it carries 1 Mbit/s").qualified(Qualifier.EXPLAINS_WARNING),
     ]
-    assert merge_findings([link("h1", "h2"), tc]) == [replace(tc, severity="broken", evidence="nothing comes back")]
+    assert merge_findings([link("h1", "h2"), tc]) == [
+        replace(tc, evidence="nothing comes back").qualified(Qualifier.EXPLAINS_FAILURE)
+    ]
     assert merge_findings([slow, tc]) == [slow, tc]
 
 
 def test_a_stopped_sleeve_and_an_uncertain_rule_explain_a_lossy_link() -> None:
-    lossy = replace(link("h1", "h2", "doubt", "20% are lost"), evidence="48 of 60 came back")
+    lossy = replace(link("h1", "h2", "doubt", "20% are lost"), code="packet-loss")
     sleeve = finding("broken", "sleeve", "h2", "the sleeve process 7 is stopped", "", "kill -CONT 7")
     rule = finding(
         "doubt", "firewall", "h2", "a rule drops UDP 6784", "accept it", "nft ...", other="h1", code="firewall-may-drop"
     )
     for cause in (sleeve, rule):
-        assert merge_findings([lossy, cause]) == [replace(cause, evidence="20% are lost")]
+        [merged] = merge_findings([lossy, cause])
+        assert (merged.cause, merged.severity, merged.evidence) == (cause.cause, cause.severity, "20% are lost")
 
 
 def test_identical_findings_are_merged_and_not_fixed_automatically() -> None:

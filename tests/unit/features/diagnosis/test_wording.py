@@ -14,12 +14,13 @@ from weave.api import codes
 from weave.api.findings import Finding, FindingType
 from weave.api.vip import unowned_vip_warnings
 from weave.features.diagnosis import results
-from weave.features.diagnosis.conclusion.check_result import build_check_result
-from weave.features.diagnosis.conclusion.reassessment import reassess_check_without_port
 from weave.features.diagnosis.findings.host import host_findings
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.packets import verdict_from_probe_outcomes
-from weave.features.diagnosis.findings.verdict import merge_findings
+from weave.features.diagnosis.judge.addresses import first_unintended_path_fault
+from weave.features.diagnosis.judge.causes import merge_findings
+from weave.features.diagnosis.judge.check_result import build_check_result
+from weave.features.diagnosis.judge.reassessment import reassess_check_without_port
 from weave.features.diagnosis.lan_check import (
     find_blocking_steps,
     infer_verdict_for_lan_client,
@@ -31,7 +32,6 @@ from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.path import ANY_FLOW, TraceContext
 from weave.features.diagnosis.trace.steps import trace_steps
-from weave.features.diagnosis.vip_check import first_unintended_path_fault
 from weave.features.vip import reasons
 from weave.features.vip.election import VipClaim, decide_election_action, rank_candidates
 from weave.features.vip.gossip import decode_claim, encode_claim

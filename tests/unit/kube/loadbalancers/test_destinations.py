@@ -3,9 +3,16 @@ from ipaddress import ip_network
 
 from tests.unit.kube.loadbalancers.services import service
 from weave.address_ranges import parse_ranges
+from weave.cni.reading import decode_cni_config
+from weave.features.load_balancers.spec import parse_service, pending_service_findings, vip_requests
 from weave.kube.informer import Informer
 from weave.kube.limits import ROUTER_MESSAGE_BYTES
-from weave.kube.loadbalancers.destinations import MAX_BACKENDS, load_balancer_service_json, load_balancer_services_json
+from weave.kube.loadbalancers.destinations import (
+    MAX_BACKENDS,
+    load_balancer_service_json,
+    load_balancer_services_json,
+    pending_services_json,
+)
 from weave.kube.loadbalancers.endpoints import read_slice
 from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.reflector import ObjectDeleted, ObjectUpserted
@@ -134,3 +141,11 @@ def test_oldest_service_gets_a_port_that_two_services_use_on_a_shared_ip():
         "shop/b": [80],
         "shop/c": [80],
     }
+
+
+def test_a_pending_service_is_a_finding_and_requests_no_vip():
+    services = {"shop/web": service("web", present=["192.168.1.50"]), "shop/new": service("new")}
+    documents = pending_services_json(services, OFFER).values()
+    parsed = [parse_service(decode_cni_config(json.dumps(document).encode())) for document in documents]
+    [finding] = pending_service_findings(parsed)
+    assert (finding.code, "shop/new" in finding.cause, vip_requests(parsed, {})) == ("load-balancer-pending", True, {})

@@ -282,3 +282,12 @@ def test_inbound_dial_postpones_the_outbound_dial() -> None:
     assert one.next_plan_at() == YIELD_S
     one.on_inbound_dial(HOST, YIELD_S)  # again, in vain
     assert one.plan(YIELD_S).addresses_to_dial == (KEY,)
+
+
+def test_an_inbound_connection_clears_the_failure_of_the_dial_to_its_host() -> None:
+    one = with_target()
+    one.plan(0.0)
+    one.on_dial_failure(KEY, RefusalReason.WRONG_PASSWORD.to_failure(), True, 0.0)
+    one.on_connect(1, name(2), f"{HOST}:40000", False, None, 0.1)
+    one.on_disconnect(1, ConnectionFailure("no answer"), 0.2)
+    assert [view.failure for view in one.target_views()] == [None]

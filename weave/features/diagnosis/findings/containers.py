@@ -1,12 +1,12 @@
 """Find misconfigurations inside containers that cause packet loss. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
 from shlex import quote
 
 from weave.addresses import IPAddress, IPInterface
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import Qualifier
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.features.diagnosis.facts import ContainerFacts, ListeningSocket, SpoofedSource
 from weave.features.diagnosis.status import DnsRecord, RouterStatus
@@ -25,7 +25,7 @@ CONFIRMED_ONLY_BY_PROBES = (
 def downgrade_unprobed_errors(findings: Iterable[Finding]) -> Iterator[Finding]:
     """Yield the findings about containers to which no probe was sent. Only a dead interface remains an error."""
     for finding in findings:
-        yield replace(finding, severity=WARNING) if finding.has_code(*CONFIRMED_ONLY_BY_PROBES) else finding
+        yield finding.qualified_if(finding.has_code(*CONFIRMED_ONLY_BY_PROBES), Qualifier.UNCONFIRMED)
 
 
 def container_findings(
@@ -48,7 +48,7 @@ def container_findings(
         for address in sorted(container.interface_state.addresses, key=str) if is_guarded else ():
             if address.ip not in assigned:
                 finding = _unassigned_address_finding(host, container, address, owners.get(str(address.ip), ""))
-                yield replace(finding, severity=BROKEN) if address.ip == source else finding
+                yield finding.qualified_if(address.ip == source, Qualifier.BLOCKS_PATH)
         yield from (
             stuck_recv_queue_finding(host, container.display_name, listener)
             for listener in container.interface_state.listeners_with_stuck_queue
@@ -146,26 +146,15 @@ def _interface_findings(host: str, container: ContainerFacts, mtu: int, *, is_gu
         lost for lost in container.addresses if lost.ip not in {address.ip for address in inside.addresses}
     ):
         is_optional = address.version == 6 and any(other.version == 4 for other in container.addresses)
-        if address.version == 6 and not inside.has_ipv6:
-            yield codes.IPV6_DISABLED.finding(
-                host,
-                severity=WARNING if is_optional else BROKEN,
-                interface=name,
-                container=container.display_name,
-                ip=address.ip,
-                nsenter=container.nsenter_prefix,
-                address=address,
-            )
-        else:
-            yield codes.ADDRESS_MISSING.finding(
-                host,
-                severity=WARNING if is_optional else BROKEN,
-                interface=name,
-                container=container.display_name,
-                ip=address.ip,
-                nsenter=container.nsenter_prefix,
-                address=address,
-            )
+        finding_type = codes.IPV6_DISABLED if address.version == 6 and not inside.has_ipv6 else codes.ADDRESS_MISSING
+        yield finding_type.finding(
+            host,
+            interface=name,
+            container=container.display_name,
+            ip=address.ip,
+            nsenter=container.nsenter_prefix,
+            address=address,
+        ).qualified_if(is_optional, Qualifier.UNUSED)
 
 
 def _unassigned_address_finding(host: str, container: ContainerFacts, address: IPInterface, owner: str) -> Finding:
@@ -205,12 +194,8 @@ def stuck_recv_queue_finding(host: str, container: str, listener: ListeningSocke
         )
     if listener.protocol == "tcp":
         return codes.SERVER_NOT_ACCEPTING.finding(
-            host,
-            severity=BROKEN if listener.has_abandoned_request else WARNING,
-            port=listener.port,
-            container=container,
-            waiting=listener.recv_queue_length,
-        )
+            host, port=listener.port, container=container, waiting=listener.recv_queue_length
+        ).qualified_if(not listener.has_abandoned_request, Qualifier.DEGRADED)
     return codes.SERVER_NOT_READING.finding(
         host, port=listener.port, container=container, waiting=listener.recv_queue_length
     )

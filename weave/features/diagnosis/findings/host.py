@@ -6,8 +6,9 @@ from dataclasses import replace
 
 from weave.addresses import IPAddress, IPNetwork, int_to_address, ip_address
 from weave.api import codes
-from weave.api.findings import BROKEN, NOTE, WARNING, Finding
+from weave.api.findings import Finding
 from weave.api.report import MODE_SLEEVE, PLAIN, LinkCondition
+from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import (
     ICMP_RATE_MASK,
     TCP_IDLE_TIMEOUT,
@@ -102,14 +103,12 @@ def idle_timeout_findings(timeout_s: int, where: str) -> list[Finding]:
 
 def _sysctl_findings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[Finding]:
     for finding in forwarding_findings(facts.host_netns, 4) if routes_ipv4 else ():
-        yield replace(finding, severity=WARNING)  # the containers may send nothing via that interface
+        yield finding.qualified(Qualifier.UNCONFIRMED)  # the containers may send nothing via that interface
     count, limit = (int(facts.host_netns.sysctls.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
-        yield codes.CONNTRACK_FULL.finding(
-            severity=BROKEN if count >= FULL_USAGE * limit and facts.host_netns.conntrack_drop_count else WARNING,
-            count=count,
-            limit=limit,
-            raised_limit=2 * limit,
+        is_dropping = count >= FULL_USAGE * limit and facts.host_netns.conntrack_drop_count > 0
+        yield codes.CONNTRACK_FULL.finding(count=count, limit=limit, raised_limit=2 * limit).qualified_if(
+            not is_dropping, Qualifier.DEGRADED
         )
 
 
@@ -182,6 +181,7 @@ def _required_container_flows(status: RouterStatus, facts: HostFacts, is_gateway
                 "DNS queries from containers (udp/53)",
                 is_needed_for_connectivity=False,  # real queries show whether containers depend on weave DNS
                 iif=bridge,
+                is_weave_dns_query=True,
             )
 
 
@@ -212,7 +212,10 @@ def _route_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Finding]
             if route is not None and route.device not in reported:
                 reported.add(route.device)
                 if route.device:
-                    yield codes.CONTAINERS_MISROUTED.finding(address=address, device=route.device, bridge=bridge)
+                    rule = f", because an ip rule selects table {route.table}" if route.is_policy_routed else ""
+                    yield codes.CONTAINERS_MISROUTED.finding(
+                        address=address, device=route.device, bridge=bridge, rule=rule
+                    )
                 else:
                     yield codes.CONTAINERS_UNROUTABLE.finding(address=address, error=route.error)
 
@@ -293,8 +296,8 @@ def peer_route_findings(status: RouterStatus, remote: IPAddress, route: RouteLoo
     if not route.device:
         is_connected = len(status.peers) > 1 and all(peer.is_reachable for peer in status.peers)
         is_unused = link is None and route.errno == errno.ENETUNREACH and is_connected
-        yield codes.PEER_UNROUTABLE.finding(
-            severity=WARNING if is_unused else BROKEN, other_host=name, host=host, error=route.error, remote=remote
+        yield codes.PEER_UNROUTABLE.finding(other_host=name, host=host, error=route.error, remote=remote).qualified_if(
+            is_unused, Qualifier.HARMLESS
         )
         return
     is_local = route.device == "lo" and route.table == LOCAL_TABLE
@@ -306,13 +309,8 @@ def peer_route_findings(status: RouterStatus, remote: IPAddress, route: RouteLoo
         )
         is_harmless = route.device not in (status.bridge.name, "lo") and _is_link_healthy(status, link)
         yield codes.PEER_MISROUTED.finding(
-            severity=NOTE if is_harmless else BROKEN,
-            other_host=name,
-            host=host,
-            device=route.device,
-            on_link=on_link,
-            remote=remote,
-        )
+            other_host=name, host=host, device=route.device, on_link=on_link, remote=remote
+        ).qualified_if(is_harmless, Qualifier.HARMLESS)
 
 
 def _is_link_healthy(status: RouterStatus, link: PeerLink | None) -> bool:
@@ -366,14 +364,12 @@ def process_and_disk_findings(facts: HostFacts, *, is_sleeve_in_use: bool = True
         yield from _process_findings("router", facts.router_process)
     if facts.sleeve_process is not None:
         for finding in _process_findings("sleeve", facts.sleeve_process):
-            yield finding if is_sleeve_in_use else replace(finding, severity=WARNING)
+            yield finding.qualified_if(not is_sleeve_in_use, Qualifier.UNUSED)
     if facts.disk is not None and facts.disk.is_read_only:
         yield codes.DISK_READ_ONLY.finding(path=facts.disk.path)
     elif facts.disk is not None and facts.disk.free_bytes < MIN_FREE_BYTES:
-        yield codes.DISK_FULL.finding(
-            severity=BROKEN if facts.disk.free_bytes < FULL_FREE_BYTES else WARNING,
-            path=facts.disk.path,
-            free_mib=facts.disk.free_bytes >> 20,
+        yield codes.DISK_FULL.finding(path=facts.disk.path, free_mib=facts.disk.free_bytes >> 20).qualified_if(
+            facts.disk.free_bytes >= FULL_FREE_BYTES, Qualifier.DEGRADED
         )
     if facts.router_scheduling_delay_s > MAX_DELAY_S:
         yield codes.CPU_STARVED.finding(delay_s=facts.router_scheduling_delay_s)
@@ -388,10 +384,5 @@ def _process_findings(name: str, process: ProcessFacts) -> Iterator[Finding]:
         yield codes.PROCESS_BLOCKED.finding(subject=name, name=name, pid=process.pid)
     if process.open_file_limit and process.open_files >= MAX_USAGE * process.open_file_limit:
         yield codes.FILE_LIMIT_REACHED.finding(
-            severity=BROKEN if process.open_files >= FULL_USAGE * process.open_file_limit else WARNING,
-            subject=name,
-            name=name,
-            pid=process.pid,
-            open_files=process.open_files,
-            file_limit=process.open_file_limit,
-        )
+            subject=name, name=name, pid=process.pid, open_files=process.open_files, file_limit=process.open_file_limit
+        ).qualified_if(process.open_files < FULL_USAGE * process.open_file_limit, Qualifier.DEGRADED)

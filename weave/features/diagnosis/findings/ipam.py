@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import Qualifier
 from weave.features.diagnosis.status import IpamStatus
 
 
@@ -20,8 +21,8 @@ def ipam_findings(ipam: IpamStatus) -> Iterator[Finding]:
     unreachable = [owner.display_name for owner in ipam.owners if not owner.is_reachable]
     has_requests = bool(ipam.pending_request_subnets or ipam.pending_claim_count)
     if ipam.status_code == "owners-unreachable" or (has_requests and unreachable):
-        yield codes.IPAM_OWNERS_UNREACHABLE.finding(
-            severity=BROKEN if has_requests else WARNING, range=ipam.range, hosts=" ".join(unreachable)
+        yield codes.IPAM_OWNERS_UNREACHABLE.finding(range=ipam.range, hosts=" ".join(unreachable)).qualified_if(
+            not has_requests, Qualifier.UNUSED
         )
     elif has_requests and ipam.hosts_yet_to_reply:
         yield codes.IPAM_REQUEST_UNANSWERED.finding(awaited=", ".join(ipam.hosts_yet_to_reply))

@@ -5,9 +5,10 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
 from weave.api.presence import HostState
 from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
+from weave.api.severity import Qualifier
 from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.features.diagnosis.findings.ipam import ipam_findings
 from weave.features.diagnosis.status import MeshConnection, Peer, PeerLink, RangeOwner, RouterStatus
@@ -20,10 +21,13 @@ TAKEN_OVER = 100
 """The minimum version of an IPAM ring entry that `weave rmpeer` took over (`TAKEOVER_BUMP` of the allocator)."""
 NO_ROUTER = (FailureCode.UNRESOLVED, FailureCode.REFUSED, FailureCode.NO_ROUTE, FailureCode.TIMEOUT)
 """The connection failures that an address gives before its host is installed."""
+NO_ANSWER = (FailureCode.UNRESOLVED, FailureCode.NO_ROUTE, FailureCode.TIMEOUT, FailureCode.DEAD)
+"""The connection failures that a host causes while it is off. Any other failure is an answer of the host."""
 FINDING_TYPE_BY_STATE = {
     HostState.UP: codes.PEER_TUNNEL_ONLY,
     HostState.RESTARTING: codes.PEER_RESTARTING,
     HostState.STOPPED: codes.PEER_STOPPED,
+    HostState.UNREACHABLE: codes.PEER_DOWN,
 }
 """What presence adds to the finding that a peer's router cannot be reached."""
 
@@ -134,8 +138,8 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
     if are_all_peers_unreachable(status):
         hosts = unreachable_hosts(status)
         is_harmless = unused.issuperset(hosts) if hosts else _is_alone_by_design(status)
-        isolated = codes.MESH_ISOLATED.finding(
-            severity=WARNING if is_harmless else BROKEN, other_host=next(iter(hosts), ""), port=status.control_port
+        isolated = codes.MESH_ISOLATED.finding(other_host=next(iter(hosts), ""), port=status.control_port).qualified_if(
+            is_harmless, Qualifier.UNUSED
         )
         causes = [(connection, failure) for connection, failure in failing if failure.code != FailureCode.REVOKED]
         yield isolated.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else isolated
@@ -147,10 +151,8 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
             (connection, failure) for connection, failure in failing if remote_ip and connection.remote_ip == remote_ip
         ]
         failing = [pair for pair in failing if pair not in causes]
-        unreachable = codes.PEER_UNREACHABLE.finding(
-            severity=WARNING if peer.display_name in unused else BROKEN,
-            other_host=peer.display_name,
-            peer=peer.display_name,
+        unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name).qualified_if(
+            peer.display_name in unused, Qualifier.UNUSED
         )
         yield (
             unreachable.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else unreachable
@@ -159,10 +161,8 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
         else:
-            yield codes.RANGE_OWNER_UNREACHABLE.finding(
-                severity=WARNING if owner.display_name in unused else BROKEN,
-                peer=owner.display_name,
-                ips=owner.ip_count,
+            yield codes.RANGE_OWNER_UNREACHABLE.finding(peer=owner.display_name, ips=owner.ip_count).qualified_if(
+                owner.display_name in unused, Qualifier.UNUSED
             )
     for connection, failure in failing:
         yield _connection_finding(connection, failure, status.control_port)
@@ -173,8 +173,19 @@ def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
     if status.is_isolated:
         yield codes.LAN_UNREACHABLE.finding()
     for peer in peers_excluding_removed(status):
-        if not peer.is_reachable and peer.state in FINDING_TYPE_BY_STATE:
-            yield FINDING_TYPE_BY_STATE[peer.state].finding(peer=peer.display_name)
+        if peer.is_reachable or peer.state not in FINDING_TYPE_BY_STATE:
+            continue
+        if peer.state is not HostState.UNREACHABLE or _may_be_off(status, peer):
+            yield FINDING_TYPE_BY_STATE[peer.state].finding(other_host=peer.display_name, peer=peer.display_name)
+
+
+def _may_be_off(status: RouterStatus, peer: Peer) -> bool:
+    """Return whether nothing else explains the silence of a host: this host's isolation, or a refused connection."""
+    return not status.is_isolated and all(
+        failure.code in NO_ANSWER
+        for connection, failure in _failing_connections(status)
+        if connection.last_seen_peer in ("", peer.name)
+    )
 
 
 def _duplicate_nickname_findings(status: RouterStatus) -> Iterator[Finding]:
@@ -201,6 +212,8 @@ def _failing_connections(status: RouterStatus) -> list[tuple[MeshConnection, Con
         if connection.failure is not None
         and connection.failure.code not in ignored
         and connection.remote_ip not in connected
+        # A connected host also publishes addresses that only its own site can reach.
+        and not (connection.failure.code in NO_ROUTER and status.is_reachable(connection.last_seen_peer))
         and (not connection.last_seen_peer or connection.last_seen_peer in peers)
     ]
 
@@ -237,12 +250,8 @@ def _link_findings(status: RouterStatus, link: PeerLink, answering_hosts: Collec
         yield sleeve_no_reply_finding(link, status.control_port)
     elif name not in answering_hosts and (loss_percent := link.loss_percent or 0) >= WARNING_LOSS_PERCENT:
         yield codes.LINK_LOSS.finding(
-            severity=BROKEN if loss_percent >= BROKEN_LOSS_PERCENT else WARNING,
-            other_host=name,
-            loss_percent=loss_percent,
-            peer=name,
-            remedy=link_loss_remedy(link, status.control_port),
-        )
+            other_host=name, loss_percent=loss_percent, peer=name, remedy=link_loss_remedy(link, status.control_port)
+        ).qualified_if(loss_percent < BROKEN_LOSS_PERCENT, Qualifier.DEGRADED)
     elif is_fallback and LinkCondition.RELAYED in link.condition_codes:
         yield codes.LINK_RELAYED.finding(other_host=name, peer=name, address=link.address, port=status.control_port)
     elif is_sleeve and LinkCondition.BEHIND_NAT in link.condition_codes:

@@ -10,7 +10,8 @@ from shlex import quote
 
 from weave.addresses import IPAddress, int_to_address, ip_address, is_address
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import Qualifier
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.resolv_conf import parse_name_servers
 from weave.features.diagnosis.facts import RouteLookup
@@ -146,7 +147,7 @@ def resolver_file_findings(
     if files.hosts_file_ips:
         return [codes.HOSTS_FILE_OK.finding(container=display_name, name=name, listed=", ".join(files.hosts_file_ips))]
     if not files.nsswitch_enables_dns:
-        return [codes.DNS_DISABLED.finding(severity=BROKEN if is_requested else WARNING, container=display_name)]
+        return [codes.DNS_DISABLED.finding(container=display_name).qualified_if(not is_requested, Qualifier.UNUSED)]
     return []
 
 
@@ -195,10 +196,7 @@ def dns_resolution_findings(
         findings = [_explain_weave_dns_failure(display_name, name, failed[0], upstream, denial)]
     else:
         findings = [_explain_missing_record(display_name, name, conf, upstream)]
-    return [
-        replace(finding, severity=WARNING) if finding.is_broken and not is_requested else finding
-        for finding in findings
-    ]
+    return [finding.qualified_if(finding.is_broken and not is_requested, Qualifier.UNUSED) for finding in findings]
 
 
 def _answered_lookup_findings(
@@ -330,19 +328,19 @@ def search_list_findings(display_name: str, expanded: DnsResponse, absolute: Dns
     ]
 
 
-def escalate_if_dns_down_for_all(
-    faults_by_container: Sequence[Sequence[Finding]], *, is_dns_in_use: bool
-) -> list[Finding]:
+def escalate_if_dns_down_for_all(faults_by_container: Sequence[Sequence[Finding]]) -> list[Finding]:
     """Return the DNS faults of a host's containers, as errors if weave DNS responds to none of several containers.
 
-    The failure of a single container is only a warning, because that container may not need DNS. The same
-    applies to all containers unless `is_dns_in_use`.
+    The failure of a single container is only a warning, because that container may not need DNS.
     """
     is_outage = len(faults_by_container) > 1 and all(
         any(fault.has_code(codes.DNS_SERVER_DOWN) for fault in faults) for faults in faults_by_container
     )
-    findings = [fault for faults in faults_by_container for fault in faults]
-    return [replace(finding, severity=BROKEN) for finding in findings] if is_outage and is_dns_in_use else findings
+    return [
+        fault.qualified_if(is_outage and fault.has_code(codes.DNS_SERVER_DOWN), Qualifier.BLOCKS_PATH)
+        for faults in faults_by_container
+        for fault in faults
+    ]
 
 
 def _slow_lookup_findings(
@@ -408,12 +406,8 @@ def upstream_dns_findings(
         what, are_all_dead = "some lookups may take seconds", are_all_unresponsive(responses)
         if are_all_dead:
             what = f"external names {'do' if are_clients_failing else 'may'} not resolve"
-        yield codes.DNS_UPSTREAM_DOWN.finding(
-            host,
-            severity=BROKEN if are_all_dead and are_clients_failing else WARNING,
-            dead=", ".join(dead),
-            host=host,
-            effect=what,
+        yield codes.DNS_UPSTREAM_DOWN.finding(host, dead=", ".join(dead), host=host, effect=what).qualified_if(
+            not (are_all_dead and are_clients_failing), Qualifier.UNCONFIRMED
         )
     for response in responses:
         if not response.lookup_error and response.duration_s >= SLOW_UPSTREAM_S:
@@ -433,14 +427,14 @@ def explain_upstream_failure(
         drops += certain
     if not drops:
         return failure
-    return codes.DNS_UPSTREAM_BLOCKED.finding(
+    blocked = codes.DNS_UPSTREAM_BLOCKED.finding(
         failure.host,
-        severity=failure.severity,
         upstream=", ".join(map(str, routes)),
         cause=drops[0].cause,
         command="; ".join(list(dict.fromkeys(drop.fix_command for drop in drops))[:MAX_COMMANDS]),
         symptom=failure.cause,
     )
+    return replace(blocked, qualifiers=failure.qualifiers)
 
 
 def _upstream_dns_flows(server: IPAddress, route: RouteLookup) -> Iterator[RequiredFlow]:

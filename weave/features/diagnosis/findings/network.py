@@ -3,11 +3,14 @@
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
+from weave.addresses import ip_network
 from weave.api import codes
 from weave.api.check import pluralise
 from weave.api.findings import Finding
 from weave.api.flows import FlowReport
+from weave.api.virtual_servers import VirtualServer
 from weave.features.diagnosis.findings.mesh import peers_excluding_removed
+from weave.features.diagnosis.observations import NetworkUsage
 from weave.features.diagnosis.status import RouterStatus
 
 
@@ -43,3 +46,19 @@ def policy_denial_findings(flows: Sequence[FlowReport]) -> Iterator[Finding]:
     yield codes.CONNECTIONS_DENIED.finding(
         pairs=pluralise(len(pairs), "pair"), pair=pair, protocol=first["Protocol"], port=first["Port"], reason=reason
     )
+
+
+def observe_usage(status: RouterStatus, servers: Sequence[VirtualServer]) -> NetworkUsage:
+    """Return which hosts and addresses the traffic of the network depends on."""
+    hosts = {status.nickname, *(peer.nickname for peer in status.peers)} - {""}
+    in_use = {
+        *(endpoint.nickname for endpoint in status.endpoints if not endpoint.is_host),
+        *status.vip_owners.values(),
+    }
+    external_ips = [server.address for server in servers if server.is_external_ip and server.backends]
+    is_ownerless_vip_in_use = not all(map(status.vip_owners.get, external_ips)) or any(
+        egress.client_ips and not egress.owner for egress in status.egress_ips
+    )
+    prefixes = sorted({*status.bgp_routes} - {str(ip_network(address)) for address in external_ips})
+    addresses = [*dict.fromkeys(map(str, external_ips)), *prefixes]
+    return NetworkUsage(frozenset(hosts - in_use), is_ownerless_vip_in_use, addresses)

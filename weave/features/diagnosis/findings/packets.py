@@ -12,7 +12,8 @@ from dataclasses import replace
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.check import HopKind
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import WARNING, Qualifier
 from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.findings.quality import format_milliseconds
@@ -32,7 +33,6 @@ ANSWERS = frozenset({ANSWERED, REFUSED})
 SIZE = "size"
 """The name of the steps that report whether full-sized packets pass."""
 
-BGP_FLOW = "tcp/179"
 
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
@@ -62,13 +62,8 @@ def verdict_from_probe_outcomes(
         return codes.CONNECTION_REFUSED.finding(flow=flow, destination=destination)
     if stalled := outcomes.count(STALLED):
         return codes.HANDSHAKE_INCOMPLETE.finding(
-            severity=BROKEN if stalled > 1 or not answered else WARNING,
-            flow=flow,
-            source=source,
-            destination=destination,
-            stalled=stalled,
-            sent=sent,
-        )
+            flow=flow, source=source, destination=destination, stalled=stalled, sent=sent
+        ).qualified_if(stalled == 1 and answered > 0, Qualifier.DEGRADED)
     if answered == sent:
         note = ", which refused the connections" if REFUSED in outcomes else ""
         if not note and (proxy := next((hop for hop in hops if hop.capture_point == HTTP_PROXY_PORT), None)):
@@ -83,14 +78,10 @@ def verdict_from_probe_outcomes(
             flow=flow, sent=sent, destination=destination, note=note, rtt=format_milliseconds((rtt_ms or 0) / 1000)
         )
     if answered:  # TCP has retransmitted, so even a lossy link rarely costs two connections
+        is_failing = expects_server and flow.startswith("tcp/") and sent - answered > 1
         return codes.PROBES_PARTLY_LOST.finding(
-            severity=BROKEN if expects_server and flow.startswith("tcp/") and (sent - answered > 1) else WARNING,
-            flow=flow,
-            lost=sent - answered,
-            sent=sent,
-            source=source,
-            destination=destination,
-        )
+            flow=flow, lost=sent - answered, sent=sent, source=source, destination=destination
+        ).qualified_if(not is_failing, Qualifier.DEGRADED)
     errors = Counter(outcome for outcome in outcomes if outcome)
     if UNROUTABLE in errors and hops and not any(hop.probe_count for hop in hops):
         return codes.PROBES_NO_ROUTE.finding(flow=flow, source=source, destination=destination)
@@ -179,30 +170,16 @@ def explain_partial_external_failure(verdict: Finding, passed: Sequence[int], fa
 
     The probes are concurrent, so they may have tripped a connection limit that the check cannot see.
     """
+    verdict = verdict.qualified(Qualifier.DEGRADED)
     if not (passed and failed):
-        return replace(verdict, severity=WARNING)
+        return verdict
     accepted, lost = (", ".join(map(str, sorted(ports))) for ports in (passed, failed))
     return replace(
         verdict,
-        severity=WARNING,
         remedy="check the path for a connection limit, a dead ECMP path, or an ACL by source port",
         fix_command="",
         evidence=f"after SNAT, the source ports {accepted} passed, and {lost} failed",
     )
-
-
-def reassess_single_server_verdict(probes: ProbeResult, outcomes: Sequence[str], destination: str) -> Finding:
-    """Return the verdict on the probes of one server, as a warning if the server may treat real clients differently.
-
-    A server may accept only one of the concurrent connections, and a BGP speaker may authenticate each segment.
-    """
-    verdict = probes.verdict
-    if verdict.has_code(codes.CONNECTION_REFUSED) and ANSWERED in outcomes:
-        evidence = f"{outcomes.count(ANSWERED)} of {len(outcomes)} concurrent connections were accepted"
-        return replace(verdict, severity=WARNING, evidence=verdict.evidence or evidence)
-    if probes.flow_name == BGP_FLOW and verdict.has_code(codes.PROBES_UNANSWERED, codes.PROBES_LOST_OUTSIDE):
-        return codes.BGP_PROBES_IGNORED.finding(flow=probes.flow_name, destination=destination)
-    return verdict
 
 
 def egress_ip_findings(

@@ -6,7 +6,8 @@ from itertools import combinations
 
 from weave.addresses import IPAddress
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, GatewayArpReplies, TcAndXfrmState
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"
@@ -52,25 +53,28 @@ def duplicate_address_findings(
         if len(replies.macs) > 1 and unknown:
             conflict = codes.UNDERLAY_ADDRESS_CONFLICT.finding(
                 host,
-                severity=BROKEN if name in failing else WARNING,
                 other_host="" if name == host else name,
                 count=len(replies.macs),
                 address=replies.address,
                 owner="this host" if name == host else name,
                 macs=", ".join(replies.macs),
+            ).qualified_if(name not in failing, Qualifier.UNCONFIRMED)
+            loss = None if unknown.issubset(replies.proxy_arp_macs) else _find_measured_loss(name, reported)
+            yield (
+                conflict
+                if loss is None
+                else replace(conflict, evidence=loss.cause).qualified(Qualifier.EXPLAINS_FAILURE)
             )
-            is_proxy_arp = unknown.issubset(replies.proxy_arp_macs)
-            yield conflict if is_proxy_arp else replace(conflict, evidence=_describe_measured_loss(name, reported))
 
 
-def _describe_measured_loss(host: str, findings: Sequence[Finding]) -> str:
-    """Return the packet loss on a link of a host; empty if there is none, or if a limit on pings may explain it."""
+def _find_measured_loss(host: str, findings: Sequence[Finding]) -> Finding | None:
+    """Return the packet loss on a link of a host; None if there is none, or if a limit on pings may explain it."""
     limited = {finding.host for finding in findings if finding.has_code(codes.PING_LIMITED)}
     for loss in findings:
         pair = {loss.host, loss.other_host}
         if loss.has_code(codes.PACKET_LOSS, codes.PATH_FLAPPING) and host in pair and pair.isdisjoint(limited):
-            return loss.cause
-    return ""
+            return loss
+    return None
 
 
 def proxy_arp_findings(

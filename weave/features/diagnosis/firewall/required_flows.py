@@ -6,8 +6,9 @@ from itertools import takewhile
 
 from weave.addresses import IPAddress, IPNetwork, int_to_address
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding, Severity
+from weave.api.findings import Finding
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, LinkCondition
+from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import RouteLookup
 from weave.features.diagnosis.firewall import explanation
 from weave.features.diagnosis.firewall.evaluator import (
@@ -56,6 +57,8 @@ class RequiredFlow:
     """The host routes the packet between the bridge and its uplink."""
     is_observed_to_pass: bool = False
     """The router sees this traffic pass, which refutes a drop that depends on rules that cannot be evaluated."""
+    is_weave_dns_query: bool = False
+    """The packet is the query of a container to weave DNS on this host."""
     second_sample: TracedPacket | None = None
     """Set if `packet` is only a sample of the traffic: a packet with another port and other addresses."""
     egress_subnet: IPNetwork | None = None
@@ -122,24 +125,30 @@ def _drop_to_finding(
         return codes.FIREWALL_MAY_DROP.finding(
             subject=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
         )
-    state: Severity = BROKEN if flow.is_needed_for_connectivity and not _may_be_intended(rules, drop, flow) else WARNING
-    if drop.verdict == "notrack":
-        return codes.FIREWALL_NOTRACK.finding(severity=state, cause=cause)
+    if flow.is_weave_dns_query and drop.verdict not in ("notrack", *NAT_VERBS):
+        return codes.DNS_BLOCKED_ON_HOST.finding(cause=cause, command=command)
     if drop.verdict in ("snat", "masquerade"):
         return codes.EGRESS_FOREIGN_SNAT.finding(cause=cause)
+    is_optional = not flow.is_needed_for_connectivity or _may_be_intended(rules, drop, flow)
+    return _certain_drop_finding(rules, drop, flow, cause, command).qualified_if(is_optional, Qualifier.UNUSED)
+
+
+def _certain_drop_finding(
+    rules: FirewallRuleset, drop: FirewallDrop, flow: RequiredFlow, cause: str, command: str
+) -> Finding:
+    if drop.verdict == "notrack":
+        return codes.FIREWALL_NOTRACK.finding(cause=cause)
     if drop.verdict in NAT_VERBS:
-        return codes.FIREWALL_FOREIGN_NAT.finding(severity=state, cause=cause)
+        return codes.FIREWALL_FOREIGN_NAT.finding(cause=cause)
     if flow.has_non_container_source and _may_accept_other_source(rules, flow):
         source = flow.packet.source
         listing = f"{drop.chain.iptables_command}-save" if drop.chain.iptables_command else "nft list ruleset"
         if flow.is_routed_via_uplink:
-            return codes.FIREWALL_DROPS_ROUTED_SOURCE.finding(
-                severity=state, cause=cause, source=source, command=listing
-            )
-        return codes.FIREWALL_DROPS_SOURCE.finding(severity=state, cause=cause, source=source, command=listing)
+            return codes.FIREWALL_DROPS_ROUTED_SOURCE.finding(cause=cause, source=source, command=listing)
+        return codes.FIREWALL_DROPS_SOURCE.finding(cause=cause, source=source, command=listing)
     if flow.is_routed_via_uplink:
-        return codes.FIREWALL_DROPS_ROUTED.finding(severity=state, cause=cause, command=command)
-    return codes.FIREWALL_DROPS.finding(severity=state, other_host=flow.other_host, cause=cause, command=command)
+        return codes.FIREWALL_DROPS_ROUTED.finding(cause=cause, command=command)
+    return codes.FIREWALL_DROPS.finding(other_host=flow.other_host, cause=cause, command=command)
 
 
 def _may_be_intended(rules: FirewallRuleset, drop: FirewallDrop, flow: RequiredFlow) -> bool:

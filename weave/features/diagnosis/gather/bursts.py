@@ -28,6 +28,8 @@ BURST = 96
 """The burst size for one target. It exceeds the initial burst that typical rate limits allow."""
 BURSTS = 768
 """The total burst size for all targets. Even a healthy host would drop packets of a larger burst."""
+MIN_RATE_GAPS = 5
+"""The number of intervals between replies from which the rate of a path is computed."""
 INTERVAL_S = 0.008
 WAIT_S = 1.2
 """The time to wait for replies after the last probe, so that late replies of a busy host do not count as loss."""
@@ -155,8 +157,9 @@ class PingBurstSender:
             for first, count in ((0, SMALL), (SMALL, LARGE), (SMALL + LARGE, self._back_to_back_probe_count))
         )
         rtts = [target.reply_times[number] - target.send_times[number] for number in small]
-        gaps = sorted(target.reply_times[later] - target.reply_times[sooner] for sooner, later in pairwise(burst))
-        median = gaps[len(gaps) // 2] if len(gaps) >= self._back_to_back_probe_count // 2 else 0.0
+        paced = burst[len(burst) // 2 :]  # a token bucket passes the first packets at line rate
+        gaps = sorted(target.reply_times[later] - target.reply_times[sooner] for sooner, later in pairwise(paced))
+        median = gaps[len(gaps) // 2] if len(gaps) >= MIN_RATE_GAPS else 0.0
         rate = 8 * (self._large_payload_bytes + HEADERS[target.address.version]) / median if median > 0 else 0.0
         return ProbeBurstResult(
             SMALL,

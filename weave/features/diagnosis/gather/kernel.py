@@ -118,11 +118,6 @@ def _read_policy_routes(netlink: Netlink, lookup: Message, source: IPAddress) ->
     )
 
 
-def is_tcp_mtu_probing_enabled() -> bool:
-    """Return whether TCP lowers its segment size after it has lost large segments (RFC 4821)."""
-    return read_text(_SETTINGS / "ipv4/tcp_mtu_probing") in ("1", "2")
-
-
 def read_counters() -> Counter[str]:
     """Return the kernel's IP, TCP and UDP counters, by the names that nstat(8) uses."""
     tables = (parse_counters(read_text(THREAD_NET / name)) for name in ("snmp", "netstat", "snmp6"))

@@ -39,8 +39,6 @@ MIN_SAFE_TTL = 32
 PINGED_FLOWS, PINGS_PER_FLOW = 23, 3
 """The number of flows is a prime, so that a rule that drops every nth packet does not hit the same flows each time."""
 ECHO_TIMEOUT_S = 0.5
-COUNTED_PINGS, COUNT_ATTEMPTS = 32, 3
-"""The number of large pings by which a server's IP ID should advance, and how often that is tested."""
 _IPV4, _VERSION_AND_LENGTH = Struct("!B7xBB2x4s4s"), 0x45
 """An IPv4 header without options. The kernel fills in the total length, the ID and the checksum."""
 _ECHO, _TCP = Struct("!BBHHH"), Struct("!HHIIHHHH")
@@ -301,26 +299,6 @@ def count_ping_replies_per_flow(source: IPAddress | None, destination: IPAddress
             if not replies:
                 break
     return [replies[number] for number in range(PINGED_FLOWS)]
-
-
-def are_large_pings_ignored(source: IPAddress | None, destination: IPAddress, padding: int) -> bool:
-    """Return whether an IPv4 server sends no replies to large pings, rather than replies that are lost. Blocking.
-
-    Most systems number their echo replies with the IP ID, so two small pings show how many replies were sent between
-    them. Linux also advances the ID with time. A constant or a random ID proves nothing, and gives False.
-    """
-    with _open_ping_socket(source, destination) as sock:
-        for _ in range(COUNT_ATTEMPTS):
-            mark = 1 + randbelow(0xFFFF)
-            paddings = (0, *[padding] * COUNTED_PINGS, 0)
-            requests = [build_echo_request(mark, size, is_v4=True, number=n) for n, size in enumerate(paddings)]
-            for request in requests:
-                sock.send(request)
-            ids = {number: int.from_bytes(packet[4:6]) for number, packet in _receive_echo_replies(sock, mark, 2)}
-            first, last = ids.get(0), ids.get(len(requests) - 1)
-            if first is not None and last is not None and 0 < (last - first) & 0xFFFF <= COUNTED_PINGS // 2:
-                return True
-    return False
 
 
 def _open_ping_socket(source: IPAddress | None, destination: IPAddress) -> socket.socket:

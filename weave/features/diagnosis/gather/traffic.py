@@ -59,12 +59,6 @@ def has_accepted_connection(connection: FiveTuple) -> bool:
     )
 
 
-def read_sent_datagram_count() -> int:
-    """Return the number of UDP datagrams that sockets have sent."""
-    counters = read_counters()
-    return counters["UdpOutDatagrams"] + counters["Udp6OutDatagrams"]
-
-
 def read_forwarded_packet_count() -> int:
     """Return the number of IP packets that the kernel has forwarded; 0 if forwarding is disabled."""
     if "1" not in read_sysctls(("ipv4.ip_forward", "ipv6.conf.all.forwarding")).values():

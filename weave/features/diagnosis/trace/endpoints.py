@@ -8,6 +8,7 @@ An argument may match several addresses. Pairs in a common subnet are preferred,
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 
 from weave.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address, strip_zone_id, unmap_ipv4
 from weave.api import codes
@@ -40,6 +41,18 @@ class UntestablePathError(LocalError):
     """A real client may use the path, but weave cannot probe it. `weave check` reports a warning."""
 
 
+class EndpointKind(Enum):
+    """What has the address of a `TraceEndpoint`."""
+
+    CONTAINER = auto()
+    HOST = auto()
+    """The weave bridge of a host."""
+    SERVICE = auto()
+    """A service IP, a VIP or a ClusterIP, which is DNATed to backends."""
+    EXTERNAL = auto()
+    """Any other address: a client or a server outside the weave network, or an address that nothing has."""
+
+
 @dataclass(frozen=True, slots=True)
 class TraceEndpoint:
     """The source or destination of a trace: one address of one interface."""
@@ -50,6 +63,25 @@ class TraceEndpoint:
     """The container or host endpoint with this address; None if there is no such endpoint."""
     virtual_server: VirtualServer | None = None
     """The service IP or VIP with this address, if `weave check` probes the address itself instead of a backend."""
+
+    @property
+    def kind(self) -> EndpointKind:
+        """Return what has the address."""
+        if self.virtual_server is not None:
+            return EndpointKind.SERVICE
+        if self.overlay_endpoint is None:
+            return EndpointKind.EXTERNAL
+        return EndpointKind.HOST if self.overlay_endpoint.is_host else EndpointKind.CONTAINER
+
+    @property
+    def is_service(self) -> bool:
+        """Return whether the address is DNATed to backends."""
+        return self.kind is EndpointKind.SERVICE
+
+    @property
+    def is_on_overlay(self) -> bool:
+        """Return whether an interface on the weave network has the address."""
+        return self.kind in (EndpointKind.CONTAINER, EndpointKind.HOST)
 
     @property
     def host(self) -> str:
@@ -71,7 +103,7 @@ class TraceEndpoint:
     @property
     def is_host(self) -> bool:
         """Return whether the address belongs to a host rather than a container."""
-        return self.overlay_endpoint is not None and self.overlay_endpoint.is_host
+        return self.kind is EndpointKind.HOST
 
     @property
     def is_local(self) -> bool:

@@ -87,7 +87,7 @@ def _is_routed_outside_weave(path: TraceContext) -> bool:
 def _make_udp_replies_optional(path: TraceContext, flows: list[RequiredFlow]) -> list[RequiredFlow]:
     """Return the flows, with the UDP replies to a container as optional. Syslog and StatsD have no replies."""
     client = path.dst if path.flow.is_return_path else path.src
-    if path.flow.protocol != "udp" or client.overlay_endpoint is None or client.is_host:
+    if path.flow.protocol != "udp" or not client.is_on_overlay or client.is_host:
         return flows
     return [replace(flow, is_needed_for_connectivity=False) if flow.packet.is_reply else flow for flow in flows]
 
@@ -182,8 +182,7 @@ def _sender_netns_flows(path: TraceContext) -> list[RequiredFlow]:
             f"{packet.reply_packet.display_name} from {peer}",
             iif=device,
             container=container,
-            has_non_container_source=path.flow.is_return_path
-            and (path.dst.is_host or path.dst.overlay_endpoint is None),
+            has_non_container_source=path.flow.is_return_path and (path.dst.is_host or not path.dst.is_on_overlay),
         ),
     ]
 

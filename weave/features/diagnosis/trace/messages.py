@@ -7,6 +7,7 @@
               "k": `Flow.transit_container_ip` or nil; "e": `Flow.lan_ingress_ip_and_port` as [IP, port] or nil
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
               "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
+              "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
 are limited in length.
@@ -18,7 +19,7 @@ from typing import TypeVar
 
 from weave.addresses import IPAddress, ip_address
 from weave.api.check import LABELS
-from weave.api.findings import OK, ContainerRef, Finding
+from weave.api.findings import ContainerRef, Finding
 from weave.api.legacy_text import (
     HOP_LABELS,
     parse_hop_label,
@@ -26,6 +27,7 @@ from weave.api.legacy_text import (
     parse_legacy_trace_step,
     upgrade_legacy_finding,
 )
+from weave.api.severity import OK, Qualifier
 from weave.api.trace import SYMBOLS
 from weave.defaults import MAX_PORT
 from weave.features.diagnosis.facts import ComparedHostSettings
@@ -44,6 +46,8 @@ MAX_FINDINGS_CHARACTERS = 40_000
 """The total size limit for the findings of one host. A message has at most 64 KiB."""
 MAX_HOPS = 16
 MAX_PORTS = 16
+MAX_PODS = 8
+MAX_QUALIFIERS = 32
 MAX_MACS = 16
 MAX_NICS = 64
 _FINDING_SEVERITIES = tuple(severity for severity in LABELS if severity != OK)
@@ -71,7 +75,7 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
         "c": flow.is_explicit_port,
         "b": flow.is_return_path,
         "r": flow.should_repair_datapath,
-        "d": flow.should_resolve_dns_name,
+        "d": flow.runs_extra_tests,
         "h": flow.all_probes_succeeded,
         "l": flow.uses_long_timeout,
         "k": flow.transit_container_ip.packed if flow.transit_container_ip else None,
@@ -151,6 +155,7 @@ def encode_probe_results(packets: Sequence[ProbeResult]) -> Mapping[str, Plain]:
         ],
         "x": [_encode_step_fix(probes.verdict) for probes in packets],
         "y": [probes.verdict.code for probes in packets],
+        "z": [[[pod.packed, port] for pod, port in probes.pod_targets] for probes in packets],
     }
 
 
@@ -158,9 +163,10 @@ def decode_probe_results(body: Mapping[str, object]) -> list[ProbeResult]:
     """Decode the packet counts of another router; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("v"), "packets", max_len=MAX_FLOWS)
     fields = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
+    pods = expect_list(body.get("z", [[]] * len(rows)), "pods of flows", size=len(rows))
     return [
         _decode_probe_result(*columns)
-        for columns in zip(rows, fields, _decode_finding_codes(body, len(rows), "y"), strict=True)
+        for columns in zip(rows, fields, _decode_finding_codes(body, len(rows), "y"), pods, strict=True)
     ]
 
 
@@ -182,6 +188,7 @@ def encode_findings(findings: Sequence[Finding], *, structured: bool) -> Mapping
     return {
         "g": [list(row) for row in rows],
         "k": [finding.code for finding in known[: len(rows)]],
+        "u": [[*sorted(map(str, finding.qualifiers))] for finding in known[: len(rows)]],
         "c": [
             [number, finding.container.container_id, finding.container.name]
             for number, finding in enumerate(known[: len(rows)])
@@ -200,6 +207,11 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
     findings = [
         _decode_finding(row, host, code) for row, code in zip(rows, _decode_finding_codes(body, len(rows)), strict=True)
     ]
+    qualifiers = expect_list(body.get("u", [[]] * len(rows)), "qualifiers of findings", size=len(rows))
+    findings = [
+        replace(finding, qualifiers=_decode_qualifiers(names))
+        for finding, names in zip(findings, qualifiers, strict=True)
+    ]
     for row in expect_list(body.get("c", []), "containers", max_len=len(findings)):
         number, container_id, name = expect_list(row, "a container", size=3)
         index = expect_int(number, "the index of a finding", high=len(findings) - 1)
@@ -208,6 +220,12 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
         )
         findings[index] = replace(findings[index], container=container)
     return findings
+
+
+def _decode_qualifiers(value: object) -> frozenset[Qualifier]:
+    """Decode the qualifiers of a finding, without those that only a newer router knows."""
+    names = expect_list(value, "qualifiers", max_len=MAX_QUALIFIERS)
+    return frozenset(qualifier for qualifier in Qualifier if qualifier in names)
 
 
 def _decode_finding(value: object, host: str, code: str) -> Finding:
@@ -236,7 +254,7 @@ def _expect_choice(choices: Collection[T], raw: object, what: str) -> T:
     return choice
 
 
-def _decode_probe_result(value: object, fields: object, code: str) -> ProbeResult:
+def _decode_probe_result(value: object, fields: object, code: str, pods: object) -> ProbeResult:
     flow, sent, answered, rtt_us, hops, verdict = expect_list(value, "packets of one flow", size=6)
     return ProbeResult(
         expect_str(flow, "a flow", max_len=MAX_NAME),
@@ -245,7 +263,13 @@ def _decode_probe_result(value: object, fields: object, code: str) -> ProbeResul
         None if rtt_us is None else expect_int(rtt_us, "a time") / 1000,
         [decode_hop(row) for row in expect_list(hops, "hops", max_len=MAX_HOPS)],
         _decode_step(verdict, fields, code),
+        tuple(map(_decode_pod_target, expect_list(pods, "pods", max_len=MAX_PODS))),
     )
+
+
+def _decode_pod_target(value: object) -> tuple[IPAddress, int]:
+    address, port = expect_list(value, "a pod", size=2)
+    return decode_address(address), expect_int(port, "a port", low=1, high=MAX_PORT)
 
 
 def encode_host_settings(settings: ComparedHostSettings) -> Mapping[str, Plain]:

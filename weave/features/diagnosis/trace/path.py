@@ -43,8 +43,8 @@ class TracedFlow:
     """The trace follows the return path, so the server is on this host."""
     should_repair_datapath: bool = False
     """The router reconciles the kernel state before it reports a broken step."""
-    should_resolve_dns_name: bool = True
-    """The source also resolves the name of the destination."""
+    runs_extra_tests: bool = True
+    """The tests that a check needs only once run with this flow: the DNS lookup, the source's traffic, a VIP's ARP."""
     all_probes_succeeded: bool = False
     """All probes have passed, so the trace skips what is slow to read: most firewalls, tc filters, qdiscs and IPsec."""
     transit_container_ip: IPAddress | None = None

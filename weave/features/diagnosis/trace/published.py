@@ -11,13 +11,15 @@ import trio
 from weave.addresses import IPAddress, IPInterface, is_address, join_host_port, parse_address
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import OK, Finding
+from weave.api.findings import Finding
+from weave.api.severity import OK
 from weave.api.trace import TraceReport
 from weave.controllers.component import ComponentRegistry
 from weave.errors import LocalError
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.gather.interfaces import read_host_addresses
-from weave.features.diagnosis.results import CheckResult, OneWayTrace, TwoWayTrace, trace_to_json
+from weave.features.diagnosis.observations import ConnectionObservations
+from weave.features.diagnosis.results import OneWayTrace, TwoWayTrace, trace_to_json
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import (
     THIS_HOST,
@@ -56,8 +58,8 @@ class PublishedTrace:
         return {**trace_to_json(self.trace), "Published": connections}
 
 
-def conclude_without_probes(published: PublishedTrace) -> CheckResult | None:
-    """Return the result of `weave check` if policy denies the connection, or if no container can send probes."""
+def observe_without_probes(published: PublishedTrace) -> ConnectionObservations | None:
+    """Return the observations of `weave check` if policy denies the connection, or if no container can send probes."""
     trace = published.trace
     source, host = trace.source.user_argument, trace.directions[-1].host
     findings = [
@@ -67,12 +69,12 @@ def conclude_without_probes(published: PublishedTrace) -> CheckResult | None:
         if step.subject == "policy" and step.severity != OK
     ]
     if any(finding.has_code(codes.POLICY_DENIES) for finding in findings):
-        return CheckResult(findings, [host], f"{source} does not reach {published.frontend}", has_failed_path=True)
-    if trace.source.overlay_endpoint is not None:
+        return ConnectionObservations(source, published.frontend, host, findings=findings)
+    if trace.source.is_on_overlay:
         return None
     reason = "policy does not deny the connection, but weave probes a published port only from a container"
     untested = codes.ADDRESS_NOT_TESTED.finding(host, target=published.frontend, error=reason)
-    return CheckResult([*findings, untested], [host], f"{source} may reach {published.frontend}")
+    return ConnectionObservations(source, published.frontend, host, findings=[*findings, untested])
 
 
 class PublishedPortTracer:

@@ -7,7 +7,8 @@ from dataclasses import replace
 from weave.addresses import ip_interface
 from weave.api import codes
 from weave.api.clusters import joined_cluster_trace_step
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import Finding
+from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.features.diagnosis.findings.host import forwarding_findings, hosts_by_underlay_ip, peer_route_findings
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
@@ -31,13 +32,13 @@ def route_steps(path: TraceContext) -> Iterator[Finding]:
         yield from _egress_bypass_steps(path, lookup)
     if host is not None and host.peer_route is not None and underlay_ip is not None:
         yield from (
-            replace(finding, subject="underlay", severity=BROKEN if finding.is_broken else WARNING)
+            replace(finding, subject="underlay").qualified_if(not finding.is_broken, Qualifier.UNCONFIRMED)
             for finding in peer_route_findings(path.status, underlay_ip, host.peer_route, path.dst.host)
         )
     if (
         host is not None
         and lookup is not None
-        and path.dst.overlay_endpoint is None
+        and not path.dst.is_on_overlay
         and (path.flow.transit_container_ip or lookup.gateway in path.bridge_addresses)
     ):
         yield from _egress_steps(path, host)
@@ -122,7 +123,7 @@ def _egress_bypass_steps(path: TraceContext, lookup: RouteLookup) -> Iterator[Fi
     if path.flow.is_return_path or lookup.device in ("", "lo", path.sender_interface):
         return
     egress = egress_ip_of(path.status, path.src, path.dst)
-    if egress is not None and path.dst.overlay_endpoint is None and is_external(path.status, path.dst):
+    if egress is not None and not path.dst.is_on_overlay and is_external(path.status, path.dst):
         yield codes.EGRESS_IP_NOT_ROUTED.finding(
             egress_ip=egress.address, container=path.src.display_name, address=path.dst.address, device=lookup.device
         )

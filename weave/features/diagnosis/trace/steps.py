@@ -12,8 +12,9 @@ from shlex import quote
 
 from weave.addresses import ip_network
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding, Severity
+from weave.api.findings import Finding
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCondition
+from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsFactsForDestination
 from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_recv_queue_finding
 from weave.features.diagnosis.findings.host import idle_timeout_findings, process_and_disk_findings
@@ -188,9 +189,9 @@ def _peer_link_step(path: TraceContext) -> Finding:
     if link.mode == MODE_NONE:
         return codes.NO_LINK.finding(host=host, reason=link.mode_reason)
     if link.mode == MODE_SLEEVE and link.rtt_ms is None:
-        severity: Severity = WARNING if LinkCondition.SLEEVE_STARTING in link.condition_codes else BROKEN
-        return replace(
-            sleeve_no_reply_finding(link, path.status.control_port), severity=severity, evidence=link.mode_reason
+        is_starting = LinkCondition.SLEEVE_STARTING in link.condition_codes
+        return replace(sleeve_no_reply_finding(link, path.status.control_port), evidence=link.mode_reason).qualified_if(
+            is_starting, Qualifier.UNCONFIRMED
         )
     summary = _summarise_link(link)
     if not path.status.is_reachable(link.peer):

@@ -10,7 +10,8 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.findings import OK, Finding
+from weave.api.findings import Finding
+from weave.api.severity import OK
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.features.diagnosis.results import OneWayTrace, TwoWayTrace

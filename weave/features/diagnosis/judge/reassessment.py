@@ -1,16 +1,15 @@
-"""Turn the errors of inconclusive probes into warnings. No I/O.
-
-A failed probe is an error only if a real client would fail too: the client may differ from the probes, take another
-path, or use another port.
-"""
+"""Qualify the errors of probes that prove nothing about the connection that the user asked about. No I/O."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
 from weave.api.check import PACKETS
-from weave.api.findings import OK, WARNING, Finding, FindingType
-from weave.features.diagnosis.conclusion.path_verdict import (
+from weave.api.findings import Finding, FindingType
+from weave.api.severity import OK, Qualifier
+from weave.features.diagnosis.findings.packets import SIZE
+from weave.features.diagnosis.judge.causes import merge_findings
+from weave.features.diagnosis.judge.path_verdict import (
     PORT_RULES,
     QUALITY,
     describe_destination,
@@ -19,8 +18,6 @@ from weave.features.diagnosis.conclusion.path_verdict import (
     is_path_working,
     probes_that_decide_verdict,
 )
-from weave.features.diagnosis.findings.packets import SIZE
-from weave.features.diagnosis.findings.verdict import merge_findings
 from weave.features.diagnosis.results import CheckResult, PathCheckResult, ProbeResult
 
 CLOSED_PORT_SYMPTOMS = (
@@ -35,65 +32,51 @@ BURST_LOSSES = (codes.PACKET_LOSS, codes.PATH_FLAPPING)
 LARGE_PING_SYMPTOMS = (codes.LARGE_PINGS_LOST, codes.LARGE_REPLIES_NOT_TESTED, codes.LARGE_REPLIES_FRAGMENTED)
 UNSENT_PROBES = (codes.PROBE_ROUTER_UNRESPONSIVE, codes.PROBE_RESPONSE_INVALID, codes.PROBES_FAILED)
 UNCERTAIN_DROPS = (codes.FIREWALL_MAY_DROP, codes.FIREWALL_LIMIT)
+PROBE_FILTERS = (codes.CONNECTION_LIMIT, codes.FIREWALL_MATCHES_CLIENT)
 LOSSES_BELOW_FIREWALL = (codes.PROBES_LOST_IN_TUNNEL, codes.NEIGHBOUR_UNRESOLVED)
 """The verdicts on probes that no firewall rule for the probes' flow can cause."""
 LOSSES_BEYOND_GATEWAY = (codes.PROBES_LOST_OUTSIDE, codes.REJECTED_UPSTREAM)
 """The verdicts on probes that have left weave's hosts, and did not return."""
 
 
-def find_exceeded_connection_limits(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
-    """Return the limits on new connections that can explain all errors. Probes that trip a limit prove nothing."""
+def filtered_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
+    """Return all findings as warnings if rules that treat the probes unlike clients can explain all errors."""
     errors = [finding for finding in findings if finding.is_broken]
-    if not errors or not all(error.subject == PACKETS or error.has_code(codes.LARGE_SEGMENTS_LOST) for error in errors):
-        return []
-    return _trace_steps_as_warnings(paths, codes.CONNECTION_LIMIT)
-
-
-def mac_filter_findings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
-    """Return the source MAC filters that can explain all errors. Probes from the LAN lack the gateway's MAC."""
-    errors = [finding for finding in findings if finding.is_broken]
-    failed = [probes for path in paths for probes in path.probe_results if probes.verdict.is_broken]
-    is_stopped_at_ingress = bool(failed) and all(
-        probes.hops and probes.hops[0].probe_count and not probes.hops[-1].probe_count for probes in failed
-    )
-    is_unexplained = all(error.subject == PACKETS or error.has_code(codes.FIREWALL_MAY_DROP) for error in errors)
-    if paths[0].trace.source.overlay_endpoint is None and is_stopped_at_ingress and is_unexplained:
-        return _trace_steps_as_warnings(paths, codes.FIREWALL_FILTERS_MAC)
-    return []
-
-
-def client_specific_rule_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
-    """Return all findings as warnings if a rule that may accept real clients can explain all errors."""
-    errors = [finding for finding in findings if finding.is_broken]
-    rules = _trace_steps_as_warnings(paths, codes.FIREWALL_MATCHES_CLIENT)
-    has_other_route = any(rule.subject == "route" for rule in rules)
     is_explained = all(
-        error.has_code(*UNCERTAIN_DROPS)
+        error.has_code(*UNCERTAIN_DROPS, codes.LARGE_SEGMENTS_LOST)
         or (error.subject == PACKETS and not error.has_code(*LOSSES_BELOW_FIREWALL))
-        or (has_other_route and error.subject != "service")  # only the server is on both routes
         for error in errors
     )
-    if not (errors and is_explained and any(map(_has_client_specific_rule, paths))):
+    if not (errors and is_explained and any(map(_has_probe_filter, paths))):
         return []
-    traced = (path for path in paths if path.trace.destination.virtual_server is None)
-    if not all(is_path_working(path) or _has_client_specific_rule(path) for path in traced):
+    traced = (path for path in paths if not path.trace.destination.is_service)
+    if not all(is_path_working(path) or _has_probe_filter(path) for path in traced):
         return []
-    others = [finding for finding in findings if not finding.has_code(codes.FIREWALL_MATCHES_CLIENT)]
-    return [*rules, *(_as_unconfirmed(finding) if finding.is_broken else finding for finding in others)]
+    rules = merge_findings(
+        replace(step, host=direction.host)
+        for path in paths
+        for direction in path.trace.directions
+        for step in direction.steps
+        if step.has_code(*PROBE_FILTERS)
+    )
+    others = [finding for finding in findings if not finding.has_code(*PROBE_FILTERS)]
+    return [*rules, *(_as_unconfirmed(finding, Qualifier.PROBES_FILTERED) for finding in others)]
 
 
-def _as_unconfirmed(error: Finding) -> Finding:
-    remedy = error.remedy and f"only if the real client fails too, {error.remedy}"
-    return replace(error, severity=WARNING, remedy=remedy)
+def _as_unconfirmed(finding: Finding, qualifier: Qualifier = Qualifier.UNCONFIRMED) -> Finding:
+    """Return an error as a warning whose fix is conditional. Return any other finding unchanged."""
+    if not finding.is_broken:
+        return finding
+    remedy = finding.remedy and f"only if the real client fails too, {finding.remedy}"
+    return replace(finding, remedy=remedy).qualified(qualifier)
 
 
-def _has_client_specific_rule(path: PathCheckResult) -> bool:
+def _has_probe_filter(path: PathCheckResult) -> bool:
     """Return whether the path has a rule that may have stopped the probes, but not real clients."""
     failed = [probes for probes in probes_that_decide_verdict(path) if probes.verdict.is_broken]
     has_left_sender = any(hop.probe_count for probes in failed for hop in probes.hops)
     return any(
-        step.has_code(codes.FIREWALL_MATCHES_CLIENT)
-        or (step.has_code(codes.FIREWALL_MATCHES_USER) and not has_left_sender)
+        step.has_code(*PROBE_FILTERS) or (step.has_code(codes.FIREWALL_MATCHES_USER) and not has_left_sender)
         for step in path.trace.all_steps()
     )
 
@@ -103,17 +86,7 @@ def unsent_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[F
     errors = [finding for finding in findings if finding.is_broken]
     if not errors or any(map(failed_flow_names, paths)) or not all(error.has_code(*UNSENT_PROBES) for error in errors):
         return []
-    return [replace(finding, severity=WARNING) if finding.is_broken else finding for finding in findings]
-
-
-def _trace_steps_as_warnings(paths: Sequence[PathCheckResult], finding_type: FindingType) -> list[Finding]:
-    return merge_findings(
-        replace(step, severity=WARNING, host=direction.host)
-        for path in paths
-        for direction in path.trace.directions
-        for step in direction.steps
-        if step.has_code(finding_type)
-    )
+    return [finding.qualified_if(finding.is_broken, Qualifier.ROUTER_SILENT) for finding in findings]
 
 
 def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
@@ -124,34 +97,31 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
     """
     steps, ports = (
         list(path.dns_and_quality_findings),
-        [probes for probes in probes_that_decide_verdict(path) if probes.flow_name != "icmp"],
+        [probes for probes in probes_that_decide_verdict(path) if probes.protocol != "icmp"],
     )
     size_steps = [step for step in steps if step.subject == SIZE]
     if lost := [step for step in size_steps if step.severity != OK]:
         return [*(step for step in steps if step.subject not in (SIZE, QUALITY)), replace(lost[0], subject=QUALITY)]
     if not path.flows_expected_to_connect and any(probes.verdict.is_broken for probes in ports):  # a guessed port
-        return [_as_unconfirmed(step) if step.subject == QUALITY and step.is_broken else step for step in steps]
+        return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
     if not ports or any(map(_has_failed_probe, ports)):
-        may_limit_rate = path.trace.destination.overlay_endpoint is None and _answers_ping(path)
+        may_limit_rate = not path.trace.destination.is_on_overlay and _answers_ping(path)
         return [
-            replace(step, severity=WARNING) if may_limit_rate and step.has_code(*BURST_LOSSES) else step
-            for step in steps
+            step.qualified_if(may_limit_rate and step.has_code(*BURST_LOSSES), Qualifier.UNCONFIRMED) for step in steps
         ]
-    if any(probes.verdict.severity != OK or probes.flow_name.startswith("sctp/") for probes in ports):
-        return [_as_unconfirmed(step) if step.subject == QUALITY and step.is_broken else step for step in steps]
+    if any(probes.verdict.severity != OK or probes.protocol == "sctp" for probes in ports):
+        return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
     flows, target = ", ".join(probes.flow_name for probes in ports), path.trace.destination.user_argument
-    if any(probes.flow_name == "icmp" and not probes.answered_count for probes in path.probe_results):
+    if any(probes.protocol == "icmp" and not probes.answered_count for probes in path.probe_results):
         if not size_steps:
             return [*steps, codes.LARGE_PACKETS_NOT_TESTED.finding(flows=flows, target=target)]
-        if path.trace.destination.overlay_endpoint is None:  # in the overlay, the routers probe both directions
+        if not path.trace.destination.is_on_overlay:  # in the overlay, the routers probe both directions
             return [*steps, codes.DOWNLOADS_NOT_TESTED.finding(target=target)]
     if any(step.has_code(codes.SEGMENTS_CLAMPED) for step in steps):  # TCP sends no packet of the pings' size
         steps = [step for step in steps if not step.has_code(*LARGE_PING_SYMPTOMS)]
     if large_pings := next((step for step in steps if step.has_code(codes.LARGE_PINGS_LOST)), None):
         others = [step for step in steps if step is not large_pings]
-        # TCP probes test only the outbound direction. If they arrive, but large pings do not, a filter drops the pings.
-        is_filtered = bool(size_steps) and any(step.has_code(codes.LARGE_PINGS_IGNORED) for step in steps)
-        if path.trace.destination.overlay_endpoint is None and not is_filtered:
+        if not path.trace.destination.is_on_overlay:
             return [*others, codes.MTU_BLACK_HOLE.finding(target=target, evidence=large_pings.evidence)]
         if not size_steps:  # no TCP segment contradicts the pings
             return steps
@@ -175,16 +145,16 @@ def reassess_indirect_probes(path: PathCheckResult) -> Iterator[ProbeResult]:
     """
     for probes in path.probe_results:
         flow, verdict = probes.flow_name, probes.verdict
-        if flow.startswith("sctp/") and verdict.is_broken and verdict.subject == PACKETS:
+        if probes.protocol == "sctp" and verdict.is_broken and verdict.subject == PACKETS:
             verdict = _as_unconfirmed(verdict)
-        elif flow.startswith("udp/") and verdict.has_code(codes.PROBES_LOST_IN_SENDER) and _answers_ping(path):
+        elif probes.protocol == "udp" and verdict.has_code(codes.PROBES_LOST_IN_SENDER) and _answers_ping(path):
             destination = path.trace.destination.display_name
             verdict = codes.UDP_UNCONFIRMED.finding(flow=flow, sent=probes.sent_count, destination=destination)
         yield replace(probes, verdict=verdict)
 
 
 def _answers_ping(path: PathCheckResult) -> bool:
-    return any(probes.flow_name == "icmp" and probes.is_answered for probes in path.probe_results)
+    return any(probes.protocol == "icmp" and probes.is_answered for probes in path.probe_results)
 
 
 def reassess_check_without_port(result: CheckResult) -> CheckResult:
@@ -202,13 +172,13 @@ def reassess_check_without_port(result: CheckResult) -> CheckResult:
         closing = (codes.POLICY_DENIES,) if destination.virtual_server else (*PORT_RULES, *CLOSED_PORT_SYMPTOMS)
     elif any(finding.has_code(codes.OTHER_PORTS_ALLOWED) for finding in result.findings):
         closing = PORT_RULES
-    elif destination.overlay_endpoint is None and not any(path.flows_expected_to_connect for path in paths):
+    elif not destination.is_on_overlay and not any(path.flows_expected_to_connect for path in paths):
         closing = (*PORT_RULES, *CLOSED_PORT_SYMPTOMS)
         unknown_port = [codes.PORT_UNKNOWN.finding(result.errors[0].host, destination=describe_destination(paths[0]))]
     if not all(error.has_code(*closing) for error in result.errors):
         relevant = [finding for finding in result.findings if not finding.has_code(codes.OTHER_PORTS_ALLOWED)]
         return replace(result, findings=relevant)
-    findings = [replace(finding, severity=WARNING) if finding.is_broken else finding for finding in result.findings]
+    findings = [finding.qualified_if(finding.is_broken, Qualifier.PORT_NOT_SPECIFIED) for finding in result.findings]
     if not unknown_port:
         return replace(result, findings=findings)
     return replace(
@@ -240,7 +210,7 @@ def reassess_loss_beyond_gateway(
         return result
     return replace(
         result,
-        findings=[_as_unconfirmed(finding) if finding.is_broken else finding for finding in result.findings],
+        findings=[_as_unconfirmed(finding, Qualifier.SENT_FROM_HOST) for finding in result.findings],
         summary=f"{failing[0].trace.source.user_argument} may reach {describe_destination(failing[0])}",
         has_failed_path=False,
     )
@@ -253,19 +223,22 @@ def add_bgp_outage(result: CheckResult, router_warnings: Sequence[Finding], host
         return result
     return replace(
         result,
-        findings=[*(replace(outage, severity=WARNING, host=host) for outage in outages), *result.findings],
+        findings=[
+            *(replace(outage, host=host).qualified(Qualifier.PROBES_PASSED) for outage in outages),
+            *result.findings,
+        ],
         summary=f"external clients may not reach {describe_destination(result.path_results[0])}",
     )
 
 
 def _may_lack_hairpinning(path: PathCheckResult) -> bool:
     source, destination = path.trace.source, path.trace.destination
-    if destination.virtual_server is None:  # the gateway, or a host with a VPN, may route the container range
-        is_routed = destination.overlay_endpoint is not None
+    if not destination.is_service:  # the gateway, or a host with a VPN, may route the container range
+        is_routed = destination.is_on_overlay
     else:
         is_routed = not any(probes.verdict.has_code(codes.NOT_AN_EXTERNAL_IP) for probes in path.probe_results)
     return (
-        source.overlay_endpoint is None
+        not source.is_on_overlay
         and is_routed
         and not any(
             probes.answered_count or any(hop.probe_count for hop in probes.hops[1:]) for probes in path.probe_results

@@ -91,7 +91,7 @@ def _may_affect_only_udp_replies(step: Finding, path: PathCheckResult) -> bool:
     """Return whether a step is about a route, but the datagrams were not lost. A silent server needs no route."""
     if step.subject != "route" or step.has_code(codes.SUBNET_ISOLATED):
         return False
-    is_in_overlay = None not in (path.trace.source.overlay_endpoint, path.trace.destination.overlay_endpoint)
+    is_in_overlay = path.trace.source.is_on_overlay and path.trace.destination.is_on_overlay
     return is_in_overlay and all(probes.verdict.has_code(*SILENT_UDP) for probes in probes_that_decide_verdict(path))
 
 

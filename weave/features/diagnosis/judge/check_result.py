@@ -8,9 +8,11 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.check import PACKETS
-from weave.api.findings import BROKEN, NOTE, OK, WARNING, Finding, Severity
-from weave.features.diagnosis.conclusion.path_findings import path_findings
-from weave.features.diagnosis.conclusion.path_verdict import (
+from weave.api.findings import Finding
+from weave.api.severity import OK, Qualifier
+from weave.features.diagnosis.judge.causes import merge_findings
+from weave.features.diagnosis.judge.path_findings import path_findings
+from weave.features.diagnosis.judge.path_verdict import (
     describe_destination,
     failed_flow_names,
     has_mixed_port_results,
@@ -19,13 +21,7 @@ from weave.features.diagnosis.conclusion.path_verdict import (
     is_route_missing_in_source,
     probes_that_decide_verdict,
 )
-from weave.features.diagnosis.conclusion.reassessment import (
-    client_specific_rule_warnings,
-    find_exceeded_connection_limits,
-    mac_filter_findings,
-    unsent_probe_warnings,
-)
-from weave.features.diagnosis.findings.verdict import merge_findings
+from weave.features.diagnosis.judge.reassessment import filtered_probe_warnings, unsent_probe_warnings
 from weave.features.diagnosis.results import CheckResult, PathCheckResult
 from weave.features.diagnosis.trace.endpoints import LAN
 
@@ -35,12 +31,7 @@ def build_check_result(paths: Sequence[PathCheckResult]) -> CheckResult:
     source = paths[0].trace.source
     hosts = sorted({direction.host for path in paths for direction in path.trace.directions})
     findings = _merge_path_findings(paths)
-    if inconclusive := (
-        find_exceeded_connection_limits(paths, findings)
-        or mac_filter_findings(paths, findings)
-        or client_specific_rule_warnings(paths, findings)
-        or unsent_probe_warnings(paths, findings)
-    ):
+    if inconclusive := filtered_probe_warnings(paths, findings) or unsent_probe_warnings(paths, findings):
         return CheckResult(
             inconclusive,
             hosts,
@@ -81,7 +72,7 @@ def combine_ip_versions(over_ipv4: CheckResult, over_ipv6: CheckResult) -> Check
         return over_ipv4
     name, address = working.trace.destination.user_argument, failing[0].trace.destination.address
     causes = [
-        replace(finding, severity=WARNING, cause=f"over IPv6 to {address}: {finding.cause}")
+        replace(finding, cause=f"over IPv6 to {address}: {finding.cause}").qualified(Qualifier.OTHER_ADDRESS_WORKS)
         for finding in path_findings(failing[0])
         if finding.is_broken
     ]
@@ -94,7 +85,7 @@ def combine_ip_versions(over_ipv4: CheckResult, over_ipv6: CheckResult) -> Check
 def _merge_path_findings(paths: Sequence[PathCheckResult]) -> list[Finding]:
     """Merge the findings of all paths. A failing backend explains the lost probes of its service IP."""
     findings = [
-        (path.trace.destination.overlay_endpoint is not None, _compare_with_other_addresses(finding, path, paths))
+        (path.trace.destination.is_on_overlay, _compare_with_other_addresses(finding, path, paths))
         for path in paths
         for finding in path_findings(path)
     ]
@@ -111,8 +102,10 @@ def _compare_with_other_addresses(finding: Finding, path: PathCheckResult, paths
         return finding
     versions = {other.trace.destination.address.version for other in working}
     family = "" if failing.version in versions else f"over IPv{failing.version} "
-    severity: Severity = BROKEN if _find_fallback(path, paths) is None else WARNING
-    return replace(finding, severity=severity, cause=f"{family}to {failing}: {finding.cause}")
+    has_fallback = _find_fallback(path, paths) is not None
+    return replace(finding, cause=f"{family}to {failing}: {finding.cause}").qualified_if(
+        has_fallback, Qualifier.OTHER_ADDRESS_WORKS
+    )
 
 
 def _working_paths_of_same_name(path: PathCheckResult, paths: Sequence[PathCheckResult]) -> list[PathCheckResult]:
@@ -123,7 +116,7 @@ def _working_paths_of_same_name(path: PathCheckResult, paths: Sequence[PathCheck
         for other in paths
         if (endpoint := other.trace.destination).user_argument == own.user_argument
         and endpoint.address != own.address
-        and (endpoint.virtual_server is None) == (own.virtual_server is None)
+        and (not endpoint.is_service) == (not own.is_service)
         and is_path_working(other)
     ]
 
@@ -133,7 +126,7 @@ def _find_fallback(path: PathCheckResult, paths: Sequence[PathCheckResult]) -> P
 
     A UDP client does not fall back, an external client may have only one IP version, and a workload is no DNS name.
     """
-    if is_path_working(path) or path.trace.source.overlay_endpoint is None:
+    if is_path_working(path) or not path.trace.source.is_on_overlay:
         return None
     if "/" in path.trace.destination.user_argument:
         return None
@@ -145,8 +138,8 @@ def _find_fallback(path: PathCheckResult, paths: Sequence[PathCheckResult]) -> P
 
 
 def _connected_tcp_flows(path: PathCheckResult) -> set[str]:
-    answered = {probes.flow_name for probes in path.probe_results if probes.is_answered}
-    return {flow for flow in path.flows_expected_to_connect if flow in answered and flow.startswith("tcp/")}
+    connected = {probes.flow_name for probes in path.probe_results if probes.is_answered and probes.protocol == "tcp"}
+    return connected.intersection(path.flows_expected_to_connect)
 
 
 def _fallback_warnings(paths: Sequence[PathCheckResult]) -> list[Finding]:
@@ -164,7 +157,7 @@ def _fallback_warnings(paths: Sequence[PathCheckResult]) -> list[Finding]:
 def _untested_client_path_warnings(path: PathCheckResult) -> list[Finding]:
     """Return a warning if a host sent the probes in place of the external client that the user specified."""
     source, host = path.trace.source, path.trace.directions[0].host
-    if source.overlay_endpoint is not None or source.user_argument == LAN:
+    if source.is_on_overlay or source.user_argument == LAN:
         return []
     return [
         codes.CLIENT_PATH_NOT_TESTED.finding(
@@ -181,7 +174,7 @@ def _summarise_working_paths(paths: Sequence[PathCheckResult], findings: Sequenc
         if path.trace.destination.address.version == version
     )
     # An external client sends no probes itself, and a silent router cannot evaluate policy for that client.
-    is_evaluated = source.overlay_endpoint is not None or not any(
+    is_evaluated = source.is_on_overlay or not any(
         finding.subject == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
     is_certain = is_evaluated and any(probes.verdict.severity == OK for probes in probes_that_decide_verdict(paths[0]))
@@ -193,5 +186,7 @@ def report_first_attempt(result: CheckResult, first_attempt: CheckResult, *, has
     if result.errors or not first_attempt.errors:
         return result
     loss = first_attempt.errors[0]
-    retry = codes.PASSED_ON_RETRY.finding(loss.host, severity=NOTE if has_link_changed else WARNING, symptom=loss.cause)
+    retry = codes.PASSED_ON_RETRY.finding(loss.host, symptom=loss.cause).qualified_if(
+        has_link_changed, Qualifier.HARMLESS
+    )
     return replace(result, findings=[*result.findings, retry])

@@ -5,15 +5,14 @@ failure was observed where the setting would cause one, or if nothing uses what 
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import NOTE, WARNING, Finding
-from weave.api.virtual_servers import VirtualServer
+from weave.api.findings import Basis, Finding
+from weave.api.severity import NOTE, Qualifier
 from weave.features.diagnosis.findings.underlay import MTU, QUEUE
-from weave.features.diagnosis.findings.verdict import LINK
 from weave.features.diagnosis.firewall.required_flows import LIMIT
-from weave.features.diagnosis.status import RouterStatus
+from weave.features.diagnosis.judge.causes import LINK
+from weave.features.diagnosis.observations import NetworkUsage
 
 PING_FAILURES = (codes.PACKET_LOSS, codes.PATH_FLAPPING, codes.LARGE_PINGS_LOST)
 """The errors of a ping burst, which an ICMP filter also causes."""
@@ -22,38 +21,30 @@ LOSS_CAUSES = frozenset({MTU, QUEUE, LIMIT, "sleeve", "underlay"})
 
 
 def downgrade_unconfirmed_errors(
-    findings: Sequence[Finding], status: RouterStatus, servers: Sequence[VirtualServer], checked_hosts: Collection[str]
+    findings: Sequence[Finding], usage: NetworkUsage, checked_hosts: Collection[str]
 ) -> list[Finding]:
     """Return the unmerged findings of all hosts, with a warning in place of each error that lacks evidence."""
     findings = [
-        replace(finding, severity=WARNING) if _is_seen_only_by_ping(finding, findings) else finding
-        for finding in findings
+        finding.qualified_if(_is_seen_only_by_ping(finding, findings), Qualifier.UNCONFIRMED) for finding in findings
     ]
-    idle = _hosts_without_traffic(status)
+    findings = [finding.qualified_if(_is_unused_error(finding, usage), Qualifier.UNUSED) for finding in findings]
     failing = {
         host
         for finding in findings
-        if _is_failure_between_hosts(finding) and not _is_about_unused_link(finding, idle)
+        if _is_failure_between_hosts(finding)
         for host in (finding.host, finding.other_host)
-        if host
-    }
+    } - {""}
     without_bgp = {
         finding.host for finding in findings if finding.has_code(codes.BGP_SESSION_DOWN) and finding.is_broken
     }
 
-    def is_confirmed(error: Finding) -> bool:
-        if error.has_code(codes.VIP_FAULT):
-            return _is_any_ownerless_vip_in_use(status, servers)
-        if error.has_code(codes.BGP_SESSION_DOWN):  # otherwise another host may advertise the routes
-            return without_bgp.issuperset(checked_hosts)
-        if _predicts_failure_between_hosts(error):
-            return error.host in failing or error.other_host in failing
-        return not _is_about_unused_link(error, idle)
+    def qualify(error: Finding) -> Finding:
+        if error.has_code(codes.BGP_SESSION_DOWN):  # another host may advertise the routes
+            return error.qualified_if(not without_bgp.issuperset(checked_hosts), Qualifier.DEGRADED)
+        is_unconfirmed = _is_underlay_setting(error) and failing.isdisjoint((error.host, error.other_host))
+        return error.qualified_if(is_unconfirmed, Qualifier.UNCONFIRMED)
 
-    return [
-        replace(finding, severity=WARNING) if finding.is_broken and not is_confirmed(finding) else finding
-        for finding in findings
-    ]
+    return [qualify(finding) if finding.is_broken else finding for finding in findings]
 
 
 def _is_seen_only_by_ping(loss: Finding, findings: Sequence[Finding]) -> bool:
@@ -63,7 +54,7 @@ def _is_seen_only_by_ping(loss: Finding, findings: Sequence[Finding]) -> bool:
     pair = {loss.host, loss.other_host}
 
     def confirms(finding: Finding) -> bool:
-        if finding.subject == LINK and finding.evidence:  # another result of ping
+        if finding.subject == LINK and codes.basis_of(finding) is Basis.MEASURED:  # another result of ping
             return False
         affects_all_links = finding.subject in LOSS_CAUSES or (
             finding.subject == "firewall" and bool(finding.other_host)
@@ -73,15 +64,11 @@ def _is_seen_only_by_ping(loss: Finding, findings: Sequence[Finding]) -> bool:
     return not any(confirms(finding) for finding in findings if finding.severity != NOTE)
 
 
-def _hosts_without_traffic(status: RouterStatus) -> set[str]:
-    """Return the hosts that have no container and own no VIP."""
-    in_use = {endpoint.nickname for endpoint in status.endpoints if not endpoint.is_host}
-    return {status.nickname, *(peer.nickname for peer in status.peers)} - in_use - {*status.vip_owners.values(), ""}
-
-
-def _is_about_unused_link(finding: Finding, idle_hosts: Collection[str]) -> bool:
-    is_about_link = finding.subject == LINK and bool(finding.other_host)
-    return is_about_link and (finding.host in idle_hosts or finding.other_host in idle_hosts)
+def _is_unused_error(finding: Finding, usage: NetworkUsage) -> bool:
+    if finding.has_code(codes.VIP_FAULT):
+        return not usage.is_ownerless_vip_in_use
+    is_failed_link = finding.is_broken and finding.subject == LINK and bool(finding.other_host)
+    return is_failed_link and not usage.idle_hosts.isdisjoint((finding.host, finding.other_host))
 
 
 def _is_failure_between_hosts(finding: Finding) -> bool:
@@ -89,22 +76,14 @@ def _is_failure_between_hosts(finding: Finding) -> bool:
     return (finding.is_broken and finding.subject in (LINK, "mesh")) or finding.has_code(codes.ROUTER_UNRESPONSIVE)
 
 
-def _predicts_failure_between_hosts(finding: Finding) -> bool:
-    """Return whether a finding is about a setting of the underlay, and has no failed probe as its evidence.
+def _is_underlay_setting(finding: Finding) -> bool:
+    """Return whether a finding is about a setting of the underlay.
 
     Policy routing, a VRF, a relay or another tunnel may carry the traffic in spite of such a setting.
     """
-    is_underlay_setting = (
+    return (
         finding.has_code(codes.PEER_UNROUTABLE, codes.PEER_MISROUTED)
         or finding.subject == "underlay"
         or (finding.subject == "firewall" and bool(finding.other_host))
         or (finding.subject == "forwarding" and finding.has_code(codes.BRIDGE_PORT_DOWN, codes.BRIDGE_PORT_BLOCKED))
-    )
-    return is_underlay_setting and not finding.evidence
-
-
-def _is_any_ownerless_vip_in_use(status: RouterStatus, servers: Sequence[VirtualServer]) -> bool:
-    """Return whether an egress IP with clients has no owner, or an external IP with backends."""
-    return any(egress.client_ips and not egress.owner for egress in status.egress_ips) or any(
-        server.is_external_ip and server.backends and not status.vip_owners.get(server.address) for server in servers
     )

@@ -7,18 +7,19 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import BROKEN, OK, WARNING, Finding
-from weave.features.diagnosis.conclusion.path_verdict import (
+from weave.api.findings import Basis, Finding
+from weave.api.severity import OK, Qualifier
+from weave.features.diagnosis.findings.packets import SIZE
+from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
+from weave.features.diagnosis.firewall.required_flows import LIMIT
+from weave.features.diagnosis.judge.causes import LINK, as_cause_of
+from weave.features.diagnosis.judge.path_verdict import (
     PORT_RULES,
     QUALITY,
     THIRD_PARTY_DNAT,
     is_path_working,
     probes_that_decide_verdict,
 )
-from weave.features.diagnosis.findings.packets import SIZE
-from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
-from weave.features.diagnosis.findings.verdict import LINK
-from weave.features.diagnosis.firewall.required_flows import LIMIT
 from weave.features.diagnosis.results import PathCheckResult
 
 SLOW_CONNECTION_MS = 1500
@@ -49,7 +50,7 @@ def _slow_connection_warnings(path: PathCheckResult) -> list[Finding]:
     return [
         codes.CONNECTIONS_SLOW.finding(flow=probes.flow_name, seconds=probes.rtt_ms / 1000)
         for probes in path.probe_results
-        if probes.flow_name.startswith("tcp/") and probes.rtt_ms is not None and probes.rtt_ms > SLOW_CONNECTION_MS
+        if probes.protocol == "tcp" and probes.rtt_ms is not None and probes.rtt_ms > SLOW_CONNECTION_MS
     ]
 
 
@@ -94,9 +95,8 @@ def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Fin
         replace(
             probes.verdict,
             host=(probes.verdict.has_code(*DESTINATION_FAULTS) and path.trace.destination.host) or forward.host,
-            severity=WARNING if has_passed else probes.verdict.severity,
             evidence="; ".join(filter(None, (probes.verdict.evidence, egress_path))),
-        )
+        ).qualified_if(has_passed, Qualifier.PROBES_PASSED)
         for probes in probes_that_decide_verdict(path)
         if probes.verdict.severity != OK
     ][:1]
@@ -119,28 +119,31 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
         if step.subject == "egress" and (has_foreign_snat or (is_bypass_proven and not step.is_broken)):
             continue
         if step.severity != OK and not (is_isolated and step.subject == "names"):
-            severity = WARNING if step.subject == "router" and is_path_working(path) else step.severity
-            yield replace(step, host=step.host or source_host, severity=severity)
+            is_disproved = step.subject == "router" and is_path_working(path)
+            yield replace(step, host=step.host or source_host).qualified_if(is_disproved, Qualifier.PROBES_PASSED)
 
 
 def _likeliest_cause(causes: Sequence[Finding], symptom: Finding) -> Finding | None:
-    """Return the first error, or else the first warning about a link, a fixable suspect or a full accept queue."""
+    """Return the first error, or else the first warning about a link, a suspect or a full accept queue."""
     errors = [cause for cause in causes if cause.is_broken]
-    suspects = [cause for cause in causes if cause.subject == LINK or (cause.subject in SUSPECTS and cause.fix_command)]
+    suspects = [cause for cause in causes if cause.subject == LINK or _may_drop_packets(cause)]
     if symptom.has_code(codes.PROBES_UNANSWERED):
         suspects += [cause for cause in causes if cause.has_code(codes.SERVER_NOT_ACCEPTING)]
     return next(iter(errors or suspects), None)
+
+
+def _may_drop_packets(step: Finding) -> bool:
+    """Return whether a step names something that drops packets, rather than a limit of the probes."""
+    is_about_probes = step.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_MATCHES_CLIENT, codes.FIREWALL_FILTERS_MAC)
+    return step.subject in SUSPECTS and not is_about_probes and codes.basis_of(step) is not Basis.NOT_TESTED
 
 
 def _add_symptom_as_evidence(cause: Finding, symptom: Finding) -> Finding:
     """Return a root cause with a symptom as its evidence. The cause is at least as severe as the symptom."""
     measurement = symptom.evidence if symptom.subject == QUALITY else ""
     is_confirmed = cause.has_code(codes.TBF_BURST_TOO_SMALL) and symptom.has_code(codes.LARGE_REPLIES_NOT_TESTED)
-    return replace(
-        cause,
-        severity=BROKEN if cause.is_broken or is_confirmed else symptom.severity,
-        evidence=cause.evidence or measurement or symptom.cause,
-    )
+    explained = replace(as_cause_of(cause, symptom), evidence=cause.evidence or measurement or symptom.cause)
+    return explained.qualified_if(is_confirmed, Qualifier.EXPLAINS_FAILURE)
 
 
 def _merge_unresponsive_router_findings(causes: list[Finding]) -> list[Finding]:
@@ -152,7 +155,7 @@ def _merge_unresponsive_router_findings(causes: list[Finding]) -> list[Finding]:
     links = [finding for finding in causes if finding.subject == LINK]
     if unresponsive is None or not (links or unresponsive.has_code(codes.TRACE_HOST_UNREACHABLE)):
         return causes
-    merged = replace(unresponsive, severity=BROKEN, evidence=links[0].cause if links else "")
+    merged = replace(unresponsive, evidence=links[0].cause if links else "").qualified(Qualifier.EXPLAINS_FAILURE)
     return [merged if cause is unresponsive else cause for cause in causes if cause not in links]
 
 
@@ -168,20 +171,17 @@ def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator
     for direction, opposite in zip(directions, reversed(directions), strict=True):
         for step in direction.steps:
             is_disproved = has_passed and _would_probes_detect_fault(step, path)
-            is_suspect = is_lossy and step.subject in SUSPECTS and step.has_fix
+            is_suspect = is_lossy and _may_drop_packets(step)
             may_drop_replies = not has_reply and step.has_code(*PORT_RULES)
             if step.severity == OK or step.subject == "names":  # real queries have tested DNS
                 continue
-            if is_disproved and step.has_code(*LISTENER_FAULTS) and path.trace.destination.overlay_endpoint is not None:
+            if is_disproved and step.has_code(*LISTENER_FAULTS) and path.trace.destination.is_on_overlay:
                 continue  # a REDIRECT or TPROXY rule in the destination serves the port
             is_refuted = is_disproved and step.subject in DISPROVED_BY_REPLY
             if step.is_broken or is_suspect or may_drop_replies or not is_refuted:
                 yield replace(
-                    step,
-                    severity=BROKEN if step.is_broken and not is_disproved else WARNING,
-                    host=direction.host,
-                    other_host=opposite.host if step.subject == LINK else "",
-                )
+                    step, host=direction.host, other_host=opposite.host if step.subject == LINK else ""
+                ).qualified_if(step.is_broken and is_disproved, Qualifier.PROBES_PASSED)
 
 
 def _would_probes_detect_fault(step: Finding, path: PathCheckResult) -> bool:

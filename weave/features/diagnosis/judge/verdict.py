@@ -1,0 +1,69 @@
+"""Turn the observations of a check into its result. No I/O."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from weave.api import codes
+from weave.api.findings import Finding
+from weave.api.severity import Qualifier
+from weave.features.diagnosis.judge.addresses import address_findings, untested_address_notes
+from weave.features.diagnosis.judge.causes import link_path_causes, merge_host_findings
+from weave.features.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
+from weave.features.diagnosis.judge.evidence import downgrade_unconfirmed_errors
+from weave.features.diagnosis.judge.reassessment import (
+    add_bgp_outage,
+    reassess_check_without_port,
+    reassess_loss_beyond_gateway,
+)
+from weave.features.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations
+from weave.features.diagnosis.results import CheckResult
+
+
+def judge(observations: Observations) -> CheckResult:
+    """Return the findings of a check, with root causes before their symptoms."""
+    if isinstance(observations, NetworkObservations):
+        return _judge_network(observations)
+    result = _judge_paths(observations) if observations.probed.paths else _judge_without_probes(observations)
+    overrides = [
+        override.qualified_if(bool(result.errors), Qualifier.EXPLAINS_FAILURE)
+        for override in observations.name_overrides
+    ]
+    return replace(result, findings=link_path_causes([*overrides, *result.findings], observations.suspects))
+
+
+def _judge_network(observed: NetworkObservations) -> CheckResult:
+    findings = [
+        *observed.findings,
+        *(finding for address in observed.addresses for finding in address_findings(address)),
+        *untested_address_notes(observed.usage.external_addresses, observed.addresses),
+    ]
+    findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
+    return CheckResult(
+        merge_host_findings(findings), observed.checked_hosts, observed.summary, observed.unresponsive_hosts
+    )
+
+
+def _judge_paths(observed: ConnectionObservations) -> CheckResult:
+    probed = observed.probed
+    result = build_check_result(probed.paths)
+    if probed.first_attempt:
+        first_attempt = build_check_result(probed.first_attempt)
+        result = report_first_attempt(result, first_attempt, has_link_changed=probed.has_link_changed)
+    if observed.ipv6_paths:
+        result = combine_ip_versions(result, build_check_result(observed.ipv6_paths))
+    result = reassess_loss_beyond_gateway(result, observed.router_warnings, is_partitioned=observed.is_partitioned)
+    result = add_bgp_outage(result, observed.router_warnings, observed.host)
+    result = replace(result, findings=[*result.findings, *observed.findings])
+    return result if observed.is_explicit_port else reassess_check_without_port(result)
+
+
+def _judge_without_probes(observed: ConnectionObservations) -> CheckResult:
+    has_failed = any(finding.is_broken for finding in observed.findings)
+    summary = f"{observed.source} {'does not' if has_failed else 'may'} reach {observed.destination}"
+    return CheckResult(observed.findings, [observed.host], summary, has_failed_path=has_failed)
+
+
+def may_have_cause_on_host(findings: Sequence[Finding]) -> bool:
+    """Return whether some type of finding explains one of these findings, so that the hosts are worth reading."""
+    symptoms = {code for finding_type in codes.finding_types_by_code().values() for code in finding_type.explains}
+    return any(finding.code in symptoms for finding in findings)
