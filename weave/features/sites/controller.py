@@ -43,6 +43,8 @@ HOST_IP_INTERVAL_S = 30.0
 """How often the DNS server for the LAN follows the host's IPs."""
 FIRST_POLL_S = 60.0
 """The time in which a Traefik polls, even if it has backed off while the router was down."""
+LATE_SYNC_S = 2.0
+"""The time for the gossip of a peer that connects only after the initial sync has timed out."""
 MAX_SETTINGS = 12_000
 """Includes the claims, of which a site has about three. The mesh allows 16,384 entries for each host."""
 
@@ -65,6 +67,7 @@ class SiteController:
         self._view: SiteView | None = None
         self._configured_containers: frozenset[str] = frozenset()
         """The containers that have outlasted the previous router process, and so have routes."""
+        self._peers_synced_at = 0.0
         self._compact_at = inf
         self._caddy_directory = core.settings.socket.parent / RuntimeDirectory.SITES
         self._caddyfiles = CaddyfileWriter(self._caddy_directory)
@@ -155,8 +158,11 @@ class SiteController:
         if not matches:
             raise NotFound(f"no site has a running container {selector[:80]!r}; to list them, run `weave sites`")
         if len(matches) > 1:
-            ids = ", ".join(key[:12] for key in sorted(matches))
-            raise Conflict(f"{selector[:80]!r} matches {len(matches)} containers; specify one of the IDs {ids}")
+            nickname_of = self._core.networks.registry.find_nickname
+            ids = ", ".join(
+                f"{key[:12]} on {nickname_of(peer)}" for peer, key in sorted(self._members) if key in matches
+            )
+            raise Conflict(f"{selector[:80]!r} matches {len(matches)} containers; specify one of these IDs: {ids}")
         for container_id in sorted(self.settings().drained):
             if container_id not in running or (container_id in matches and not is_drained):
                 await self.remove(SettingKind.DRAIN, container_id)
@@ -220,9 +226,16 @@ class SiteController:
 
     def _should_keep_routes(self, proxies: Iterable[str]) -> bool:
         """Return whether a proxy has routes from the previous router process, and no peer has synced with this one."""
-        presence = self._core.presence.current
-        is_alone = self._core.expects_peers and presence.is_starting and presence.states.keys() <= {presence.local_peer}
-        return is_alone and not self._configured_containers.isdisjoint(proxies)
+        presence, now = self._core.presence.current, trio.current_time()
+        if self._core.expects_peers and presence.is_starting and presence.states.keys() <= {presence.local_peer}:
+            self._peers_synced_at = inf
+        elif self._peers_synced_at == inf:
+            self._peers_synced_at = now + LATE_SYNC_S
+        if now >= self._peers_synced_at:
+            return False
+        for reconciler in (self._traefiks, self._caddies):
+            reconciler.trigger_at(self._peers_synced_at)
+        return not self._configured_containers.isdisjoint(proxies)
 
     async def _update_names(self) -> None:
         record_store = self._core.record_store

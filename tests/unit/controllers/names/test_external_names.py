@@ -26,8 +26,6 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import MeshConfig
 from weave.names import PeerName
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 OTHER = PeerName("02:00:00:00:00:02")
 ADDRESS = ip_address("192.0.2.9")
 KEY, VALUE = encode_name_entry(NameEntry("printer.weave.local.", ADDRESS, EXTERN_OWNER_ID))
@@ -83,7 +81,7 @@ def start(tmp_path: Path):
     return start
 
 
-async def test_the_name_of_an_unreachable_writer_resolves_and_is_published_for_older_routers(start):
+async def test_the_name_of_an_unreachable_writer_resolves_and_is_published_for_older_routers(start, autojump_clock):
     async with start(MemoryStore()) as host:
         await host.receive_write(1, True)
         await host.receive(names.CHANNEL, KEY, VALUE)
@@ -91,7 +89,7 @@ async def test_the_name_of_an_unreachable_writer_resolves_and_is_published_for_o
         assert host.listed() == [("printer.weave.local.", OTHER)]
 
 
-async def test_any_host_removes_a_name_although_its_writer_still_publishes_it(start):
+async def test_any_host_removes_a_name_although_its_writer_still_publishes_it(start, autojump_clock):
     async with start(MemoryStore()) as host:
         await host.receive_write(1, True)
         await host.receive(names.CHANNEL, KEY, VALUE)
@@ -99,7 +97,7 @@ async def test_any_host_removes_a_name_although_its_writer_still_publishes_it(st
         assert (host.listed(), host.published()) == ([], 0)
 
 
-async def test_the_writer_forgets_a_name_that_another_host_has_removed(start):
+async def test_the_writer_forgets_a_name_that_another_host_has_removed(start, autojump_clock):
     store = MemoryStore()
     async with start(store) as host:
         await host.names.add("printer", ADDRESS)
@@ -110,7 +108,7 @@ async def test_the_writer_forgets_a_name_that_another_host_has_removed(start):
         assert host.published(CHANNEL) == 0
 
 
-async def test_the_name_of_an_older_router_lasts_as_long_as_that_router_publishes_it(start):
+async def test_the_name_of_an_older_router_lasts_as_long_as_that_router_publishes_it(start, autojump_clock):
     async with start(MemoryStore()) as host:
         await host.receive(names.CHANNEL, KEY, VALUE)
         assert host.listed() == [("printer.weave.local.", OTHER)]
@@ -118,7 +116,7 @@ async def test_the_name_of_an_older_router_lasts_as_long_as_that_router_publishe
         assert host.listed() == []
 
 
-async def test_changes_of_an_older_release_take_effect_after_the_upgrade(start):
+async def test_changes_of_an_older_release_take_effect_after_the_upgrade(start, autojump_clock):
     store = MemoryStore()
     await store.commit([Put(names.TABLE, KEY, VALUE)])
     async with start(store) as host:
@@ -128,7 +126,7 @@ async def test_changes_of_an_older_release_take_effect_after_the_upgrade(start):
         assert host.listed() == []
 
 
-async def test_a_name_moves_to_a_new_domain(start):
+async def test_a_name_moves_to_a_new_domain(start, autojump_clock):
     store = MemoryStore()
     async with start(store) as host:
         await host.names.add("printer", ADDRESS)
@@ -136,7 +134,7 @@ async def test_a_name_moves_to_a_new_domain(start):
         assert host.listed() == [("printer.weave.internal.", host.me)]
 
 
-async def test_a_restored_backup_revives_no_removed_name(start):
+async def test_a_restored_backup_revives_no_removed_name(start, autojump_clock):
     store, backup = MemoryStore(), MemoryStore()
     async with start(store) as host:
         await host.names.add("printer", ADDRESS)
@@ -147,7 +145,9 @@ async def test_a_restored_backup_revives_no_removed_name(start):
         assert host.listed() == []
 
 
-async def test_a_name_in_another_domain_outlasts_a_restart_and_is_not_published_for_older_routers(start):
+async def test_a_name_in_another_domain_outlasts_a_restart_and_is_not_published_for_older_routers(
+    start, autojump_clock
+):
     store = MemoryStore()
     async with start(store) as host:
         await host.names.add("printer", ADDRESS)

@@ -1,0 +1,167 @@
+"""The controller with a real replica, a runtime whose containers the test sets, and no kernel."""
+
+import json
+from dataclasses import replace
+from ipaddress import ip_address, ip_interface
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+
+from store import MemoryStore
+from tests.unit.mesh.loopback import make_service
+from weave.api.control import ContainerAttachment
+from weave.controllers.component import start_component_tasks
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.controllers.gossip_rules import SITE_CHANNELS
+from weave.controllers.presence.view import Presence
+from weave.controllers.replicated import COMPACT_INTERVAL_S
+from weave.controllers.synced import InitialGossipSync
+from weave.dns import RecordStore
+from weave.errors import LocalError
+from weave.features.sites.controller import SiteController
+from weave.features.sites.gossip import SettingKind
+from weave.features.sites.publisher import ContainerPublisher
+from weave.features.sites.replica import SiteReplica
+from weave.hooks import Hook
+from weave.mesh.peers import MeshConfig
+from weave.net import Endpoint
+from weave.networks import NetworkMap
+from weave.runtime_containers import ContainerDetails, Health
+
+SITE = {"weave.site": "a.example.com 80"}
+
+
+class Host:
+    def __init__(self, runtime_directory: Path) -> None:
+        self.running: dict[str, ContainerDetails] = {}
+        self.endpoints: dict[str, Endpoint] = {}
+        self.query_count = 0
+        mesh = make_service("me", seed=bytes(32), config=MeshConfig(negotiated_channels=frozenset(SITE_CHANNELS)))
+        (me,) = mesh.core.reachable_peers()
+        self.records = RecordStore(me=me)
+        self.inventory = RuntimeInventory()
+        self.inventory.describe_containers.subscribe(self._describe)
+        core: Any = SimpleNamespace(
+            mesh=mesh,
+            local_peer=me,
+            expects_peers=False,
+            settings=SimpleNamespace(socket=runtime_directory / "weave.sock", container_ranges=()),
+            record_store=self.records,
+            name_registrar=SimpleNamespace(record_store=self.records),
+            datapath=SimpleNamespace(underlay_addresses=tuple),
+            presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
+            synced=InitialGossipSync(me, expects_peers=False),
+            runtime_inventory=self.inventory,
+            containers=SimpleNamespace(attachments=self._list_attachments),
+            endpoint_publisher=SimpleNamespace(local_endpoints=self.endpoints.values),
+            networks=SimpleNamespace(
+                registry=SimpleNamespace(network_map=NetworkMap(), on_changed=Hook()),
+                previous_addresses=SimpleNamespace(find_secondary_ips=lambda _interfaces: ()),
+            ),
+        )
+        self.replica = replica = SiteReplica(mesh, me, MemoryStore())
+        external_ip: Any = {
+            "Addresses": [],
+            "Backends": [{"Address": "10.32.0.1"}],
+            "Outside": [{"Address": "192.0.2.50"}],
+        }
+        self.sites = SiteController(
+            core,
+            replica,
+            lambda settings: ContainerPublisher(core, replica, settings, tuple, trio.lowlevel.checkpoint),
+            lambda: [external_ip],
+        )
+
+    async def _describe(self) -> list[ContainerDetails]:
+        self.query_count += 1
+        return list(self.running.values())
+
+    def _list_attachments(self) -> list[ContainerAttachment]:
+        return [
+            ContainerAttachment(row.container, "eth0", row.mac, row.addresses, 1450) for row in self.endpoints.values()
+        ]
+
+    async def start(self, number: int, name: str, labels: dict[str, str]) -> None:
+        self.running[name] = ContainerDetails(container_id=name, name=name, labels=labels, created_at=number)
+        self.endpoints[name] = Endpoint(f"mac{number}", (ip_interface(f"10.32.0.{number}/12"),), name, "eth0", None)
+        await self.settle()
+
+    async def stop(self, name: str) -> None:
+        del self.running[name], self.endpoints[name]
+        await self.settle()
+
+    async def settle(self) -> None:
+        self.sites.publisher.read_containers()
+        await trio.sleep(1)
+
+    def servers(self) -> list[str]:
+        document = self.sites.view().traefik_document("proxy")
+        assert document is not None
+        service = json.loads(document.body).get("http", {}).get("services", {}).get("site:a.example.com", {})
+        return [server["url"] for server in service.get("loadbalancer", {}).get("servers", ())]
+
+
+@pytest.fixture
+async def host(tmp_path: Path, nursery: trio.Nursery) -> Host:
+    host = Host(tmp_path)
+    await start_component_tasks(nursery, host.sites.components)
+    await host.start(1, "proxy", {})
+    await host.start(2, "shop1", SITE)
+    assert (host.query_count, list(host.replica.containers.all_keys())) == (0, [])
+    await host.sites.add_proxy("proxy", "traefik")
+    await trio.sleep(1)
+    return host
+
+
+async def test_a_project_keeps_its_host_name_until_it_is_released(host: Host, autojump_clock) -> None:
+    await host.start(3, "blog", SITE)
+    assert await host.sites.release("shop") == []
+    await host.stop("shop1")
+    assert host.servers() == []
+    assert [row["Finding"]["Code"] for row in host.sites.report()["Findings"]] == ["site-name-taken"]
+    assert "a.example.com" in await host.sites.release("shop")
+    await host.settle()
+    await host.start(2, "shop1", SITE)
+    assert host.servers() == ["http://10.32.0.3:80"]
+
+
+async def test_drained_and_unhealthy_containers_are_no_servers(host: Host, autojump_clock) -> None:
+    await host.start(3, "shop2", SITE)
+    await host.sites.set_drained("shop1", is_drained=True)
+    await host.settle()
+    assert host.servers() == ["http://10.32.0.3:80"]
+    host.running["shop2"] = replace(host.running["shop2"], health=Health.UNHEALTHY)
+    await host.sites.set_drained("shop1", is_drained=False)
+    await host.settle()
+    assert host.servers() == ["http://10.32.0.2:80"]
+
+
+async def test_a_runtime_that_restarts_changes_nothing(host: Host, autojump_clock) -> None:
+    host.running.clear()
+    await host.settle()
+    assert host.servers() == ["http://10.32.0.2:80"]
+
+
+async def test_only_a_proxy_gets_the_configuration(host: Host, autojump_clock) -> None:
+    assert host.sites.view().traefik_document("shop1") is None
+    for workload, proxy_type in (("../etc", "caddy"), ("a/../b", "caddy"), ("proxy", "nginx")):
+        with pytest.raises(LocalError):
+            await host.sites.add_proxy(workload, proxy_type)
+
+
+async def test_sites_resolve_to_the_external_ip_while_their_domain_is_named(host: Host, autojump_clock) -> None:
+    await host.sites.put(SettingKind.DOMAIN, "example.com")
+    await host.settle()
+    assert host.records.addresses("a.example.com") == [ip_address("192.0.2.50")]
+    await host.sites.remove(SettingKind.DOMAIN, "example.com")
+    await host.settle()
+    assert host.records.addresses("a.example.com") == []
+
+
+async def test_removing_the_last_proxy_leaves_no_entry(host: Host, autojump_clock) -> None:
+    await host.sites.remove(SettingKind.PROXY, "proxy")
+    await trio.sleep(3 * COMPACT_INTERVAL_S)
+    assert [*host.replica.settings.all_keys(), *host.replica.containers.all_keys()] == []
