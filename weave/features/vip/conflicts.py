@@ -1,6 +1,6 @@
 """Decide which of two hosts yields when both answer for a VIP, but the mesh does not connect them. No I/O.
 
-The hosts cannot compare terms, so each host infers from the other's last known claim who took over from whom. The
+The hosts cannot compare terms, so each host infers from the other's last known claim which host is the successor. The
 predecessor yields first, because the clients have followed the successor's gratuitous ARP.
 
 Each host yields in the end, because a peer that keeps answering may have taken the VIP as its own address. That peer

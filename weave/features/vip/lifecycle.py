@@ -14,9 +14,9 @@ Invariants:
 
 * A host withdraws a VIP before it publishes the release, and probes a VIP before it announces the VIP.
 * A host that has owned a VIP sends its connections to the next owner, whatever ended its ownership.
-* A standby cannot tell a failed owner from its own isolation. So a takeover is *provisional* until the new owner has
-  reached its LAN without getting an answer from the VIP. So is the claim of an owner that has been
-  isolated. A provisional claim displaces no owner.
+* A standby cannot distinguish a failed owner from its own isolation. So a takeover is *provisional* until the new owner
+  has reached its LAN without getting an answer from the VIP. So is the claim of an owner that has been isolated. A
+  provisional claim displaces no owner.
 
 `election` ranks the hosts, `failover` detects that an owner has failed, and `conflicts` decides between two owners that
 the mesh does not connect.
@@ -409,7 +409,7 @@ class VipLifecycle:
 
     def _evaluate_watch(self, vip: _Vip, watch: _Watch, rival: PeerName | None) -> None:
         if rival is None:
-            vip.remaining_probes = vip.remaining_probes - 1 if self._can_hear_rivals(vip, watch) else QUIET_PROBES
+            vip.remaining_probes = vip.remaining_probes - 1 if self._is_silence_conclusive(vip, watch) else QUIET_PROBES
         elif vip.is_provisional or self._has_lost_conflict(vip, watch, rival):
             self._yield_to_peer(vip, rival)
             return
@@ -429,7 +429,7 @@ class VipLifecycle:
             watch.check_lan_at = self._now + LAN_CHECK_INTERVAL_S
             self._lan_checks[nic] = None
 
-    def _can_hear_rivals(self, vip: _Vip, watch: _Watch) -> bool:
+    def _is_silence_conclusive(self, vip: _Vip, watch: _Watch) -> bool:
         """Return whether a probe without an answer shows that no other host serves the clients."""
         hosts = self._observed.hosts
         if hosts.is_isolated:
