@@ -59,6 +59,15 @@ def read_policy_labels(labels: Labels) -> dict[str, str]:
     return texts
 
 
+def decode_policy_labels(labels: Labels) -> dict[str, str]:
+    """Return the labels for display: each policy label as its text, on one line and without control characters."""
+    decoded = dict(labels)
+    for name, text in read_policy_labels(labels).items():
+        decoded = _remove_policy_label(decoded, name)
+        decoded[name] = "".join(char if char.isprintable() else UNDECODABLE for char in " ".join(text.split()))
+    return decoded
+
+
 def override_labels(present: Labels, added: Labels) -> dict[str, str]:
     """Return both sets of labels. An added policy label replaces all chunks of the present one."""
     for name in read_policy_labels(added):

@@ -9,6 +9,7 @@ from weave.policy_labels import (
     EGRESS_LABEL,
     MAX_TEXT_BYTES,
     UNDECODABLE,
+    decode_policy_labels,
     encode_policy_labels,
     has_policy_labels,
     override_labels,
@@ -42,3 +43,8 @@ def test_a_new_label_replaces_all_chunks_of_the_old_one() -> None:
 def test_a_damaged_chunk_is_still_a_policy_label() -> None:
     assert read_policy_labels({"weave.local/allow.0": "xyz"}) == {ALLOW_LABEL: UNDECODABLE}
     assert not has_policy_labels({"app": "db"})
+
+
+def test_a_policy_label_is_displayed_as_one_printable_line() -> None:
+    encoded = encode_policy_labels({"app": "db", "weave.allow": "web:6379,\n  backup\x1b"})
+    assert decode_policy_labels(encoded) == {"app": "db", "weave.allow": "web:6379, backup\N{REPLACEMENT CHARACTER}"}

@@ -13,6 +13,7 @@ from weave.api.report import DnsRecordReport, EndpointReport, Report
 from weave.api.services import count_backends
 from weave.api.text.hosts import count_containers_by_peer, host_rows, is_link_encrypted
 from weave.api.workloads import ContainerWorkload, endpoint_ips, endpoints_with_workloads
+from weave.policy_labels import decode_policy_labels
 
 MAX_ROWS = 5000
 """The maximum number of containers, and of DNS names, in the web UI."""
@@ -217,7 +218,7 @@ def _container_row(interfaces: Sequence[EndpointReport], names: Mapping[str, str
         "Host": row["NickName"] or row["Peer"],
         "Addresses": addresses,
         "Name": name.removesuffix(f".{domain}").rstrip("."),
-        "Labels": row["Labels"],
+        "Labels": decode_policy_labels(row["Labels"]),
     }
 
 

@@ -42,7 +42,8 @@ LABELS_UNKNOWN = FindingType(
     "the labels of container {container} ({addresses}) are unknown, so its traffic is dropped wherever a policy or "
     "egress rule could select it",
     remedy="if `weave attach` attached it, repeat that command with every --label (if it has none, run "
-    "`weave detach {container}` first); otherwise restart the container",
+    "`weave detach {container}` first); otherwise restart the container (with at most 62 labels, if it is of a "
+    "Compose project)",
 )
 RANGE_OVERLAPS_ROUTE = FindingType(
     "range-overlaps-route", "router", WARNING, "{message}", meaning="a route of the host overlaps the allocation range"

@@ -25,6 +25,7 @@ from weave.api.services import render_services
 from weave.api.text.formatting import align_columns, format_age
 from weave.api.text.ids import SHORT_CHARACTERS, short_id
 from weave.api.vip import vip_candidate_rows
+from weave.policy_labels import decode_policy_labels
 
 ADDRESS_WIDTH = 21
 """Fits `255.255.255.255:65535`; a longer address widens the whole column."""
@@ -288,12 +289,17 @@ def _endpoint_lines(report: Report) -> Iterable[str]:
             endpoint["Interface"] or "-",
             f"{endpoint['Peer']}({endpoint['NickName']})"
             + (" local" if endpoint["Local"] else "")
-            + "".join(f" {key}={value}" for key, value in endpoint["Labels"].items()),
+            + "".join(map(_format_label, decode_policy_labels(endpoint["Labels"]).items())),
         )
         for endpoint in report["Endpoints"]
     ]
     rows.sort(key=lambda row: (_natural_sort_key(row[1]), row[0]))
     return _format_columns(rows, (17, 18, SHORT_CHARACTERS, 5))
+
+
+def _format_label(label: tuple[str, str]) -> str:
+    key, value = label
+    return f' {key}="{value}"' if " " in value else f" {key}={value}"
 
 
 def _link_lines(report: Report) -> Iterable[str]:

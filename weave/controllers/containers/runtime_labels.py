@@ -19,6 +19,7 @@ from weave.labels import (
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     HAS_VOLUME,
+    LABELS_UNKNOWN,
     MAX_LABELS,
     TRAEFIK_CONFIG_PREFIXES,
     Labels,
@@ -43,15 +44,23 @@ def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
 
     Of the label `weave.service`, only the first word (the service name) is kept. The label of a one-off container is
     kept too, so that services can exclude the container. So are the Compose project and service, which identify the
-    workload, unless the container's own labels leave no room for them.
+    workload. The project is a policy namespace, so a container whose own labels leave no room for the two is marked
+    with `LABELS_UNKNOWN`, and policies fail closed for it.
     """
     name = labels.get(LABEL, "").partition(" ")[0]
     labels = encode_policy_labels({**labels, LABEL: name} if name else labels)
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
     valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
-    workload = {key: valid.pop(key) for key in (COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME) if key in valid}
+    workload = {key: valid.pop(key) for key in (COMPOSE_PROJECT, COMPOSE_SERVICE) if key in valid}
+    volume = {HAS_VOLUME: valid.pop(HAS_VOLUME)} if HAS_VOLUME in valid else {}
     selected = one_off | {key: value for key, value in valid.items() if not key.lower().startswith(LABELS_OF_TOOLS)}
-    return selected | workload if len(selected) + len(workload) <= MAX_LABELS else selected
+    if len(selected) > MAX_LABELS:
+        return selected  # the caller refuses the container
+    for complete in (selected | workload | volume, selected | workload):
+        if len(complete) <= MAX_LABELS:
+            return complete
+    weave_labels_first = sorted(selected.items(), key=lambda label: (not label[0].startswith("weave."), label))
+    return dict(weave_labels_first[: MAX_LABELS - 1]) | {LABELS_UNKNOWN: "true"}
 
 
 def with_volume_label(labels: Labels, writable_mounts: Iterable[str]) -> Labels:

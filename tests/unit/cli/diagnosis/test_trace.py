@@ -76,7 +76,7 @@ def test_a_dead_controller_is_reported(router: FakeControl, npc_socket: Path, ru
         left.bind(str(npc_socket))
     result = run("trace", "c1", "c2")
     assert result.exit_code == 0
-    assert "?       policy      cannot query weave-npc on this host: cannot reach" in result.stdout
+    assert "?       policy      cannot query weave-npc on this host: no weave-npc listens at" in result.stdout
 
 
 def test_an_invalid_port_is_rejected(router: FakeControl, npc_socket: Path, run: Run) -> None:

@@ -14,7 +14,7 @@ from weave.controllers.networks.compose import (
     find_unrelated_services,
 )
 from weave.features.docker.engine import read_container_labels
-from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, MAX_LABELS, Labels
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, LABELS_UNKNOWN, MAX_LABELS, Labels
 from weave.names import PeerName
 from weave.net import Endpoint
 
@@ -39,9 +39,13 @@ def test_a_workload_comes_from_the_labels_whatever_the_name_of_the_container() -
     assert identify_workload("c0ffee", ["orders-database"], labels).workload_name == "shop/db"
 
 
-def test_the_compose_labels_never_push_a_container_over_the_label_limit() -> None:
-    own = {f"key{number}": "" for number in range(MAX_LABELS)}
-    assert docker_labels(own | DB) == own
+@pytest.mark.parametrize(("room", "has_project"), [(0, False), (1, False), (2, True), (3, True)])
+def test_a_container_without_room_for_its_project_fails_closed(room: int, has_project: bool) -> None:
+    own = {f"key{number}": "" for number in range(MAX_LABELS - room - 1)} | {"weave.service": "db"}
+    labels = docker_labels(own | DB, VOLUME)
+    assert len(labels) <= MAX_LABELS
+    assert labels["weave.service"] == "db"
+    assert (COMPOSE_PROJECT in labels, LABELS_UNKNOWN in labels) == (has_project, not has_project)
 
 
 @pytest.mark.parametrize(

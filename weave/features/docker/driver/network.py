@@ -209,7 +209,9 @@ class DockerDriver:
         labels_by_id = {container.container_id: container.labels for container in containers}
         for attachment in self._attachment_manager.attachments():
             if attachment.container in labels_by_id and (attachment.network or "").startswith(DOCKER_PREFIX):
-                labels = labels_for_policy_selectors(labels_by_id[attachment.container]) | dict(attachment.labels)
+                from_docker = labels_for_policy_selectors(labels_by_id[attachment.container])
+                merged = from_docker | dict(attachment.labels)
+                labels = merged if len(merged) <= MAX_LABELS else from_docker
                 if labels != attachment.labels and len(labels) <= MAX_LABELS:
                     await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
 
