@@ -164,6 +164,7 @@ def render_diagnosis() -> Iterator[str]:
 
 def _finding_row(known: FindingType) -> tuple[str, ...]:
     def fill(template: str) -> str:
+        template = re.sub(r"\{nsenter\}|(?<=[\w}])(?<!IPv)\{\w+\}", "", template)  # optional prefixes and suffixes
         return re.sub(r"\{(\w+)[^}]*\}", lambda field: field[1].upper(), template)
 
     meaning = fill(known.meaning or known.cause.removeprefix("{flow}: "))

@@ -100,6 +100,7 @@ ADDRESS_MISSING = FindingType(
     fix_command="{nsenter}ip address add {address} dev {interface}",
     is_safe_to_fix=True,
     basis=Basis.INFERRED,
+    explains=("route-rejects", "default-route-missing"),
 )
 TEMPORARY_ADDRESS = FindingType(
     "temporary-address",

@@ -174,6 +174,7 @@ ROUTE_REJECTS = FindingType(
     remedy="restore the route, or remove the rule. To test the route, run",
     fix_command="{command}",
     basis=Basis.INFERRED,
+    explains=("dns-server-unroutable",),
 )
 ROUTE_CONFLICT = FindingType(
     "route-conflict",
