@@ -37,6 +37,8 @@ PSEUDO_PEER = PeerName("services")
 """The pseudo peer name under which service IPs are reported as in use, so that the allocator skips them."""
 MAX_SERVICES = 1000
 """The maximum number of services. Each service costs a few kilobytes of kernel memory in every container."""
+VERSIONS_PER_COMMAND = 2 * MAX_ADDRESSES
+"""A command advances the version to the next such block. An automatic change adds 1, and so loses against a command."""
 
 Reserve = Callable[[list[tuple[IPAddress, frozenset[PeerName]]]], None]
 """Reports to the allocator which peers use these addresses."""
@@ -84,7 +86,9 @@ class ServiceRegistry:
             external_ips = await self._external_ip_controller.allocate(spec)
             if present is None:
                 await self._create_service(
-                    Service(spec, (), external_ips, placement), requests or self._requests_for_new_service(subnets)
+                    Service(spec, (), external_ips, placement),
+                    requests or self._requests_for_new_service(subnets),
+                    is_command=not from_label,
                 )
                 return None
             further = (
@@ -95,7 +99,7 @@ class ServiceRegistry:
             service = Service(spec, await self._add_service_ips(present, further), external_ips, placement)
             _require_matching_service_ips(service, requests)
             if service != present or self._state.conflicting_definitions(spec.name):
-                await self._store_service(service)
+                await self._store_service(service, is_command=not from_label)
             for change in describe_changes(present, service):  # a container's label updates a service without a command
                 log.info("service changed", extra=fields(service=spec.name, change=change))
             return present
@@ -127,7 +131,7 @@ class ServiceRegistry:
     async def follow_backends(self, name: str, members: Sequence[Member]) -> None:
         """Give a service an IP in the networks of the local containers that it selects, where its placement says so."""
         present = self._state.definitions.get(name)
-        if present is None:
+        if present is None or self._state.conflicting_definitions(name):  # a new version would hide the conflict
             return
         awaits_backend = present.placement is Placement.AWAITS_BACKEND
         if not awaits_backend and not missing_subnets(present, frozenset().union(*members)):
@@ -142,14 +146,14 @@ class ServiceRegistry:
                 return
             is_labelled = present.spec.selector == service_label_selector(name)
             placement = present.placement if is_labelled else Placement.FOLLOWS_BACKENDS
-            await self._store_service(replace(present, addresses=addresses, placement=placement))
+            await self._store_service(replace(present, addresses=addresses, placement=placement), is_command=False)
 
     async def remove(self, name: str) -> None:
         """Remove a service from all hosts."""
         async with self._lock:
             if self._state.definitions.get(check_service_name(name)) is None:
                 raise NotFound(f"there is no service {name}; to list the services, run `weave service ls`")
-            await self._replicated_definitions.put(name, None)
+            await self._put(name, None, is_command=True)
             log.info("service removed", extra=fields(service=name))
             await self._release_unused_ips()
 
@@ -200,8 +204,13 @@ class ServiceRegistry:
         ]
         return None if owner_id in owners else min(owners)
 
-    async def _store_service(self, service: Service) -> None:
-        await self._replicated_definitions.put(service.spec.name, service)
+    async def _put(self, name: str, service: Service | None, *, is_command: bool) -> None:
+        version = self._state.definitions.next_version(name) - 1
+        end_of_block = version + -version % VERSIONS_PER_COMMAND
+        await self._replicated_definitions.put(name, service, above_version=end_of_block if is_command else 0)
+
+    async def _store_service(self, service: Service, *, is_command: bool) -> None:
+        await self._put(service.spec.name, service, is_command=is_command)
         log.info(
             "service set",
             extra=fields(
@@ -209,7 +218,7 @@ class ServiceRegistry:
             ),
         )
 
-    async def _create_service(self, service: Service, requests: Sequence[AddressRequest]) -> None:
+    async def _create_service(self, service: Service, requests: Sequence[AddressRequest], *, is_command: bool) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
         owner_id = OWNER_PREFIX + service.spec.name
         expanded = self._address_manager.expand_dual_stack_requests(requests)
@@ -221,7 +230,7 @@ class ServiceRegistry:
         try:
             addresses = [await self._address_manager.allocate(owner_id, request) for request in expanded]
             addresses.sort(key=lambda address: (address.version, address.ip.packed))
-            await self._store_service(replace(service, addresses=tuple(addresses)))
+            await self._store_service(replace(service, addresses=tuple(addresses)), is_command=is_command)
         except BaseException:
             with trio.CancelScope(shield=True), suppress(NotFound):
                 await self._address_manager.release(owner_id, None)

@@ -12,13 +12,15 @@ from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec, count_backends
+from weave.controllers.lww import VersionedValue
 from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S, RETAIN_S
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
 from weave.features.services import balancer, local_backends, registry
 from weave.features.services.controller import RESYNC_S
-from weave.features.services.gossip import Backend, BackendState
+from weave.features.services.gossip import DEFINITIONS, Backend, BackendState
+from weave.mesh.gossip.entries import ChannelChange
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script
 from weave.system.reconciler import running_reconcilers
@@ -269,3 +271,34 @@ async def test_a_service_follows_its_backend_into_another_network(host: Host, au
     assert (len(report["Backends"]), count_backends(report)) == (3, (2, 2))
     [(exported, backends)] = host.services.services_with_local_backends().values()
     assert ([address.ip for address in exported.addresses], backends) == ([SERVICE_IP], [parse_address(LOCAL)])
+
+
+def receive_definition(host: Host, entry: VersionedValue) -> None:
+    change = ChannelChange(PEER, DEFINITIONS.encode_key("shop"), DEFINITIONS.encode(entry))
+    host.services.component.gossip_handlers[DEFINITIONS.channel]([change])
+
+
+async def test_a_removal_wins_against_the_concurrent_extension_by_another_host(
+    host: Host, autojump_clock: MockClock
+) -> None:
+    _, entry = host.services._state.definitions.winning_write("shop")
+    await host.services.remove("shop")
+    extended = replace(entry.value, addresses=(*entry.value.addresses, parse_ip_interface("10.42.7.9/24")))
+    receive_definition(host, VersionedValue(entry.version + 1, extended))
+    assert not host.services.reports("shop")
+
+
+async def test_a_service_is_not_extended_until_its_conflict_is_resolved(host: Host, autojump_clock: MockClock) -> None:
+    _, entry = host.services._state.definitions.winning_write("shop")
+    receive_definition(
+        host, replace(entry, value=replace(entry.value, addresses=(parse_ip_interface("10.32.9.9/12"),)))
+    )
+    host.add_network("shop_default", parse_network("10.42.7.0/24"))
+    host.attach("web2", "10.42.7.2/24", app="web")
+    await trio.sleep(5)
+    [report] = host.services.reports("shop")
+    assert (len(report["Addresses"]), report["Conflicts"]) == (1, ["10.32.9.9"])
+    await host.services.add(SHOP)
+    await trio.sleep(5)
+    [report] = host.services.reports("shop")
+    assert (len(report["Addresses"]), report["Conflicts"]) == (2, [])
