@@ -142,7 +142,8 @@ def comparable(config: dict[str, Any], provider: str) -> dict[str, Any]:
     }
     for options in objects.values():
         options.get("loadBalancer", {}).get("servers", []).sort(key=str)
-    return dict(json.loads(re.sub(f"@{provider}\\b", "", json.dumps(objects))))
+    text = re.sub(f"@{provider}\\b", "", json.dumps(objects))
+    return dict(json.loads(re.sub('"_[0-9a-f]{5}"', '""', text)))  # a default cookie name is a hash with the suffix
 
 
 def test_traefik_gets_the_same_objects_as_from_its_docker_provider(lab: DockerHosts) -> None:
