@@ -29,6 +29,7 @@ SECRET = "s3cret"
         ("http.middlewares.a.retry.initialinterval", "9999999h"),
         ("http.services.a.loadbalancer.server.port", "65536"),
         ("http.services.a.loadbalancer.server.scheme", f"http://{SECRET}/#"),
+        ("udp.routers.a.entrypoints", f"dns\n{SECRET}"),
         ("enable", "yes"),
         ("weave.site", f"a.example.com {{\n{SECRET}\n}}"),
         ("weave.site", f"a`{SECRET} 80"),

@@ -25,6 +25,7 @@ _REFERENCES: Mapping[str, tuple[tuple[str, ...], ...]] = {
 }
 """The options that refer to another object, for each kind of object."""
 _SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9]{0,15}")
+_ENTRY_POINT = re.compile(r"[\w.-]{1,63}", re.ASCII)
 
 
 class ObjectName(NamedTuple):
@@ -185,6 +186,8 @@ def _complete_router(router: ProxyObject, services: list[str], default_name: str
             raise LabelError(f"{router.name.label}.service", "is required, because the container has several services")
         options["service"] = services[0]
     if router.name.protocol == "udp":  # a UDP entry point has only one router, so it is owned like a host name
+        if not all(map(_ENTRY_POINT.fullmatch, options.get("entrypoints", ()))):
+            raise LabelError(f"{router.name.label}.entrypoints", "must list the names of entry points")
         names = frozenset(f"udp/{entry_point}" for entry_point in options.get("entrypoints", ()))
         return replace(router, options=options, rule=Rule(names, is_confined=bool(names)))
     if router.name.protocol == "http" and not options.get("rule"):
