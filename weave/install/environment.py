@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 PEERS = "WEAVE_PEERS"
 OPTIONS = "WEAVE_OPTIONS"
+VARIABLES = (OPTIONS, PEERS, "WEAVE_NPC_OPTIONS")
 PASSWORD_OPTION = f"--password-file={PASSWORD}"
 NO_PASSWORD_OPTION = "--no-password"  # noqa: S105 - the name of an option
 REJOIN_OPTION = "--rejoin"
@@ -46,6 +47,30 @@ def repair_systemd_syntax(text: str) -> tuple[str, list[str]]:
         if match["comment"]:
             messages.append(f"line {number} of {ENVIRONMENT} ends in a comment, which systemd reads as arguments")
     return ("\n".join([*lines, ""]) if messages else text), messages
+
+
+def describe_overridden_lines(text: str) -> list[str]:
+    """Return a warning for each line whose value is lost, because a later line sets the same variable.
+
+    Such lines are not repaired: only their author knows whether the later line should extend or replace them.
+    """
+    lines = text.splitlines()
+    return [
+        f"systemd ignores `{lines[index].strip()}` in {ENVIRONMENT}, because a later line sets {name} again; "
+        "merge the lines into one"
+        for name in VARIABLES
+        for index in _find_variable_lines(text, name)[:-1]
+        if lines[index].partition("=")[2].strip()
+    ]
+
+
+def changed_lines(before: str, after: str) -> list[str]:
+    """Return the effective assignments of the options file `after` that the file `before` does not have."""
+    return [line for line in _effective_lines(after) if line not in _effective_lines(before)]
+
+
+def _effective_lines(text: str) -> list[str]:
+    return [text.splitlines()[index] for name in VARIABLES for index in _find_variable_lines(text, name)[-1:]]
 
 
 def _has_open_quote(text: str) -> bool:
@@ -87,8 +112,11 @@ def peers_not_dialled(text: str, targets: Sequence[str]) -> list[str]:
 
 def _find_variable_line(text: str, name: str) -> int | None:
     """Return the index of the line that sets a variable; the last such line wins."""
-    indexes = [index for index, line in enumerate(text.splitlines()) if re.match(rf"\s*{name}\s*=", line)]
-    return indexes[-1] if indexes else None
+    return max(_find_variable_lines(text, name), default=None)
+
+
+def _find_variable_lines(text: str, name: str) -> list[int]:
+    return [index for index, line in enumerate(text.splitlines()) if re.match(rf"\s*{name}\s*=", line)]
 
 
 def _split_arguments(line: str, index: int, name: str) -> list[str]:

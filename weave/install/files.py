@@ -83,6 +83,7 @@ def install(
             options = environment.add_option(options, environment.PREVIOUS_PASSWORD_OPTION)
             yield f"wrote {PREVIOUS_PASSWORD}, which this host accepts from hosts that have not switched yet"
         yield _write_options_file(_path_under_root(root, ENVIRONMENT), options)
+        yield from environment.describe_overridden_lines(options)
         is_first_host = not peers and environment.REJOIN_OPTION not in environment.read_variable(
             options, environment.OPTIONS
         )
@@ -275,10 +276,12 @@ def _write_options_file(path: Path, text: str) -> str:
     if not path.exists():
         _make_dirs_and_replace_file(path, text, 0o644)
         return f"wrote {ENVIRONMENT}"
-    if path.read_bytes() == text.encode():
+    before = path.read_bytes()
+    if before == text.encode():
         return f"kept {ENVIRONMENT} as it is"
     _make_dirs_and_replace_file(path.resolve(), text, path.stat().st_mode & 0o777)
-    return f"changed {ENVIRONMENT}: {environment.PEERS}={' '.join(environment.read_variable(text, environment.PEERS))}"
+    changes = "; ".join(environment.changed_lines(decode_text(before), text))
+    return f"changed {ENVIRONMENT}: {changes}" if changes else f"changed {ENVIRONMENT}"
 
 
 def _write_password(path: Path, network: "JoinSettings | None", *, may_create: bool) -> Iterator[str]:

@@ -59,6 +59,19 @@ def test_an_update_leaves_options_and_password_alone(package: PackageLayout, roo
     assert "ExecStart" in (root / "etc/systemd/system/weave.service").read_text()
 
 
+def test_install_names_the_variable_that_it_changed(package: PackageLayout, root: Path) -> None:
+    list(files.install(package, root, ["h2"]))
+    first, *_ = files.install(package, root, [], router_options=["--rejoin"])
+    assert first == "changed /etc/weave/weave.env: WEAVE_OPTIONS=--password-file=/etc/weave/password --rejoin"
+
+
+def test_install_warns_about_an_overridden_line(package: PackageLayout, root: Path) -> None:
+    list(files.install(package, root, []))
+    (root / "etc/weave/weave.env").write_text("WEAVE_PEERS=\nWEAVE_OPTIONS=--no-dns\nWEAVE_OPTIONS=\nWEAVE_PEERS=h2\n")
+    [warning] = [line for line in files.install(package, root, []) if "ignores" in line]
+    assert warning.startswith("systemd ignores `WEAVE_OPTIONS=--no-dns`")
+
+
 def test_naming_a_peer_takes_effect_at_any_time(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, []))
     (root / "etc/weave/weave.env").chmod(0o640)

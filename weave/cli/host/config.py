@@ -113,7 +113,10 @@ def _is_router_running() -> bool:
 def _read_options_file(root: Path) -> tuple[str, list[str]]:
     if not files.is_installed(root):
         raise LocalError(f"{ENVIRONMENT} does not exist; run `weave install`, or pass the options to `weave launch`")
-    return files.read_repaired_options(root)
+    text, messages = files.read_repaired_options(root)
+    for warning in environment.describe_overridden_lines(text):
+        click.echo(f"weave: {warning}", err=True)
+    return text, messages
 
 
 def _parse_option_name(name: str) -> str:

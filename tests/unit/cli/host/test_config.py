@@ -66,6 +66,15 @@ def test_an_invalid_option_changes_nothing(line: str, message: str, configure: C
     assert (result.exit_code != 0, message in result.stderr, options_file.read_text()) == (True, True, before)
 
 
+@pytest.mark.parametrize("line", ["get", "set mtu 1200", "unset mtu"])
+def test_an_overridden_line_is_reported_and_kept(line: str, configure: Callable, options_file: Path) -> None:
+    first = options_file.read_text().splitlines()[0]
+    options_file.write_text(options_file.read_text() + "WEAVE_OPTIONS=--no-password --mtu=1400\n")
+    result = configure(line)
+    assert (result.exit_code, f"systemd ignores `{first}`" in result.stderr) == (0, True)
+    assert options_file.read_text().startswith(first)
+
+
 def test_get_prints_the_values(configure: Callable) -> None:
     assert configure("get").stdout == "password-file /etc/weave/password\nno-dns\nmtu 1300\nno-flow-cache\n"
     assert configure("get mtu").stdout == "1300\n"
