@@ -74,7 +74,7 @@ class Host:
 
 
 @pytest.fixture
-def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> Host:
+def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
     return Host(tmp_path / "weave.sock", monkeypatch)
 
 
@@ -85,7 +85,9 @@ async def request(controller: VipGatewayController, *subnets: IPNetwork) -> None
     await trio.sleep(10)
 
 
-async def test_the_lan_is_blocked_before_the_host_forwards(host: Host, nursery: trio.Nursery) -> None:
+async def test_the_lan_is_blocked_before_the_host_forwards(
+    host: Host, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     controller = await host.start_router(nursery)
     assert not controller.is_prepared(VIP)
     await request(controller, SHOP)
@@ -98,7 +100,12 @@ async def test_the_lan_is_blocked_before_the_host_forwards(host: Host, nursery: 
     ("was_forwarding", "added", "is_disabled"), [(False, [], True), (True, [], False), (False, ["docker0"], False)]
 )
 async def test_forwarding_ends_with_the_last_vip_unless_another_program_may_need_it(
-    was_forwarding: bool, added: list[str], is_disabled: bool, host: Host, nursery: trio.Nursery
+    was_forwarding: bool,
+    added: list[str],
+    is_disabled: bool,
+    host: Host,
+    nursery: trio.Nursery,
+    autojump_clock: MockClock,
 ) -> None:
     host.is_forwarding = was_forwarding
     await request(await host.start_router(nursery), SHOP)
@@ -109,7 +116,9 @@ async def test_forwarding_ends_with_the_last_vip_unless_another_program_may_need
     assert not host.vip_gateway_subnets
 
 
-async def test_a_restarted_router_removes_nothing_before_all_requests(host: Host, nursery: trio.Nursery) -> None:
+async def test_a_restarted_router_removes_nothing_before_all_requests(
+    host: Host, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     await request(await host.start_router(nursery), SHOP)
     controller = await host.start_router(nursery)
     controller.request(GatewayUser.EGRESS, {})
@@ -120,7 +129,9 @@ async def test_a_restarted_router_removes_nothing_before_all_requests(host: Host
     assert controller.is_prepared(VIP), "the host keeps its VIP without a gap"
 
 
-async def test_a_full_subnet_is_reported_and_delays_no_other_network(host: Host, nursery: trio.Nursery) -> None:
+async def test_a_full_subnet_is_reported_and_delays_no_other_network(
+    host: Host, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     controller = await host.start_router(nursery)
     await request(controller, FULL, SHOP)
     assert host.vip_gateway_subnets == {SHOP}
