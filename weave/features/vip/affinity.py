@@ -45,17 +45,21 @@ def decode_affinity(data: bytes) -> list[AffinityEntry]:
     return [AffinityEntry(*record) for record in RECORD.iter_unpack(data)]
 
 
-def export_affinity(table: str) -> list[AffinityEntry]:
-    """Return the entries of a table. A table without sticky services has none."""
+def export_affinity(tables: Iterable[str]) -> dict[str, list[AffinityEntry]]:
+    """Return the entries of each table. A table without sticky services has none."""
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        return {table: _read_entries(netlink, table) for table in tables}
+
+
+def _read_entries(netlink: Netlink, table: str) -> list[AffinityEntry]:
     request = dump_elements(NFPROTO_INET, table, AFFINITY.name)
     try:
-        with Netlink(NETLINK_NETFILTER) as netlink:
-            return [
-                AffinityEntry(*element)
-                for bodies, _ in netlink.dump_in_chunks(request, f"read the affinity entries of {table}")
-                for body in bodies
-                for element in read_expiring_map_elements(body)
-            ]
+        return [
+            AffinityEntry(*element)
+            for bodies, _ in netlink.dump_in_chunks(request, f"read the affinity entries of {table}")
+            for body in bodies
+            for element in read_expiring_map_elements(body)
+        ]
     except NetlinkFailure as exc:
         if exc.code != errno.ENOENT:
             raise

@@ -8,7 +8,7 @@ import errno
 import socket
 from collections.abc import Collection, Iterable, Iterator, Sequence, Set
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.errors import EnvironmentFailure
@@ -28,21 +28,28 @@ from weave.nft.hooks import HANDOVER_ZONE, INGRESS_ZONE
 
 
 def export_entries(
-    vips: Collection[IPAddress], ranges: Collection[IPNetwork], entry_class: EntryClass, batch_size: int
+    vips: Collection[IPAddress], ranges: Collection[IPNetwork], classes: Sequence[EntryClass], batch_size: int
 ) -> Iterator[list[NatEntry]]:
-    """Yield one class of entries of the connections through these VIPs, in batches. `ranges` are the container ranges.
+    """Yield the entries of the connections through these VIPs, class by class. `ranges` are the container ranges.
 
-    The iterator reads conntrack as it advances, so `next_batch` blocks.
+    Only the last batch is smaller than `batch_size`. The iterator reads conntrack as it advances, so it blocks.
     """
     local_addresses = _local_addresses()
-    with Netlink(NETLINK_NETFILTER) as dump, Netlink(NETLINK_NETFILTER) as updates:
+    versions, packed_vips = {vip.version for vip in vips}, {vip.packed for vip in vips}
+
+    def read(netlink: Netlink, entry_class: EntryClass) -> Iterator[NatEntry]:
         entries = (
             entry
-            for entry in _read_class(dump, entry_class, {vip.version for vip in vips}, {vip.packed for vip in vips})
+            for entry in _read_class(netlink, entry_class, versions, packed_vips)
             if nat_entries.vip_of(entry) in vips and nat_entries.needs_handover(entry, local_addresses, ranges)
         )
-        limited = islice(entries, MAX_TRANSIENT_ENTRIES if entry_class.is_transient else None)
-        while batch := [*islice(limited, batch_size)]:
+        return islice(entries, MAX_TRANSIENT_ENTRIES if entry_class.is_transient else None)
+
+    # The limit ends a dump early, which leaves the socket unusable. So a transient class must be the last one.
+    assert not any(entry_class.is_transient for entry_class in classes[:-1])
+    with Netlink(NETLINK_NETFILTER) as dump, Netlink(NETLINK_NETFILTER) as updates:
+        entries = chain.from_iterable(read(dump, entry_class) for entry_class in classes)
+        while batch := [*islice(entries, batch_size)]:
             _disable_window_checks(updates, batch)
             yield batch
 

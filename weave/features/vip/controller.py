@@ -539,6 +539,7 @@ class VipController:
         kept = self._restart_safe_vips - (self.owned_vips() & self.lan.ipvs_addresses)
         has_claims = bool(self._claims.claimed_vips())
         self.vips_kept_at_shutdown = self._lifecycle.vips_in(Phase.ADOPTED, Phase.OWNER) & kept
+        self.handover.shorten_rounds()
         try:
             self._driver.stop(frozenset(kept))
             await poll_until(lambda: not self._lifecycle.vips_in(Phase.OWNER, Phase.HANDING_OVER), HANDOVER_POLL_S)

@@ -19,7 +19,7 @@ from weave.features.vip.claims import VipClaimTable
 from weave.features.vip.election import AnnouncerKind
 from weave.features.vip.eligibility import Nic
 from weave.features.vip.events import Effect, Event, Observed
-from weave.features.vip.handover import LONG_ROUND_TIMEOUT_S, ROUND_TIMEOUT_S, ConnectionHandover
+from weave.features.vip.handover import ConnectionHandover
 from weave.features.vip.layer2 import Layer2Announcer
 from weave.features.vip.lifecycle import Phase, VipLifecycle
 from weave.features.vip.limits import PROBE_TIMEOUT_S, RENEWAL_S, WITNESS_TIMEOUT_S
@@ -61,7 +61,6 @@ class LifecycleDriver:
         self._handover = handover
         self._observe = observe
         self._nickname = nickname
-        self._round_timeout_s = LONG_ROUND_TIMEOUT_S
         self._is_observation_stale = True
         self._pending_probes: dict[IPAddress, tuple[Nic, int, float]] = {}
         """The NIC, the number and the expiry time of the last probe of each address."""
@@ -79,8 +78,7 @@ class LifecycleDriver:
         nursery.start_soon(self._reconciler.run)
 
     def stop(self, kept: frozenset[IPAddress]) -> None:
-        """Release all VIPs except `kept`, within the deadline of the router's shutdown."""
-        self._round_timeout_s = ROUND_TIMEOUT_S
+        """Release all VIPs except `kept`, because the router shuts down."""
         self.step(events.Stopping(kept))
 
     def invalidate(self) -> None:
@@ -219,7 +217,7 @@ class LifecycleDriver:
     async def _start_handover(self, successors: Mapping[IPAddress, PeerName]) -> None:
         try:
             receivers = {vip: {peer} for vip, peer in successors.items()}
-            await self._handover.send_connections(receivers, self._round_timeout_s)
+            await self._handover.send_connections(receivers)
             self.step(events.HandoverStarted(tuple(successors)))
             self._handover.cancel(self.lifecycle.vips_in(Phase.OWNER).intersection(successors))
         finally:
@@ -229,6 +227,6 @@ class LifecycleDriver:
         try:
             await trio.sleep(ANNOUNCEMENT_S)
             receivers = {vip: {peer} for vip, peer in owners.items()}
-            await self._handover.send_remaining_connections(receivers, self._round_timeout_s)
+            await self._handover.send_remaining_connections(receivers)
         finally:
             self.running_handover_count -= 1

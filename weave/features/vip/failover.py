@@ -46,6 +46,11 @@ class MonitoredVipGroup:
     is_being_acquired: bool
     """Whether the owner does not answer yet, because it is probing for an address conflict."""
 
+    @property
+    def owner_key(self) -> tuple[PeerName, Nic]:
+        """Return the owner, and the NIC on which this host monitors it."""
+        return self.owner, self.nic
+
 
 @dataclass(slots=True)
 class _Heartbeat:
@@ -57,8 +62,6 @@ class _Heartbeat:
     suspected_at: float = inf
     ask_witnesses_at: float = -inf
     is_confirmed_by_witness: bool = False
-    owner_address: IPAddress | None = None
-    """The owner's own address, from which its router answers NDP; None for IPv4."""
 
 
 def next_heartbeat_at(now: float) -> float:
@@ -73,17 +76,21 @@ class OwnerMonitor:
         self._local_peer = me
         self._heartbeats: dict[IPAddress, _Heartbeat] = {}
         """The state of each group, by its first VIP."""
+        self._owner_addresses: dict[tuple[PeerName, Nic], IPAddress] = {}
+        """Each owner's own IPv6 address, from which its router answers NDP."""
 
     def set_groups(self, groups: Iterable[MonitoredVipGroup], now: float) -> None:
         """Replace the monitored groups. A suspicion lasts as long as the probed VIP keeps its owner and NIC."""
         before, self._heartbeats = self._heartbeats, {}
         for group in groups:
             heartbeat = before.get(group.vips[0])
-            if heartbeat is None or (heartbeat.group.owner, heartbeat.group.nic) != (group.owner, group.nic):
+            if heartbeat is None or heartbeat.group.owner_key != group.owner_key:
                 grace_s = ACQUISITION_GRACE_S if group.is_being_acquired else 0.0
                 heartbeat = _Heartbeat(group, next_heartbeat_at(now), vetoed_until=now + grace_s)
             heartbeat.group = group
             self._heartbeats[group.vips[0]] = heartbeat
+        owners = {heartbeat.group.owner_key for heartbeat in self._heartbeats.values()}
+        self._owner_addresses = {key: address for key, address in self._owner_addresses.items() if key in owners}
 
     def deadline(self) -> float:
         """Return the time at which the caller must next call `tick`."""
@@ -99,12 +106,13 @@ class OwnerMonitor:
             heartbeat.is_answered = True
             heartbeat.vetoed_until = -inf
             if sender_ip != address:  # the kernel replies from the VIP, also for IPv6 while the router restarts
-                heartbeat.owner_address = sender_ip
+                self._owner_addresses[heartbeat.group.owner_key] = sender_ip
             return
         for heartbeat in self._heartbeats.values():
             owner = heartbeat.group.owner
-            is_slow = heartbeat.owner_address == address and (owner in hosts.connected or owner in hosts.restarting)
-            if is_slow and heartbeat.missed_probe_count:
+            is_running = owner in hosts.connected or owner in hosts.restarting
+            is_own_address = self._owner_addresses.get(heartbeat.group.owner_key) == address
+            if is_running and is_own_address and heartbeat.missed_probe_count:
                 heartbeat.vetoed_until = max(
                     heartbeat.vetoed_until, min(now + VETO_S, heartbeat.suspected_at + LEASE_S)
                 )
@@ -152,6 +160,10 @@ class OwnerMonitor:
         group = heartbeat.group
         heartbeat.missed_probe_count += 1
         heartbeat.suspected_at = min(heartbeat.suspected_at, now)
+        owner_address = self._owner_addresses.get(group.owner_key)
+        if owner_address is None and group.nic.address.version == 6:
+            # Only the kernel has answered so far, so the router may be starting, and its host cannot be probed.
+            heartbeat.vetoed_until = max(heartbeat.vetoed_until, heartbeat.suspected_at + LEASE_S)
         witnesses = sorted(hosts.connected - {self._local_peer, group.owner})[:MAX_WITNESSES]
         if (
             heartbeat.missed_probe_count >= MISSED_PROBES
@@ -161,8 +173,8 @@ class OwnerMonitor:
             return True
         if heartbeat.missed_probe_count < 2 * MISSED_PROBES:  # a suspicion that lasts is probed at the normal rate
             heartbeat.next_probe_at = now + PROBE_TIMEOUT_S
-        if heartbeat.owner_address is not None:
-            effects.append(Probe(group.nic, heartbeat.owner_address))
+        if owner_address is not None:
+            effects.append(Probe(group.nic, owner_address))
         peers = (*witnesses, *(hosts.connected & {group.owner}))
         if peers and now >= heartbeat.ask_witnesses_at:
             heartbeat.ask_witnesses_at = now + HEARTBEAT_S

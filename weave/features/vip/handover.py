@@ -15,7 +15,7 @@ deletes the entries that are missing when an owner hands the VIP back. A masquer
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol, TypeVar, TypeVarTuple
@@ -38,6 +38,7 @@ from weave.features.vip.nat_entries import (
     decode_entries,
     encode_entries,
     is_masqueraded_tcp,
+    is_transient,
     is_unused_imported_entry,
     vip_of,
 )
@@ -57,9 +58,11 @@ CONNTRACK = "conntrack"
 AFFINITY = "conntrack-affinity"
 """The capability of the routers that accept affinity entries."""
 ROUND_TIMEOUT_S = 3.0
-"""How long a round lasts at most during a shutdown or a BGP update, and how long a receiver may take for a request."""
+"""How long a round lasts at most during a shutdown, and how long a receiver may take for a request."""
 LONG_ROUND_TIMEOUT_S = 10.0
 """How long a round lasts at most while the sender keeps running, and serves the VIP until the first round ends."""
+EXCHANGE_TIMEOUT_S = 6.0
+"""How long a round before or after a BGP update lasts at most. The update may be waiting to withdraw a dead backend."""
 COUNT_TIMEOUT_S = 2.0
 """How long the last round goes on after its timeout, only to count the entries that it has not sent."""
 EXCHANGE_MARGIN_S = 1.0
@@ -159,6 +162,7 @@ class ConnectionHandover:
         """Called when TCP connections have been copied to this host whose replies still pass another host."""
         self.on_incomplete = Hook[[IncompleteHandover]]()
         self._missed_entry_count = 0
+        self._max_round_s = LONG_ROUND_TIMEOUT_S
         self._rpc = RpcChannel(mesh, CONNTRACK, self._handle_conntrack_request)
         self._new_ingress_hosts_by_vip: dict[IPAddress, Set[PeerName]] = {}
         """The other hosts that receive the packets of each VIP, while this host may have entries for the VIP."""
@@ -211,22 +215,30 @@ class ConnectionHandover:
             self._vips_received_by_handover.discard(vip)
             self._refresh_reconciler.trigger()
 
+    def shorten_rounds(self) -> None:
+        """Make the following handovers fit into the deadline of the router's shutdown."""
+        self._max_round_s = ROUND_TIMEOUT_S
+
     def cancel(self, vips: Iterable[IPAddress]) -> None:
         """Forget the handover of VIPs that this host owns after all."""
         for vip in vips:
             self._new_ingress_hosts_by_vip.pop(vip, None)
             self._forget_sent_keys(vip)
 
-    async def send_connections(self, receivers: Receivers, timeout_s: float) -> None:
+    async def send_connections(self, receivers: Receivers) -> None:
         """Copy this host's entries before the VIPs that it owns move."""
         for vip in receivers:
             self._imported_snat_tuples_by_vip.pop(vip, None)
-        await self._send_first_round(receivers, timeout_s, frozenset(self._vips_received_by_handover), with_copies=True)
+        await self._send_first_round(
+            receivers, self._max_round_s, frozenset(self._vips_received_by_handover), with_copies=True
+        )
 
-    async def send_remaining_connections(
-        self, receivers: Receivers, timeout_s: float, *, with_copies: bool = True
-    ) -> int:
-        """Copy the entries that the receivers lack after VIPs have moved. Report and return the number not copied."""
+    async def send_remaining_connections(self, receivers: Receivers) -> None:
+        """Copy the entries that the receivers lack after VIPs have moved, and report those that cannot be copied."""
+        await self._send_last_round(receivers, self._max_round_s, with_copies=True)
+
+    async def _send_last_round(self, receivers: Receivers, timeout_s: float, *, with_copies: bool) -> int:
+        """Return the number of entries that were not copied."""
         progress = self._start_round(receivers, timeout_s, with_copies=with_copies)
         await self._send_entries(progress, progress.deadline + COUNT_TIMEOUT_S)
         for vip in receivers:
@@ -244,6 +256,7 @@ class ConnectionHandover:
         available = self.handover_capable_peers() | {self._local_peer}
         ordered = sorted(senders & available)
         targets = sorted(receivers & available)[:MAX_RECEIVERS]
+        round_s = min(EXCHANGE_TIMEOUT_S, self._max_round_s)
 
         async def ask(sender: PeerName, _name: str) -> None:
             for chunk in _chunks([*vips], VIPS_PER_REQUEST):
@@ -252,13 +265,14 @@ class ConnectionHandover:
                     "to": [*targets],
                     "first": is_first,
                     "copies": sender == ordered[0],  # all senders have the same copies
+                    "timeout": int(round_s),
                 }
                 if sender == self._local_peer:
                     await self._handle_conntrack_request(request)
                 elif missed := expect_int((await self._rpc.call(sender, request)).get("missed", 0), "a count"):
                     self._report_incomplete(sender, missed, "see the log of that host", is_exact=False)
 
-        timeout_s = ROUND_TIMEOUT_S + EXCHANGE_MARGIN_S + (0 if is_first else COUNT_TIMEOUT_S)
+        timeout_s = round_s + EXCHANGE_MARGIN_S + (0 if is_first else COUNT_TIMEOUT_S)
         _, errors = await call_all_hosts({sender: sender for sender in ordered}, ask, timeout_s)
         for sender, reason in () if is_first else errors.items():
             self._report_incomplete(PeerName(sender), 0, reason, is_exact=False)
@@ -269,9 +283,11 @@ class ConnectionHandover:
         if not moved:
             return Counter()
         entries: list[NatEntry] = []
-        batches = await self._export_entries(moved, TCP_CONNECTIONS)
-        while batch := await self._run_in_thread(conntrack.next_batch, batches):
-            entries += await self._run_in_thread(conntrack.select_snat_to_local_ip, batch)
+
+        async def select(batch: Sequence[NatEntry]) -> None:
+            entries.extend(await self._run_in_thread(conntrack.select_snat_to_local_ip, batch))
+
+        await self._read_batches(moved, (TCP_CONNECTIONS,), select)
         closed: set[NatEntry] = set()
 
         async def ask(peer: PeerName) -> None:
@@ -307,10 +323,20 @@ class ConnectionHandover:
         if await self.count_transit_connections():
             self._refresh_reconciler.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
 
-    async def _export_entries(self, vips: Collection[IPAddress], entry_class: EntryClass) -> Iterator[list[NatEntry]]:
-        return await self._run_in_thread(
-            conntrack.export_entries, frozenset(vips), self._container_ranges, entry_class, ENTRIES_PER_REQUEST
+    async def _read_batches(
+        self,
+        vips: Collection[IPAddress],
+        classes: Sequence[EntryClass],
+        handle: Callable[[Sequence[NatEntry]], Awaitable[None]],
+    ) -> None:
+        """Pass each batch of these VIPs' entries to `handle`, before the next batch is read."""
+        batches = await self._run_in_thread(
+            conntrack.export_entries, frozenset(vips), self._container_ranges, classes, ENTRIES_PER_REQUEST
         )
+        while batch := await self._run_in_thread(conntrack.next_batch, batches):
+            await handle(batch)
+            if len(batch) < ENTRIES_PER_REQUEST:
+                return
 
     def _start_round(self, receivers: Receivers, timeout_s: float, *, with_copies: bool) -> _Round:
         progress = _Round(receivers, trio.current_time() + timeout_s, with_copies, {})
@@ -346,44 +372,38 @@ class ConnectionHandover:
         """Run the passes of a round. After the round's own deadline, the passes only count."""
         if not progress.peers:
             return
+
+        async def send(batch: Sequence[NatEntry]) -> None:
+            if batch[0].protocol == IPPROTO_UDP and is_transient(batch[0]):
+                progress.read_error = ""  # only entries that would not be missed remain
+            await gather(partial(self._send_batch, progress, batch), progress.peers)
+
         try:
             with trio.move_on_at(read_deadline):
-                await self._send_class(progress, TCP_CONNECTIONS)
+                await self._read_batches(progress.receivers, (TCP_CONNECTIONS, TCP_HANDSHAKES), send)
                 progress.has_read_tcp = True
-                await self._send_class(progress, TCP_HANDSHAKES)
-                for table in affinity.TABLES:
-                    await self._send_affinity(progress, table)
-                await self._send_class(progress, UDP_STREAMS)
+                for table, clients in (await self._run_in_thread(affinity.export_affinity, affinity.TABLES)).items():
+                    await self._send_affinity(progress, table, clients)
+                await self._read_batches(progress.receivers, (UDP_STREAMS, SHORT_UDP_FLOWS), send)
                 progress.read_error = ""
-                if len(progress.errors) < len(progress.peers):
-                    await self._send_class(progress, SHORT_UDP_FLOWS)
         except WeaveError as exc:
             progress.read_error = str(exc)
 
-    async def _send_class(self, progress: _Round, entry_class: EntryClass) -> None:
-        async def send_batch(batch: Sequence[NatEntry], peer: PeerName) -> None:
-            unsent = [
-                entry
-                for entry in batch
-                if peer in progress.receivers[vip_of(entry)]
-                and (progress.with_copies or not is_unused_imported_entry(entry))
-                and (peer, entry.packed_identity_attributes) not in self._sent_keys_by_vip.get(vip_of(entry), ())
-            ]
-            if unsent and await self._try_request(progress, peer, {"add": encode_entries(unsent)}):
-                for entry in unsent:
-                    self._sent_keys_by_vip.setdefault(vip_of(entry), set()).add(
-                        (peer, entry.packed_identity_attributes)
-                    )
-            elif not entry_class.is_transient:
-                progress.missed_counts[peer] += len(unsent)
+    async def _send_batch(self, progress: _Round, batch: Sequence[NatEntry], peer: PeerName) -> None:
+        unsent = [
+            entry
+            for entry in batch
+            if peer in progress.receivers[vip_of(entry)]
+            and (progress.with_copies or not is_unused_imported_entry(entry))
+            and (peer, entry.packed_identity_attributes) not in self._sent_keys_by_vip.get(vip_of(entry), ())
+        ]
+        if unsent and await self._try_request(progress, peer, {"add": encode_entries(unsent)}):
+            for entry in unsent:
+                self._sent_keys_by_vip.setdefault(vip_of(entry), set()).add((peer, entry.packed_identity_attributes))
+        else:
+            progress.missed_counts[peer] += sum(not is_transient(entry) for entry in unsent)
 
-        batches = await self._export_entries(progress.receivers, entry_class)
-        while batch := await self._run_in_thread(conntrack.next_batch, batches):
-            await gather(partial(send_batch, batch), progress.peers)
-
-    async def _send_affinity(self, progress: _Round, table: str) -> None:
-        entries = await self._run_in_thread(affinity.export_affinity, table)
-
+    async def _send_affinity(self, progress: _Round, table: str, entries: Sequence[affinity.AffinityEntry]) -> None:
         async def send_to(peer: PeerName) -> None:
             by_key = {(peer, table, entry.client_hash + entry.backend_id): entry for entry in entries}
             unsent = [key for key in by_key if key not in self._sent_affinity_keys]
@@ -483,10 +503,11 @@ class ConnectionHandover:
         names = expect_list(request.get("to"), "the receivers", max_len=MAX_RECEIVERS)
         peers = frozenset(PeerName(expect_str(name, "a receiver")) for name in names) - {self._local_peer}
         receivers = dict.fromkeys(_parse_vips(request["send"]), peers)
+        timeout_s = min(expect_int(request.get("timeout", int(ROUND_TIMEOUT_S)), "a timeout"), self._max_round_s)
         if not expect_bool(request.get("first"), "the round of a handover"):
-            return {"missed": await self.send_remaining_connections(receivers, ROUND_TIMEOUT_S, with_copies=False)}
+            return {"missed": await self._send_last_round(receivers, timeout_s, with_copies=False)}
         with_copies = expect_bool(request.get("copies"), "the flag for copies")
-        await self._send_first_round(receivers, ROUND_TIMEOUT_S, frozenset(), with_copies=with_copies)
+        await self._send_first_round(receivers, timeout_s, frozenset(), with_copies=with_copies)
         return {}
 
 

@@ -55,6 +55,14 @@ SHORT_UDP_FLOWS = EntryClass(IPPROTO_UDP, (0,), is_assured=False, is_transient=T
 """A query with its reply, a flow without replies, or a stream that has just begun."""
 
 
+def is_transient(entry: NatEntry) -> bool:
+    """Return whether an exported entry is a TCP handshake or a short UDP flow."""
+    return any(
+        entry.protocol == entry_class.protocol and entry_class.includes(entry.is_assured, entry.tcp_state)
+        for entry_class in (TCP_HANDSHAKES, SHORT_UDP_FLOWS)
+    )
+
+
 def vip_of(entry: NatEntry) -> IPAddress:
     """Return the address that an external machine uses for this connection: an external IP or an egress IP."""
     return entry.original_destination if entry.is_dnat else entry.snat_address

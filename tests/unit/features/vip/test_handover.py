@@ -48,6 +48,7 @@ class Host:
         self._hosts = hosts
         mesh: Any = SimpleNamespace(send=self._send, core=SimpleNamespace(peers=self._peers, nicknames=dict))
         self.handover = ConnectionHandover(mesh, name, (), run_in_thread=self._run)
+        self.handover.shorten_rounds()
         self.handover.on_inbound_handover.subscribe(self.incoming.extend)
         self.handover.on_incomplete.subscribe(self.incomplete.append)
 
@@ -63,9 +64,10 @@ class Host:
         if self._hosts[peer].is_responsive:
             self._hosts[peer].handover.component.message_handlers[kind](self.name, payload)
 
-    def _export(self, vips: Collection[IPAddress], entry_class: EntryClass, size: int) -> Iterator[list[NatEntry]]:
+    def _export(self, vips: Collection[IPAddress], classes: list[EntryClass], size: int) -> Iterator[list[NatEntry]]:
         entries = [
             entry
+            for entry_class in classes
             for entry in self.entries.values()
             if entry.original_destination in vips
             and entry.protocol == entry_class.protocol
@@ -80,7 +82,7 @@ class Host:
         if function is conntrack.next_batch:
             return function(argument)
         if function is affinity.export_affinity:
-            return self.affinity if argument == affinity.TABLES[0] else []
+            return {affinity.TABLES[0]: self.affinity}
         if function is affinity.import_affinity:
             return self.affinity.extend(*rest)
         if function is conntrack.select_snat_to_local_ip:
@@ -111,10 +113,10 @@ async def hosts(nursery: trio.Nursery) -> list[Host]:
 async def test_the_second_round_sends_only_the_new_connections(hosts: list[Host], autojump_clock: MockClock) -> None:
     owner, successor, other = hosts
     owner.open(*range(1, 2 * ENTRIES_PER_REQUEST))
-    await owner.handover.send_connections({VIP: {H2}}, ROUND_TIMEOUT_S)
+    await owner.handover.send_connections({VIP: {H2}})
     assert (successor.entries.keys(), successor.incoming) == (owner.entries.keys(), [VIP])
     owner.open(50000)
-    await owner.handover.send_remaining_connections({VIP: {H2}}, ROUND_TIMEOUT_S)
+    await owner.handover.send_remaining_connections({VIP: {H2}})
     assert (successor.imported, successor.incoming, other.entries) == (len(owner.entries), [VIP], {})
 
 
@@ -125,13 +127,13 @@ async def test_an_older_router_gets_no_entries_and_causes_no_delay(
     owner.open(1)
     successor.features = {}
     start = trio.current_time()
-    await owner.handover.send_connections({VIP: {H2}}, ROUND_TIMEOUT_S)
+    await owner.handover.send_connections({VIP: {H2}})
     assert (trio.current_time(), successor.entries) == (start, {})
 
 
 async def hand_over(owner: Host) -> None:
-    await owner.handover.send_connections({VIP: {H2}}, ROUND_TIMEOUT_S)
-    await owner.handover.send_remaining_connections({VIP: {H2}}, ROUND_TIMEOUT_S)
+    await owner.handover.send_connections({VIP: {H2}})
+    await owner.handover.send_remaining_connections({VIP: {H2}})
 
 
 @pytest.mark.parametrize(
@@ -189,7 +191,7 @@ async def test_a_masqueraded_connection_depends_on_the_old_host_until_the_new_ho
     owner, successor, _ = hosts
     owner.open(1)
     owner.entries[2] = connection(2)._replace(snat_address=HOST)
-    await owner.handover.send_connections({VIP: {H2}}, ROUND_TIMEOUT_S)
+    await owner.handover.send_connections({VIP: {H2}})
     assert await owner.handover.count_transit_connections() == {VIP: 1}
     del successor.entries[2]
     assert await owner.handover.count_transit_connections() == {}
@@ -202,8 +204,8 @@ async def test_a_vip_that_returns_ends_the_connections_that_its_owner_lacks_unle
     first, interim, _ = hosts
     first.entries = {port: connection(port)._replace(snat_address=HOST) for port in (1, 2)}
     if is_planned:
-        await first.handover.send_connections({VIP: {H2}}, ROUND_TIMEOUT_S)
+        await first.handover.send_connections({VIP: {H2}})
     first.handover.owner_changed(VIP, H2)
     interim.entries = {1: first.entries[1]}
-    await interim.handover.send_connections({VIP: {H1}}, ROUND_TIMEOUT_S)
+    await interim.handover.send_connections({VIP: {H1}})
     assert sorted(first.entries) == remaining
