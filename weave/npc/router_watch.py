@@ -132,7 +132,7 @@ async def set_router_flag(socket: Path, flag: Literal["required", "wiped"], *, i
     """Report to the router that containers must wait for this controller after a boot, or that it must not run."""
     response = await request_router_api(socket, "PUT" if is_set else "DELETE", request_path("policy", flag))
     if response.status not in (HTTPStatus.OK, HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND):  # older routers lack it
-        raise EnvironmentFailure(f"the router cannot store the setting: {response.text.strip()}")
+        raise EnvironmentFailure(f"the router cannot apply the setting: {response.text.strip()}")
 
 
 async def request_router_api(socket: Path, method: str, path: str) -> HttpResponse:

@@ -57,7 +57,7 @@ async def remove_unused_controller(settings: ControllerSettings) -> None:
 
 
 async def resume(settings: ControllerSettings) -> None:
-    """Let the router start the controller again after a wipe."""
+    """Let the router start the controller again after a wipe. The router replies when the rules are loaded."""
     await set_router_flag(settings.socket, "wiped", is_set=False)
 
 

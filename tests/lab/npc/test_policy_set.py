@@ -149,6 +149,7 @@ def test_a_wipe_frees_one_host_until_it_resumes(net: World, tmp_path: Path) -> N
     net.inside("h2", "weave-npc", "--wipe")
     assert (admitted(net), has_rules(net, "h2"), has_warning(net, "h2", "--resume")) == (["web", "job"], False, True)
     net.inside("h2", "weave-npc", "--resume")
+    assert has_rules(net, "h2")
     net.until(lambda: admitted(net), lambda names: names == ["web"], "the policy is not enforced again")
 
 

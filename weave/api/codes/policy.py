@@ -221,6 +221,13 @@ POLICY_WIPED = FindingType(
     "this host has policies, but does not enforce them since `weave-npc --wipe`",
     remedy="to enforce them again, run `weave-npc --resume`",
 )
+POLICY_LABEL_MISSPELLED = FindingType(
+    "policy-label-misspelled",
+    "policy",
+    WARNING,
+    "the label {key} of container {container} is not a policy label, so it restricts nothing",
+    remedy="if you meant {intended}, correct the label and recreate the container",
+)
 POLICY_FILE_MISSING = FindingType(
     "policy-file-missing",
     "policy",

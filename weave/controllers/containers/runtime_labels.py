@@ -28,7 +28,7 @@ from weave.labels import (
     is_label_value,
 )
 from weave.logs import fields
-from weave.policy_labels import encode_policy_labels
+from weave.policy_labels import encode_policy_labels, find_misspelled_labels
 
 log = logging.getLogger("weave.containers")
 
@@ -49,6 +49,7 @@ def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
     """
     name = labels.get(LABEL, "").partition(" ")[0]
     labels = encode_policy_labels({**labels, LABEL: name} if name else labels)
+    labels |= {key: "" for key in find_misspelled_labels(labels) if not is_label_value(labels[key])}  # for a warning
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
     valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
     workload = {key: valid.pop(key) for key in (COMPOSE_PROJECT, COMPOSE_SERVICE) if key in valid}

@@ -17,6 +17,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.errors import RouterNotReady
 from weave.api.findings import Finding
 from weave.api.policy_set import ENFORCE_TIMEOUT_S
+from weave.api.text.ids import short_id
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
@@ -24,7 +25,7 @@ from weave.features.policy_set.controller import PolicySetController
 from weave.features.policy_set.directory_watch import may_contain_policies, watch_directory
 from weave.features.policy_set.npc_process import NpcProcess
 from weave.nft.admission import has_policy_admission_table
-from weave.policy_labels import has_policy_labels
+from weave.policy_labels import find_misspelled_labels, has_policy_labels
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import replace_file, sync_directory
 from weave.ticks import next_tick
@@ -115,7 +116,7 @@ class NpcSupervisor:
         self._reconciler.trigger()
 
     async def set_wiped(self, *, is_wiped: bool) -> None:
-        """Stop or resume the enforcement of policy on this host."""
+        """Stop the enforcement of policy on this host, or resume it and wait until the rules are loaded."""
         async with self._lock:
             self._wiped_marker.set(self._policy_set.policies.digest.hex() if is_wiped else None)
             if is_wiped:
@@ -124,6 +125,8 @@ class NpcSupervisor:
                 self._required_until = -inf
                 self._enforced_version = 0
         self._on_set_changed()
+        if not is_wiped and self._has_policy():
+            await self._wait_for_rules()
 
     def record_enforced_version(self, version: int) -> None:
         """Record the version of the set whose rules `weave-npc` has loaded. That report ends a wipe."""
@@ -186,6 +189,9 @@ class NpcSupervisor:
         async with self._lock:  # a removal may be running
             self._required_until = trio.current_time() + LINGER_S
         self._reconciler.trigger()
+        await self._wait_for_rules()
+
+    async def _wait_for_rules(self) -> None:
         deadline = trio.current_time() + ENFORCE_TIMEOUT_S
         while not has_policy_admission_table():
             if trio.current_time() > deadline:
@@ -219,6 +225,10 @@ class NpcSupervisor:
                 self._started_marker.set("")
 
     def _warnings(self) -> Iterator[Finding]:
+        labels_by_container = {attachment.container: attachment.labels for attachment in self._list_attachments()}
+        for container, labels in sorted(labels_by_container.items()):
+            for key, intended in find_misspelled_labels(labels).items():
+                yield codes.POLICY_LABEL_MISSPELLED.finding(container=short_id(container), key=key, intended=intended)
         if self.is_wiped:
             if self._has_policy():
                 yield codes.POLICY_WIPED.finding()

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 from store import MemoryStore
 from tests.unit.mesh.loopback import make_service
 from weave.api.errors import RouterNotReady
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.synced import InitialGossipSync
 from weave.features.policy_set import supervisor
 from weave.features.policy_set.controller import PolicySetController
@@ -19,8 +20,8 @@ from weave.features.policy_set.storage import ReplicaStorage
 from weave.features.policy_set.supervisor import LINGER_S, MarkerFile, NpcSupervisor
 from weave.policy_labels import encode_policy_labels
 
-PLAIN: Any = SimpleNamespace(labels={})
-LABELLED: Any = SimpleNamespace(labels=encode_policy_labels({"weave.allow": "web"}))
+PLAIN: Any = SimpleNamespace(container="plain", labels={})
+LABELLED: Any = SimpleNamespace(container="labelled", labels=encode_policy_labels({"weave.allow": "web"}))
 
 
 class Host:
@@ -100,3 +101,30 @@ async def test_a_wipe_ends_with_the_next_change_of_the_set(host: Host, autojump_
     await host.replica.change({"a": "y"})
     await trio.sleep(1)
     assert host.has_npc
+
+
+async def test_a_resume_returns_when_the_rules_are_loaded(host: Host, autojump_clock: MockClock) -> None:
+    await host.attach(LABELLED)
+    await host.supervisor.set_wiped(is_wiped=True)
+    await host.supervisor.set_wiped(is_wiped=False)
+    assert host.has_npc
+    await host.supervisor.set_wiped(is_wiped=True)
+    host.is_broken = True
+    with pytest.raises(RouterNotReady, match="has not loaded its rules"):
+        await host.supervisor.set_wiped(is_wiped=False)
+
+
+@pytest.mark.parametrize(
+    ("key", "intended"),
+    [
+        ("weave.alow", "weave.allow"),
+        ("Weave_Allow", "weave.allow"),
+        ("weave.egres", "weave.egress"),
+        ("weave.replicas", None),
+        ("allow", None),
+    ],
+)
+async def test_a_misspelled_policy_label_is_reported(host: Host, key: str, intended: str | None) -> None:
+    await host.attach(SimpleNamespace(container="c0ffee", labels=labels_for_policy_selectors({key: "web:80"})))
+    texts = [finding.text for finding in host.supervisor.component.warnings()]
+    assert [f"the label {key} " in text for text in texts] == ([True] if intended else [])
