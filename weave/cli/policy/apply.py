@@ -36,6 +36,7 @@ from weave.cli.policy.network_set import (
     print_enforcement,
     remove_file_policies,
     require_enforcement,
+    warn_of_unenforced_denials,
 )
 from weave.cli.policy.options import namespace_option, npc_socket_path
 from weave.errors import LocalError
@@ -147,6 +148,8 @@ def apply(
         enforcement = fetch_enforcement(router_client())
         if not as_json:
             print_enforcement(enforcement)
+    elif enforcement is not None:
+        warn_of_unenforced_denials(enforcement, deny)
     _print_policy_change_result(report, denied_flows, opened, enforcement, age_s, watch, as_json=as_json)
 
 

@@ -218,6 +218,16 @@ def print_enforcement(report: EnforcementReport) -> None:
             warn(f"not enforced on {host['Name']}: {host['Reason']}")
 
 
+def warn_of_unenforced_denials(report: EnforcementReport, deny: Sequence[str]) -> None:
+    """Warn that `--deny` does not hold on the hosts that keep the previous policies. Their containers are unknown."""
+    hosts = [*_host_names(report, EnforcementState.UNREACHABLE), *_host_names(report, EnforcementState.TOO_OLD)]
+    if deny and hosts:
+        warn(
+            f"--deny {', '.join(deny)} is not in force for the containers on {', '.join(hosts)}: they stay open "
+            "until their host receives the change"
+        )
+
+
 def enforcement_json(report: EnforcementReport) -> dict[str, object]:
     """Return the keys that describe the enforcement in the JSON output of a command."""
     hosts = [{"name": host["Name"], "state": host["State"], "reason": host["Reason"]} for host in report["Hosts"]]
