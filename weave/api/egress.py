@@ -117,6 +117,10 @@ def parse_egress_label(labels: Labels) -> tuple[IPAddress, ...] | None:
         return ()
 
 
+def _count_containers(rule: EgressReport) -> int:
+    return len({(client["NickName"], client["ContainerID"]) for client in rule["Clients"]})
+
+
 def render_egress_rules(rules: Sequence[EgressReport]) -> str:
     """Render the egress IPs and their containers as tables."""
     if not rules:
@@ -124,7 +128,7 @@ def render_egress_rules(rules: Sequence[EgressReport]) -> str:
     rows = [
         ("ADDRESS", "FROM", "HOST", "CONTAINERS"),
         *(
-            (rule["Address"], ",".join(rule["From"]) or "-", rule["Holder"] or "none", str(len(rule["Clients"])))
+            (rule["Address"], ",".join(rule["From"]) or "-", rule["Holder"] or "none", str(_count_containers(rule)))
             for rule in rules
         ),
     ]

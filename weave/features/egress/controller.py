@@ -337,6 +337,7 @@ class EgressController:
             self._local_peer,
             outdated,
             self._bypass_detector.containers_bypassing_egress,
+            self._rerouter.has_default_route,
         )
 
     async def apply_rules_before_attach(self, attachment: ContainerAttachment) -> None:

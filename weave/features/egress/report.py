@@ -17,11 +17,12 @@ def egress_reports(
     me: PeerName,
     outdated: Collection[PeerName] = (),
     bypassing: Collection[str] = (),
+    has_default_route: Callable[[str], bool] = lambda _container: True,
 ) -> list[EgressReport]:
     """Return a report for each egress IP, sorted by address.
 
     `outdated` are the hosts whose router is too old to support egress IPs. `bypassing` are the containers whose default
-    route does not use the weave interface.
+    route does not use the weave interface. A Docker or Podman container without any is internal on purpose.
     """
 
     def name(peer: PeerName) -> str:
@@ -32,7 +33,14 @@ def egress_reports(
             yield "no host owns this egress IP, so the outbound traffic of its containers is dropped"
         for host in sorted({client.endpoint.peer or me for client in users} & {*outdated}):
             yield f"containers on {name(host)} do not use this egress IP; upgrade weave on {name(host)}"
-        for container in sorted({client.endpoint.container for client in users} & {*bypassing}):
+        outbound = {
+            client.endpoint.container
+            for client in users
+            if not client.endpoint.network_name
+            or client.address.version == 6
+            or has_default_route(client.endpoint.container)
+        }
+        for container in sorted(outbound & {*bypassing}):
             yield (
                 f"{short_id(container)} does not send outside through this network, so not by this address; attach "
                 "it with `weave attach --default-route`"

@@ -1,5 +1,6 @@
 """All hosts choose the same egress IP for each container, in whatever order the rules arrive."""
 
+from dataclasses import replace
 from ipaddress import ip_address, ip_interface, ip_network
 from itertools import permutations
 
@@ -160,6 +161,13 @@ def test_the_report_shows_the_owner_and_the_clients() -> None:
     assert not by_rule["Problems"]
     assert (by_label["From"], by_label["Holder"]) == ([LABEL], "")
     assert "no host owns this egress IP" in by_label["Problems"][0]
+
+
+def test_a_container_in_an_internal_network_is_not_told_to_add_a_default_route() -> None:
+    internal = replace(container("c1", "10.42.9.5/24", app="bank"), network_name="shop_back")
+    found = find_egress_clients([BANK], [internal, container("c2", "10.32.0.6/12", app="bank")])
+    [report] = egress_reports([BANK], found, {FIXED: H1}.get, {}, H1, (), {"c1", "c2"}, lambda _container: False)
+    assert [problem.split()[0] for problem in report["Problems"]] == ["c2"]
 
 
 def test_the_owner_policy_of_a_rule_survives_the_wire_and_reaches_the_vip_request() -> None:
