@@ -13,7 +13,6 @@ from weave.controllers.containers.records import attachment_copies
 from weave.labels import LABELS_UNKNOWN
 from weave.wire import pack, unpack
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 UNKNOWN = {LABELS_UNKNOWN: "true"}
 TABLES = (records.TABLE, records.UPGRADED.table, names.TABLE, "ipam.ring", "ipam.used", "ipam.seed")
 

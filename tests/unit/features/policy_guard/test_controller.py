@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.features.policy_guard import controller
@@ -39,7 +40,6 @@ def change(message: int, table: str = "weave-npc") -> list[KernelReply]:
     return [KernelReply(NFNL_SUBSYS_NFTABLES << 8 | message, 0, 0, get_table(NFPROTO_BRIDGE, table).body)]
 
 
-@pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize("has_policies", [False, True])
 @pytest.mark.parametrize(
     ("notifications", "is_deletion"),
@@ -52,6 +52,7 @@ def change(message: int, table: str = "weave-npc") -> list[KernelReply]:
     ],
 )
 async def test_only_a_deletion_on_a_host_with_policies_triggers_a_check(
+    autojump_clock: trio.testing.MockClock,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     notifications: list[KernelReply] | None,
