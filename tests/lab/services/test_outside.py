@@ -381,6 +381,15 @@ def move_vip_of_masqueraded_connection(lan: Outside, vip: str) -> None:
             assert client.communicate("\n", timeout=20)[0] == "b's'\n"
 
 
+@pytest.mark.exhaustive
+def test_a_masqueraded_connection_to_a_backend_on_an_unexposed_owner_survives_a_move() -> None:
+    with world("unexposed", len(HOSTS), TRUSTED) as net, machine_outside(net) as outside:
+        for host in HOSTS:
+            net.inside(host, "sysctl", "-qw", f"{BRIDGE_FILTER}=1")
+        move_vip_of_masqueraded_connection(outside, ADDRESSES[4])
+        assert "weave_inbound" not in net.inside("h1", "nft", "list", "tables")
+
+
 def test_clients_behind_a_forwarding_container_reach_a_service_ip(lan: Outside) -> None:
     net = lan.net
     [shop] = net.report("h1")["Services"]

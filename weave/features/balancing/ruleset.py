@@ -66,6 +66,9 @@ MAX_AFFINITY_ENTRIES = 1 << 16
 """The clients that one table remembers; further clients are placed by the hash alone. The kernel preallocates buckets
 for the low 16 bits of this number, so a multiple of 65,536 takes memory only for the entries in use."""
 RANGE_PREFIX = "range_"
+SET_HANDOVER_ZONE = f'meta iifkind "bridge" fib saddr type local ct zone set {HANDOVER_ZONE}'
+"""After a handover, another host sends with the source that this host's SNAT chose. With br_netfilter, these frames
+would collide with this host's own conntrack entry, and get another port."""
 AFFINITY = NftSet(
     "affinity",
     f"{HASH_KEY} : meta priority; flags dynamic,timeout; size {MAX_AFFINITY_ENTRIES}; timeout {AFFINITY_TIMEOUT};",
@@ -245,12 +248,7 @@ _BASE_CHAINS = {
             _IS_BALANCED + ' oifname != "lo" fib saddr type local fib saddr . oif type != local masquerade'
         ),
     },
-    INBOUND: {
-        **_FORWARDING_CHAINS,
-        # After a handover, another host sends with the source that this host's SNAT chose. With br_netfilter, these
-        # frames would collide with this host's own conntrack entry, and get another port.
-        "set_zone": [f'meta iifkind "bridge" fib saddr type local ct zone set {HANDOVER_ZONE}'],
-    },
+    INBOUND: {**_FORWARDING_CHAINS, "set_zone": [SET_HANDOVER_ZONE]},
     VIP_DNAT: {
         "dnat_prerouting": _DNAT,
         "dnat_output": _DNAT,

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pools
-from weave.features.balancing.ruleset import SEED
+from weave.features.balancing.ruleset import SEED, SET_HANDOVER_ZONE
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
 from weave.nft.hooks import (
@@ -205,10 +205,17 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             base_chain(VIP_SNAT, "snat_postrouting", postrouting),
             marker_chain(),
             base_chain(VIP_SNAT, "mark_snat", [*_snat_marker_rules(path.bridge)]),
-            base_chain(VIP_SNAT, "set_zone", [f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"]),
+            base_chain(VIP_SNAT, "set_zone", [*_zone_rules()]),
             *(_rp_filter_bypass_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
         ],
     )
+
+
+def _zone_rules() -> Iterator[str]:
+    """Yield the rules that keep bridged frames from matching this host's own NAT entries."""
+    yield f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"
+    for version, ip in IP.items():
+        yield f"{ip} daddr @backend_ips{version} {SET_HANDOVER_ZONE}"
 
 
 def _snat_marker_rules(bridge: str) -> Iterator[str]:
