@@ -96,7 +96,7 @@ class SnatHostMonitor:
             elif lost:
                 await self._run_in_thread(conntrack.reset_connections, lost)
                 log.warning(
-                    "reset connections whose SNAT host has failed or rebooted",
+                    "reset connections that their SNAT host no longer forwards",
                     extra=fields(snat_address=address, count=len(lost)),
                 )
         self._verified_hosts = self._presence.current.connected & verified
