@@ -21,6 +21,7 @@ from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.identity import Identity
+from weave.mesh.members.network_identity import HELLO_KEY, NetworkClaim
 from weave.mesh.messages import Disconnect, GossipDelta, GossipEntryBatch, Heartbeat, Message, Unicast, decode, encode
 from weave.names import PeerName
 from weave.wire import pack
@@ -46,6 +47,7 @@ class Intruder:
             protocol_max=PROTOCOL_MAX,
             control_port=PORT,
             trusts_remote=False,
+            features={HELLO_KEY: NetworkClaim(frozenset(), dials_configured_address=True).encode()},
         )
         handshake = Handshake(
             identity=self.identity,
