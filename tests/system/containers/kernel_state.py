@@ -23,6 +23,8 @@ _RANDOM = re.compile(
 )
 _OWN_PORT = 'set unrelated_ports: "weave-'
 """The hold never applies to the ports of the HTTP proxy, so it does not matter whether they have been released."""
+_FORWARDING_GUARD = re.compile(r'.*"weave has enabled forwarding only for its VIPs"\n')
+"""This rule exists only if the router has enabled IP forwarding before the runtime, so the boot order decides."""
 
 
 def list_interfaces(site: Deployment, container: Container) -> list[dict[str, Any]]:
@@ -43,7 +45,7 @@ def read(site: Deployment) -> set[str]:
         owners = dict(_owners(site, host))
         with site.lab.npc_paused(host):  # it renews a set twice a second, and nft starts over after each change
             ruleset = site.underlay.run(host, "nft", "--stateless", "list", "ruleset")
-        for line in table_lines(ruleset):
+        for line in table_lines(_FORWARDING_GUARD.sub("", ruleset)):
             normal = _normalize(line, owners)
             if "weave" in line.partition(",")[0] and _OWN_PORT not in normal:
                 lines.add(f"{host}: {normal}")
