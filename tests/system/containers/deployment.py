@@ -33,7 +33,7 @@ from tests.system.containers.matrix import (
     Traffic,
 )
 from tests.system.containers.policies import BRIDGE_GATEWAY, PORTS, policies
-from tests.system.deployment import DEADLINE_S, NEIGHBOUR_LIMIT_HOSTS, AgentProcess
+from tests.system.deployment import NEIGHBOUR_LIMIT_HOSTS, AgentProcess
 from tests.system.policy_lab import PolicyLab
 from tests.system.underlay import LAN, WAN, Underlay
 from tests.system.underlay import MACHINES as MACHINE_NUMBERS
@@ -43,6 +43,8 @@ from weave.lab.names import namespace
 from weave.net.host import namespace as namespaces
 from weave.system.text_files import replace_file
 
+CONTAINER_START_S = 30.0
+"""After a reboot, the router starts the containers one at a time."""
 SUBNETS = {
     Network.SHARED: "10.32.0.0/12",
     Network.COMPOSE: "10.42.7.0/24",
@@ -189,7 +191,7 @@ class Deployment:
             lambda: json.loads(self.runtimes[host].run("container", "inspect", *(entry.name for entry in managed))),
             lambda descriptions: all(description["State"]["Pid"] for description in descriptions),
             f"not all containers of {host} run",
-            DEADLINE_S,
+            CONTAINER_START_S * len(managed),
         )
         for container, description in zip(managed, descriptions, strict=True):
             self.attachments[container] = _attachment(container, description)
