@@ -84,13 +84,23 @@ def install(
             yield f"wrote {PREVIOUS_PASSWORD}, which this host accepts from hosts that have not switched yet"
         yield _write_options_file(_path_under_root(root, ENVIRONMENT), options)
         yield from environment.describe_overridden_lines(options)
-        is_first_host = not peers and environment.REJOIN_OPTION not in environment.read_variable(
-            options, environment.OPTIONS
-        )
-        yield from _write_password(_path_under_root(root, PASSWORD), network, may_create=is_first_host)
+        may_create = not peers and _may_generate_password(root, options)
+        yield from _write_password(_path_under_root(root, PASSWORD), network, may_create=may_create)
         for file in _list_files_to_install(package):
             yield _write_file(file, _path_under_root(root, file.path))
     _reload_systemd(root)
+
+
+def _may_generate_password(root: Path, options: str) -> bool:
+    """Return False for a host that rejoins a network, or that is a member of a network without a password.
+
+    The router uses the password file even if no option names it, so a new password would disconnect such a member.
+    """
+    arguments = environment.read_variable(options, environment.OPTIONS)
+    if environment.REJOIN_OPTION in arguments:
+        return False
+    is_member = bool(environment.read_variable(options, environment.PEERS)) or _path_under_root(root, STARTED).exists()
+    return not is_member or any(argument.startswith(("--password", "--no-password")) for argument in arguments)
 
 
 def _password_to_be_overwritten(root: Path, network: "JoinSettings | None") -> str:

@@ -59,6 +59,24 @@ def test_an_update_leaves_options_and_password_alone(package: PackageLayout, roo
     assert "ExecStart" in (root / "etc/systemd/system/weave.service").read_text()
 
 
+def test_an_update_generates_no_password_after_joining_an_open_network(package: PackageLayout, root: Path) -> None:
+    list(files.install(package, root, ["h1"], JoinSettings("", (), {})))
+    list(files.install(package, root, []))
+    assert not (root / "etc/weave/password").exists()
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+def test_a_host_without_a_password_option_gets_a_password_only_before_its_first_start(
+    package: PackageLayout, root: Path, has_started: bool
+) -> None:
+    (root / "etc/weave").mkdir(parents=True)
+    (root / "etc/weave/weave.env").write_text("WEAVE_OPTIONS=--mtu=1400\n")
+    if has_started:
+        (root / "etc/weave/started").touch()
+    list(files.install(package, root, []))
+    assert (root / "etc/weave/password").exists() is not has_started
+
+
 def test_install_names_the_variable_that_it_changed(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, ["h2"]))
     first, *_ = files.install(package, root, [], router_options=["--rejoin"])
