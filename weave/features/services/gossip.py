@@ -7,7 +7,8 @@
                     "o": allocated external IPs, "w": requested external IPs,
                     "hp": preferred VIP owners, "hx": excluded VIP owners,
                     "r": the full port list, present only if it contains a port range,
-                    "k": [health check, Host header, interval, timeout], "f": the `Placement`}
+                    "k": [health check, Host header, interval, timeout],
+                    "d": [port, interval, timeout] of a DNS check, "f": the `Placement`}
                     or {"v": version} for a tombstone
 `backends`   key    the name of the service
              value  map {"b": [[address, state, reason], ...] for the backends on the publishing host,

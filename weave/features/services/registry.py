@@ -31,8 +31,6 @@ from weave.names import PeerName
 
 log = logging.getLogger("weave.services")
 
-OWNER_PREFIX = SERVICE_OWNER_PREFIX
-"""The prefix of the IPAM owner id of a service IP. The service name follows the prefix."""
 PSEUDO_PEER = PeerName("services")
 """The pseudo peer name under which service IPs are reported as in use, so that the allocator skips them."""
 MAX_SERVICES = 1000
@@ -124,7 +122,8 @@ class ServiceRegistry:
         """Return the IPs of a service, followed by a new IP for each request."""
         _check_address_limit(service.spec.name, len(service.addresses) + len(requests))
         added = [
-            await self._address_manager.allocate(OWNER_PREFIX + service.spec.name, request) for request in requests
+            await self._address_manager.allocate(SERVICE_OWNER_PREFIX + service.spec.name, request)
+            for request in requests
         ]
         return (*service.addresses, *added)
 
@@ -160,7 +159,7 @@ class ServiceRegistry:
     @property
     def has_allocated_ips(self) -> bool:
         """Return whether this host's allocator holds any service IP."""
-        return any(owner.startswith(OWNER_PREFIX) for owner in self._address_manager.allocations_by_owner())
+        return any(owner.startswith(SERVICE_OWNER_PREFIX) for owner in self._address_manager.allocations_by_owner())
 
     async def collect_garbage(self) -> None:
         """Compact the service definitions, and release the service IPs that are no longer used.
@@ -200,7 +199,9 @@ class ServiceRegistry:
         if address not in self._service_count_by_ip:
             return None
         owners = [
-            OWNER_PREFIX + name for name, addresses in self._reserved_ips_by_service.items() if address in addresses
+            SERVICE_OWNER_PREFIX + name
+            for name, addresses in self._reserved_ips_by_service.items()
+            if address in addresses
         ]
         return None if owner_id in owners else min(owners)
 
@@ -220,7 +221,7 @@ class ServiceRegistry:
 
     async def _create_service(self, service: Service, requests: Sequence[AddressRequest], *, is_command: bool) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
-        owner_id = OWNER_PREFIX + service.spec.name
+        owner_id = SERVICE_OWNER_PREFIX + service.spec.name
         expanded = self._address_manager.expand_dual_stack_requests(requests)
         _check_address_limit(service.spec.name, len(expanded))
         used = self._service_count_by_ip
@@ -239,7 +240,7 @@ class ServiceRegistry:
     async def _release_unused_ips(self) -> None:
         used = self._state.service_ips()
         for owner_id, addresses in sorted(self._address_manager.allocations_by_owner().items()):
-            for address in addresses if owner_id.startswith(OWNER_PREFIX) else ():
+            for address in addresses if owner_id.startswith(SERVICE_OWNER_PREFIX) else ():
                 if address.ip not in used:
                     with suppress(NotFound):
                         await self._address_manager.release(owner_id, address.ip)

@@ -2,7 +2,7 @@
 
     zone weave              the bridge; allows traffic between containers, and DNS to the host
     policy weave-hosts      the ports that peers connect to
-    policy weave-out, -in   traffic between the subnets of `weave expose`, if any, and external hosts
+    policy weave-out, -in   traffic between the subnets of `weave expose` or of VIPs, if any, and external hosts
 
 These are ordinary files in /etc/firewalld (firewalld.zone(5), firewalld.policies(5)). firewalld reads them at each
 start and reload, so the router need not restore them. The policies apply after the rules of the zones, so they do not
