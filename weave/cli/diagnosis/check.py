@@ -255,7 +255,7 @@ def _request_check(source: str | None, destination: str | None, port: str | None
 
 def _save_support_bundle(path: Path, report: CheckReport) -> None:
     """Write a support bundle with the files of all hosts, or only of this host if the router does not respond."""
-    if report["Hosts"]:
+    if report["Hosts"] or not report["Silent"]:  # the check of a site that is down has probed no host
         hosts = cast("dict[str, dict[str, str]]", router_client().request_json("GET", "bundle"))
     else:
         from weave.features.diagnosis.gather.bundle import collect_bundle_files

@@ -153,8 +153,10 @@ class _TableBuilder:
                 owner = self._owners.get(str(name), project)
                 if owner == project or self._is_copy_of_owned_middleware(proxy_object):
                     continue
-                private_names.setdefault(project, {})[name] = f"{name.name}.{project}"
-                if proxy_object in admitted[member] and not name.name.startswith(SITE_PREFIX):
+                is_site = name.name.startswith(SITE_PREFIX)
+                separator = ":" if is_site else "."  # after a host name, a dot would yield the name of another site
+                private_names.setdefault(project, {})[name] = f"{name.name}{separator}{project}"
+                if proxy_object in admitted[member] and not is_site:
                     fields = {"name": name, "owner": owner, "project": project}
                     self._report(codes.SITE_OBJECT_RENAMED, member, _host_names_of(member), **fields)
         return private_names

@@ -14,7 +14,8 @@ import pytest
 from tests.scripts import read_script
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
-from weave.cli.diagnosis import liveness
+from weave.api.sites import NO_SITES
+from weave.cli.diagnosis import liveness, site_check
 
 LISTENER = read_script("processes/unresponsive_router")
 
@@ -47,6 +48,19 @@ def test_an_archive_has_the_files_of_each_host(router: FakeControl, run: Run, tm
         assert archive.getnames() == ["weave-check/check.txt", "weave-check/check.json", "weave-check/h1/router.log"]
     assert path.stat().st_mode & 0o777 == 0o600
     assert "choose another file" in run("check", "--save", str(path)).stderr
+
+
+def test_an_archive_about_a_site_that_is_down_has_the_files_of_each_host(
+    router: FakeControl, run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backend = {"Container": "shop-1", "NickName": "h1", "State": "unhealthy"}
+    sites = {**NO_SITES, "Sites": [{"Name": "a.example.com", "Backends": [backend]}]}
+    monkeypatch.setattr(site_check, "fetch_sites", lambda: sites)
+    path = tmp_path / "report.tar.gz"
+    assert "no container serves a.example.com: shop-1 on h1 is unhealthy" in run("check", "a.example.com").stdout
+    assert run("check", "a.example.com", "--save", str(path)).exit_code == 0
+    with tarfile.open(path) as archive:
+        assert "weave-check/h1/router.log" in archive.getnames()
 
 
 def test_an_archive_is_judged_again_without_a_router(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

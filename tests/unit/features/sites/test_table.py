@@ -44,6 +44,12 @@ def test_a_claim_keeps_a_host_name_while_its_project_is_down(labels: dict[str, s
     assert (table.routers(), codes_of(table)) == ([], ["site-name-taken"])
 
 
+def test_a_renamed_service_does_not_join_the_site_of_another_project() -> None:
+    shorter = {"weave.site": "a.example"}
+    table = table_of(member(1, "shop", SITE), member(2, "blog", shorter), member(3, "com", shorter))
+    assert urls_of(table, SERVICE) == ["http://10.32.0.1:80"]
+
+
 def test_a_colliding_object_is_renamed_with_its_references() -> None:
     other = {**LOGIN, "http.middlewares.login.basicauth.users": "b:hash"}
     http = config_of(table_of(member(1, "shop", LOGIN), member(2, "blog", other)))["http"]
