@@ -40,6 +40,8 @@ class PolicySetReport(TypedDict):
     """False until a host that has joined, or that has lost its state, has received the set."""
     NpcRequired: bool
     """Whether this host has any policy to enforce: in the set, in its files, or in the labels of its containers."""
+    WipedHosts: list[str]
+    """The reachable hosts that do not enforce their policies since `weave-npc --wipe`."""
     Objects: list[PolicyObjectReport]
 
 

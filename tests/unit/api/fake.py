@@ -322,6 +322,7 @@ class FakePolicySet:
     def __init__(self, *, is_enabled: bool = False) -> None:
         self.is_enabled = is_enabled
         self.objects: dict[str, str] = {}
+        self.wiped_hosts: list[str] = []
         self.hosts = [{"Name": "h1", "Local": True, "State": "enforced", "Reason": ""}]
 
     async def report(self, _after: int | None) -> object:
@@ -329,7 +330,8 @@ class FakePolicySet:
             raise FeatureDisabled("this host takes its policies from Kubernetes")
         edit = {"Host": "h2", "Time": 1_700_000_000, "LostEdits": []}
         rows = [{"Name": name, "Manifest": text, **edit} for name, text in self.objects.items()]
-        return {"Generation": 1, "Version": 3, "Complete": True, "NpcRequired": False, "Objects": rows}
+        state = {"Complete": True, "NpcRequired": False, "WipedHosts": self.wiped_hosts}
+        return {"Generation": 1, "Version": 3, **state, "Objects": rows}
 
     def manifests(self) -> Mapping[str, str]:
         return self.objects

@@ -27,7 +27,7 @@ from weave.cli.policy.backends import resolve_remote_cluster_ip, resolve_service
 from weave.cli.policy.controller import npc_option, query_npc
 from weave.cli.policy.listing import get_policies, list_policies, remove_policies
 from weave.cli.policy.manifests import load_snapshot_from_files, preview_change_from_snapshot, warn
-from weave.cli.policy.network_set import fetch_set_of_host_without_npc
+from weave.cli.policy.network_set import fetch_set_of_host_without_npc, warn_of_wiped_hosts
 from weave.cli.policy.options import npc_socket_path, origin_option, with_cluster_snapshot
 from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
@@ -84,6 +84,7 @@ def trace(
 
     if kernel:
         _refuse_secondary_network_ips(source, destination)
+        warn_of_wiped_hosts()
     policies = PolicyIndex(cluster)
     port, http_request = _parse_port_and_l7_request((*filter(None, [port]), *request))
     destination, port = split_destination(destination, port)
@@ -298,6 +299,7 @@ def status(as_json: bool) -> None:
         if (policies := fetch_set_of_host_without_npc()) is None:
             raise
         report = status_without_npc(has_objects=bool(policies["Objects"]))
+    warn_of_wiped_hosts()
     if as_json:
         print_json(report)
         return

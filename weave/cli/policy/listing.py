@@ -21,6 +21,7 @@ from weave.cli.policy.network_set import (
     print_enforcement,
     read_policy_files,
     require_enforcement,
+    warn_of_wiped_hosts,
 )
 from weave.cli.policy.options import namespace_option, npc_socket_path
 from weave.errors import LocalError, WeaveError
@@ -57,6 +58,7 @@ def list_policies(as_json: bool) -> None:
     from weave.cli.tables import UNLIMITED_SCREEN
 
     policies = [*_list_network_policies(), *_list_other_policies()]
+    warn_of_wiped_hosts()
     if as_json:
         print_json([_policy_json(policy) for policy in policies])
     elif policies:

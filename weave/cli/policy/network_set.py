@@ -60,6 +60,13 @@ def fetch_set_of_host_without_npc() -> PolicySetReport | None:
     return None
 
 
+def warn_of_wiped_hosts() -> None:
+    """Warn about the hosts on which no policy is in force. Do nothing if the router cannot list them."""
+    with suppress(Unreachable, Refused):
+        if hosts := ", ".join(fetch_policy_set().get("WipedHosts", ())):
+            warn(f"no policy is enforced on {hosts} since `weave-npc --wipe`; run `weave-npc --resume` there")
+
+
 def fetch_running_snapshot(npc_socket: str) -> "ClusterSnapshot":
     """Return the pods and policies in force: from `weave-npc`, or from the router on a host that needs none."""
     from weave.npc.policy.manifests import build_snapshot

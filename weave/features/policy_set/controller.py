@@ -79,6 +79,7 @@ class PolicySetController:
         self._published_digest = b""
         self._invalid_set_count = 0
         self._highest_advertised_version = 0
+        self._is_wiped = False
         self._advertised = self._summary
         self._has_refused_container = False
         self._storage_lock = trio.Lock()
@@ -117,6 +118,18 @@ class PolicySetController:
     def manifests(self) -> Mapping[str, str]:
         """Return the objects that are in force, by name."""
         return self.policies.manifests()
+
+    def advertise_wipe(self, *, is_wiped: bool) -> None:
+        """Report to the other hosts whether `weave-npc --wipe` keeps this host from enforcing its policies."""
+        if is_wiped != self._is_wiped:
+            self._is_wiped = is_wiped
+            self._advertiser.trigger()
+
+    def list_wiped_hosts(self) -> list[str]:
+        """Return the nicknames of the reachable hosts, including this host, that advertise a wipe."""
+        wiped = {peer for peer, summary in self._peer_summaries().items() if summary and summary.is_wiped}
+        remote = [peer.nickname for peer in self._reachable_peers() if peer.name in wiped]
+        return sorted([*remote, self._author.host] if self._is_wiped else remote)
 
     def require_enabled(self) -> None:
         """Raise `FeatureDisabled` on a Kubernetes node."""
@@ -177,7 +190,7 @@ class PolicySetController:
 
     @property
     def _summary(self) -> ReplicaSummary:
-        return ReplicaSummary(self.policies.version, self.policies.digest, self.is_complete)
+        return ReplicaSummary(self.policies.version, self.policies.digest, self.is_complete, self._is_wiped)
 
     def _reachable_peers(self) -> list[PeerView]:
         """Return the other reachable hosts whose peer records have arrived."""

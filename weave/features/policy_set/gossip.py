@@ -2,7 +2,7 @@
 
 set       zlib of [[[writer, serial]...], [[name, writer, host, serial, version, time, manifest or nil]...]]
 channel   key: the index of a chunk, 2 bytes; value: [digest of the set, number of chunks, chunk of the set]
-feature   [version, digest, whether the replica is complete], in the peer record; false on a Kubernetes node
+feature   [version, digest, is complete, is wiped], in the peer record; false on a Kubernetes node
 """
 
 import zlib
@@ -138,16 +138,18 @@ class ReplicaSummary:
     version: int
     digest: bytes
     is_complete: bool
+    is_wiped: bool = False
+    """The host has policies, but does not enforce them since `weave-npc --wipe`."""
 
     def encode(self) -> Plain:
         """Return the value of the feature in the peer record."""
-        return [self.version, self.digest, self.is_complete]
+        return [self.version, self.digest, self.is_complete, self.is_wiped]
 
 
 def decode_summary(feature: object) -> ReplicaSummary | None:
     """Decode the feature in a peer record; None for a peer without a replica: an older router or a Kubernetes node."""
     match feature:
-        case [int(version), bytes(digest), bool(is_complete), *_]:
-            return ReplicaSummary(version, digest, is_complete)
+        case [int(version), bytes(digest), bool(is_complete), *rest]:
+            return ReplicaSummary(version, digest, is_complete, is_wiped=rest[:1] == [True])
         case _:
             return None

@@ -96,7 +96,9 @@ class NpcProcess:
         return [sys.executable, "-P", "-m", "weave.npc", "--managed", f"--bridge={settings.bridge}", *sockets]
 
     async def _start_unit(self) -> None:
-        done = await run_program(["systemctl", "start", "--no-block", NPC_UNIT], b"", None, "check the PATH")
+        # In the default job mode, this start would cancel a queued stop of the unit, or of the router that it wants.
+        command = ["systemctl", "start", "--no-block", "--job-mode=fail", NPC_UNIT]
+        done = await run_program(command, b"", None, "check the PATH")
         if done.returncode:
             raise EnvironmentFailure(f"cannot start {NPC_UNIT}: {first_line(done.stderr)}")
 

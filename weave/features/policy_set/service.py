@@ -38,6 +38,7 @@ class PolicySetService:
                     "Version": self._replica.policies.version,
                     "Complete": self._replica.is_complete,
                     "NpcRequired": self._supervisor.is_npc_required,
+                    "WipedHosts": self._replica.list_wiped_hosts(),
                     "Objects": _report_objects(self._replica.policies),
                 }
         except trio.Cancelled:

@@ -86,6 +86,7 @@ class NpcSupervisor:
         self._enforced_version = 0
         self._enforcement_reports = GenerationCounter(0)
         self._set_changed_at = trio.current_time()
+        self._is_router_stopping = False
         self._lock = trio.Lock()
         self._reconciler = Reconciler("npc", self._reconcile, impact="cannot start or stop weave-npc")
         policy_set.on_changed.subscribe(self._on_set_changed)
@@ -96,6 +97,7 @@ class NpcSupervisor:
         return Component(
             name="weave-npc",
             tasks=(self._reconciler.run, self._watch_directory),
+            on_graceful_shutdown=self._stop_supervising,
             before_attach=self._before_attach,
             on_containers_changed=self._on_containers_changed,
             warnings=self._warnings,
@@ -133,6 +135,7 @@ class NpcSupervisor:
         self._enforced_version = version
         self._enforcement_reports.increment()
         self._wiped_marker.set(None)
+        self._policy_set.advertise_wipe(is_wiped=False)
 
     async def wait_until_enforced(self) -> str:
         """Wait until this host enforces its current replica; return the error, or an empty string."""
@@ -179,6 +182,10 @@ class NpcSupervisor:
         if self._directory is not None:
             await watch_directory(self._directory, self._reconciler.trigger)
 
+    async def _stop_supervising(self) -> None:
+        """Start no `weave-npc` any more, because its systemd unit would start the router again."""
+        self._is_router_stopping = True
+
     async def _before_attach(self, attachment: ContainerAttachment) -> None:
         """Wait for the set, and for the table in which `weave-npc` admits containers. Running containers continue."""
         if self.is_wiped:
@@ -201,8 +208,11 @@ class NpcSupervisor:
 
     async def _reconcile(self) -> None:
         async with self._lock:
+            if self._is_router_stopping:
+                return
             now = trio.current_time()
             has_policy = self._has_policy()
+            self._policy_set.advertise_wipe(is_wiped=self.is_wiped and has_policy)
             if self.is_wiped and (has_policy or not self._policy_set.is_complete):
                 return
             if has_policy:

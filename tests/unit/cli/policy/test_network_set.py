@@ -75,6 +75,13 @@ def test_get_prints_a_file_that_can_be_applied(run: Run, arguments: tuple[str, .
     assert yaml.safe_load(run("policy", "get", *arguments).stdout) == json.loads(TEXT)
 
 
+@pytest.mark.parametrize("arguments", [("ls",), ("status",), ("trace", "10.32.0.9", "10.40.0.1")])
+def test_commands_warn_about_a_wiped_host(router: FakeControl, run: Run, arguments: tuple[str, ...]) -> None:
+    assert "no policy is enforced on" not in run("policy", *arguments).stderr
+    router.policy_set.wiped_hosts = ["h3"]
+    assert "no policy is enforced on h3 since `weave-npc --wipe`" in run("policy", *arguments).stderr
+
+
 def test_rm_needs_exactly_one_match(router: FakeControl, run: Run) -> None:
     router.policy_set.objects["CiliumNetworkPolicy shop/shut"] = "{}"
     assert "is ambiguous" in run("policy", "rm", "shop/shut").stderr

@@ -19,5 +19,5 @@ async def test_the_service_starts_the_unit_and_reports_a_refusal(
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
     monkeypatch.setattr(npc_process, "start_command", lambda _socket: SERVICE)
     process = npc_process.NpcProcess(parse_settings([f"--socket={tmp_path}/weave.sock"], {}))
-    with pytest.raises(EnvironmentFailure, match=r"masked: start --no-block weave-npc\.service"):
+    with pytest.raises(EnvironmentFailure, match=r"masked: start --no-block --job-mode=fail weave-npc\.service"):
         await process.ensure_running()

@@ -15,6 +15,7 @@ from weave.controllers.containers.runtime_labels import labels_for_policy_select
 from weave.controllers.synced import InitialGossipSync
 from weave.features.policy_set import supervisor
 from weave.features.policy_set.controller import PolicySetController
+from weave.features.policy_set.gossip import ReplicaSummary, decode_summary
 from weave.features.policy_set.state import Author
 from weave.features.policy_set.storage import ReplicaStorage
 from weave.features.policy_set.supervisor import LINGER_S, MarkerFile, NpcSupervisor
@@ -101,6 +102,25 @@ async def test_a_wipe_ends_with_the_next_change_of_the_set(host: Host, autojump_
     await host.replica.change({"a": "y"})
     await trio.sleep(1)
     assert host.has_npc
+
+
+async def test_a_wipe_is_advertised_until_it_ends(host: Host, autojump_clock: MockClock) -> None:
+    await host.attach(LABELLED)
+    for is_wiped in (True, False):
+        await host.supervisor.set_wiped(is_wiped=is_wiped)
+        await trio.sleep(1)
+        assert host.replica.list_wiped_hosts() == (["h1"] if is_wiped else [])
+        summary = ReplicaSummary(1, b"digest", is_complete=True, is_wiped=is_wiped)
+        assert decode_summary(summary.encode()) == summary
+
+
+async def test_a_stopping_router_starts_no_controller(host: Host, autojump_clock: MockClock) -> None:
+    await host.attach(LABELLED)
+    await host.supervisor.component.on_graceful_shutdown()
+    host.has_npc = False
+    host.supervisor.check_npc()
+    await trio.sleep(LINGER_S)
+    assert not host.has_npc
 
 
 async def test_a_resume_returns_when_the_rules_are_loaded(host: Host, autojump_clock: MockClock) -> None:
