@@ -186,7 +186,11 @@ class Datapath:
     @property
     def has_enabled_forwarding(self) -> bool:
         """Return whether this process has changed `net.ipv4.ip_forward` from 0 to 1."""
-        return self._bridge_addresses.has_turned_on_ip_forwarding
+        return self._bridge_addresses.ip_forwarding_turned_on.is_set()
+
+    async def wait_until_forwarding_enabled(self) -> None:
+        """Wait until `has_enabled_forwarding` is true."""
+        await self._bridge_addresses.ip_forwarding_turned_on.wait()
 
     @property
     def bridge_mac(self) -> str:

@@ -1,7 +1,7 @@
 """Build the Docker driver, and serve it on its plugin socket as soon as Docker runs on this host."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -74,13 +74,14 @@ class DockerIntegration:
     hairpin_rule: HairpinRule
     forward_policy: ForwardPolicyManager
     bridge_names: BridgeNameTracker
+    wait_until_forwarding_enabled: Callable[[], Awaitable[None]]
 
     @property
     def component(self) -> Component:
-        """Return the task that the router runs for Docker."""
+        """Return the tasks that the router runs for Docker."""
         return Component(
             name="Docker",
-            tasks=(self.run,),
+            tasks=(self.run, self.guard_forwarding),
             warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings),
             list_runtime_containers=self._list_containers,
         )
@@ -99,6 +100,13 @@ class DockerIntegration:
     async def _start_failed_containers(self) -> None:
         if self.event_watcher.is_connected:
             await start_failed_containers(self.daemon, self.ipam_driver.set_starting_container_name)
+
+    async def guard_forwarding(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Set Docker's FORWARD policy if a VIP enables IP forwarding while Docker is still starting."""
+        task_status.started()
+        await self.wait_until_forwarding_enabled()
+        if self.api_socket.exists() and not self.event_watcher.is_connected:
+            await self.forward_policy.set_drop_before_docker_starts()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until Docker runs on this host, then serve its plugin requests until cancelled."""
@@ -220,4 +228,5 @@ def build_docker_integration(
         hairpin,
         policy,
         bridge_names,
+        datapath.wait_until_forwarding_enabled,
     )

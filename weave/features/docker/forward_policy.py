@@ -1,8 +1,8 @@
 """Set the FORWARD policy to DROP. Docker skips this step if weave has already enabled IP forwarding.
 
-Docker sets that policy only when Docker itself enables IP forwarding. After `weave expose`, the router enables
-forwarding before Docker does, at boot. Without the policy, Docker before version 28 leaves unpublished ports open to
-the LAN.
+Docker sets that policy only when Docker itself enables IP forwarding. After `weave expose` or for a VIP, the router
+may enable forwarding before Docker does, at boot. Without the policy, Docker before version 28 leaves unpublished ports
+open to the LAN.
 """
 
 import logging

@@ -35,7 +35,7 @@ class BridgeAddressManager:
         self._netlink = netlink
         self._netns_fd = namespace
         self._repair_log = repairs
-        self.has_turned_on_ip_forwarding = False
+        self.ip_forwarding_turned_on = trio.Event()
         self._do_vips_need_forwarding = False
         self._addresses: set[IPInterface] = set()
         self._masqueraded_addresses: set[IPInterface] = set()
@@ -167,7 +167,7 @@ class BridgeAddressManager:
                 f"cannot enable IPv4 forwarding: {exc.strerror}; set net.ipv4.ip_forward=1 with sysctl"
             ) from exc
         if was_off:
-            self.has_turned_on_ip_forwarding = True
+            self.ip_forwarding_turned_on.set()
             log.info(
                 "IPv4 forwarding enabled for masqueraded container subnets or VIPs",
                 extra=fields(bridge=self._config.bridge),
