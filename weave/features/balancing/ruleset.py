@@ -255,7 +255,7 @@ _BASE_CHAINS = {
         "filter_input": [_RETRY, *_REJECT],
         "filter_forward": [_RETRY, *_REJECT],
         "filter_output": [
-            # The ICMP errors that `vip.relay` copies to other hosts are untracked, and still addressed to the VIP.
+            # The ICMP errors that `external_ips.relay` copies to other hosts are untracked, and addressed to the VIP.
             "ct state untracked meta l4proto { icmp, ipv6-icmp } accept",
             # A host that has taken a VIP as its own address must be able to connect, in order to report that address.
             "ct direction reply accept",
