@@ -66,9 +66,10 @@ MAX_AFFINITY_ENTRIES = 1 << 16
 """The clients that one table remembers; further clients are placed by the hash alone. The kernel preallocates buckets
 for the low 16 bits of this number, so a multiple of 65,536 takes memory only for the entries in use."""
 RANGE_PREFIX = "range_"
-SET_HANDOVER_ZONE = f'meta iifkind "bridge" fib saddr type local ct zone set {HANDOVER_ZONE}'
+SET_HANDOVER_ZONE = f'meta iifkind "bridge" ct state != untracked fib saddr type local ct zone set {HANDOVER_ZONE}'
 """After a handover, another host sends with the source that this host's SNAT chose. With br_netfilter, these frames
-would collide with this host's own conntrack entry, and get another port."""
+would collide with this host's own conntrack entry, and get another port. A zone would undo the `notrack` of the HTTP
+proxy's packets, which also have this host's IP."""
 AFFINITY = NftSet(
     "affinity",
     f"{HASH_KEY} : meta priority; flags dynamic,timeout; size {MAX_AFFINITY_ENTRIES}; timeout {AFFINITY_TIMEOUT};",
