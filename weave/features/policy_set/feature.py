@@ -29,7 +29,7 @@ def build(
 ) -> Feature[PolicySetService]:
     """Build the replica of the set, and the supervisor of `weave-npc`. A Kubernetes node runs neither."""
     settings = core.settings
-    is_kubernetes_node = settings.expect_npc or "KUBERNETES_SERVICE_HOST" in os.environ
+    is_kubernetes_node = settings.expect_agent or "KUBERNETES_SERVICE_HOST" in os.environ
     replica = _build_replica(core, is_kubernetes_node=is_kubernetes_node)
     process = NpcProcess(settings)
     started_marker = MarkerFile(started_marker_path(settings))
