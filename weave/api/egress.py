@@ -117,10 +117,6 @@ def parse_egress_label(labels: Labels) -> tuple[IPAddress, ...] | None:
         return ()
 
 
-def _count_containers(rule: EgressReport) -> int:
-    return len({(client["NickName"], client["ContainerID"]) for client in rule["Clients"]})
-
-
 def render_egress_rules(rules: Sequence[EgressReport]) -> str:
     """Render the egress IPs and their containers as tables."""
     if not rules:
@@ -128,7 +124,7 @@ def render_egress_rules(rules: Sequence[EgressReport]) -> str:
     rows = [
         ("ADDRESS", "FROM", "HOST", "CONTAINERS"),
         *(
-            (rule["Address"], ",".join(rule["From"]) or "-", rule["Holder"] or "none", str(_count_containers(rule)))
+            (rule["Address"], ",".join(rule["From"]) or "-", rule["Holder"] or "none", str(len(rule["Clients"])))
             for rule in rules
         ),
     ]

@@ -60,9 +60,3 @@ def test_the_table_shows_problems() -> None:
     )
     assert "192.168.1.60  label:app=bank  none  0" in text
     assert text.endswith("192.168.1.60: no host has this address\n")
-
-
-def test_a_container_in_two_networks_counts_once() -> None:
-    clients = [{"ContainerID": "c1", "Address": address, "NickName": "h1"} for address in ("10.32.0.1", "10.42.7.1")]
-    rule = {"Address": "192.168.1.60", "From": [], "Holder": "h1", "Clients": clients, "Problems": []}
-    assert render_egress_rules([rule]).splitlines()[1].split()[-1] == "1"

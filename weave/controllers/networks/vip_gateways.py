@@ -68,6 +68,7 @@ class VipGatewayController:
         self._subnets_by_user: dict[GatewayUser, Mapping[IPAddress, frozenset[IPNetwork]]] = {}
         self._routed_subnets: frozenset[IPNetwork] | None = None
         self._prepared_vips = frozenset[IPAddress]()
+        self._is_drained = False
         self._unforwarded_interfaces = frozenset[str]()
         """The host's interfaces at the time when weave enabled forwarding; empty if forwarding is not weave's."""
         self._interface_copy = RuntimeTable[frozenset[str]](
@@ -108,6 +109,12 @@ class VipGatewayController:
             self._routed_subnets = subnets
             self._reconciler.trigger()
 
+    def set_drained(self, is_drained: bool) -> None:
+        """Stop or resume the allocation of gateway IPs. A drained host owns no VIP, so it needs no further one."""
+        if is_drained != self._is_drained:
+            self._is_drained = is_drained
+            self._reconciler.trigger()
+
     def is_prepared(self, vip: IPAddress) -> bool:
         """Return whether the setup for a VIP has ended, so that the host can say whether it is eligible."""
         return vip in self._prepared_vips
@@ -144,7 +151,8 @@ class VipGatewayController:
             for subnet in sorted(self._host_exposure.vip_gateway_subnets - gateways, key=str):
                 await self._host_exposure.remove_vip_gateway(subnet)
             await self._set_forwarded_subnets(frozenset(outermost_subnets(forwarded)))
-            await self._add_gateways(gateways - self._host_exposure.vip_gateway_subnets)
+            if not self._is_drained:
+                await self._add_gateways(gateways - self._host_exposure.vip_gateway_subnets)
         finally:
             before = self._prepared_vips
             requested = frozenset[IPAddress]().union(*self._subnets_by_user.values())

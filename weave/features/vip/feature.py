@@ -26,6 +26,7 @@ class VipFeature:
         settings = core.settings
         self.controller = VipController(settings, core.mesh, core.presence, core.exposure, core.synced)
         self.drain = HostDrainController(core.mirrored_store, self.controller, settings.nickname)
+        self.drain.on_drain_changed.subscribe(core.vip_gateways.set_drained)
         self._core = core
         self.snat_hosts = SnatHostMonitor(core.presence, self.controller.handover, self._find_hosts_by_address)
         self.components = (

@@ -137,3 +137,16 @@ async def test_a_full_subnet_is_reported_and_delays_no_other_network(
     assert host.vip_gateway_subnets == {SHOP}
     assert controller.is_prepared(VIP)
     assert f"cannot allocate a gateway IP in {FULL}" in str(running_reconcilers()[0].error)
+
+
+async def test_a_drained_host_allocates_its_gateway_after_the_drain(
+    host: Host, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    controller = await host.start_router(nursery)
+    controller.set_drained(True)
+    await request(controller, SHOP)
+    assert controller.is_prepared(VIP), "the host gossips why it is ineligible"
+    assert not host.vip_gateway_subnets
+    controller.set_drained(False)
+    await trio.sleep(10)
+    assert host.vip_gateway_subnets == {SHOP}
