@@ -127,6 +127,7 @@ class Host:
             state_store=store,
             mirrored_store=store,
             exposure=exposure,
+            vip_gateways=SimpleNamespace(set_drained=lambda _is_drained: None),
             synced=synced,
             endpoint_publisher=SimpleNamespace(local_endpoints=list),
             link_manager=SimpleNamespace(endpoints=self._endpoints),
