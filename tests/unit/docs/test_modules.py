@@ -9,6 +9,7 @@ ROOT = Path(__file__).resolve().parents[3]
 DOTTED = re.compile(r"`((?:weave|store|bench|tests)(?:\.\w+)+)")
 NOT_MODULES = (
     "weave.allow",
+    "weave.alow",  # the example of a misspelled label
     "weave.egress",
     "weave.replicas",
     "weave.local",
