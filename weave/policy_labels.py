@@ -8,7 +8,6 @@ Only `weave-npc` interprets the text (`weave.npc.policy.label_policies`).
 """
 
 import re
-from difflib import get_close_matches
 from itertools import count, takewhile
 
 from weave.labels import MAX_VALUE_CHARACTERS, Labels, is_label_key, is_label_value
@@ -28,6 +27,8 @@ _MIN_SIMILARITY = 0.8
 
 def find_misspelled_labels(labels: Labels) -> dict[str, str]:
     """Return each key that resembles a policy label, with the name of that label."""
+    from difflib import get_close_matches  # weave-npc imports this module, but never calls this function
+
     names = {name.partition(".")[2]: name for name in POLICY_LABELS}
     return {
         key: names[word]
