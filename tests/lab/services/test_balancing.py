@@ -180,7 +180,6 @@ def test_a_connection_to_a_removed_backend_ends_with_an_error(net: World, tmp_pa
     net.weave("h2", "service", "rm", "solo")
 
 
-@pytest.mark.exhaustive
 def test_a_router_may_restart_at_any_time(net: World, shop: tuple[str, str], tmp_path: Path) -> None:
     end = tmp_path / "end"
     with (
