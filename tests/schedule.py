@@ -1,8 +1,8 @@
 """Decide which lab tests share a worker, and in which order `pytest --dist loadgroup --no-loadscope-reorder` runs them.
 
-A group is one file, because the tests of a file share a lab. There are two exceptions: all files that use the fixture
-`shared` form one group, and each lab of the system test is a group. Long groups start first, so that all workers
-finish at about the same time.
+A group is one file, because the tests of a file share a lab. There are three exceptions: all files that use the fixture
+`shared` form one group, so do those that use `wan`, and each lab of the system test is a group. Long groups start
+first, so that all workers finish at about the same time.
 """
 
 from collections.abc import Sequence
@@ -11,8 +11,10 @@ from zlib import crc32
 import pytest
 
 SHARED = "shared"
+WAN = "wan"
 LONGEST_FIRST = (
     "matrix-0",
+    WAN,
     "test_kinds",
     "test_maintenance",
     "test_check_evidence",
@@ -63,10 +65,10 @@ def sample(cases: Sequence[object], *, every: int) -> list[object]:
 
 def arrange(items: list[pytest.Item]) -> None:
     """Mark each test with its group, and sort the groups. The order within a group does not change."""
-    sharing = {item.path for item in items if SHARED in getattr(item, "fixturenames", ())}
+    groups = {item.path: name for item in items for name in (SHARED, WAN) if name in getattr(item, "fixturenames", ())}
     for item in items:
         if not item.get_closest_marker("xdist_group"):
-            item.add_marker(pytest.mark.xdist_group(SHARED if item.path in sharing else item.path.stem))
+            item.add_marker(pytest.mark.xdist_group(groups.get(item.path, item.path.stem)))
     items.sort(key=_rank)
 
 

@@ -2,25 +2,18 @@
 
 home1 192.168.1.2 ─┬─ NAT ─── relay 198.51.100.1 ─── NAT ─┬─ office1 192.168.1.2
 home2 192.168.1.3 ─┘                                      └─ office2 192.168.1.3
-
-Each host has its own /etc, /run and /usr/local, and a stand-in for `systemctl`.
 """
 
 import json
 import os
-import signal
-import subprocess
-import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
+from tests.lab.machines import CONVERGE_S, Machines
 from tests.lab.world import Box
 from weave.lab import kernel, probes
 from weave.lab.names import underlay_mac
 
-HOST_FILES = Path(__file__).with_name("site_files")
-CONVERGE_S = 90.0
-LOG_SHOWN_CHARACTERS = 6000
 GATEWAYS = {"home": 101, "office": 102}
 MASQUERADE = """table ip nat {
   chain postrouting { type nat hook postrouting priority 100; oifname "eth0" masquerade; }
@@ -29,13 +22,11 @@ MASQUERADE = """table ip nat {
 ETC_HOSTS = "127.0.0.1 localhost\n198.51.100.1 relay.example.com\n192.168.1.2 home1 office1"
 
 
-class Sites:
+class Sites(Machines):
     """The hosts of the drawing, without weave, and one empty container for each site."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self._directory = directory
-        self._stack = stack
-        self._pids: dict[str, int] = {}
+        super().__init__(f"weavesites{os.getpid()}-", directory, stack, ETC_HOSTS)
         self.containers = {site: Box(self._namespace(f"{site}-container")) for site in GATEWAYS}
         internet = self._namespace("internet", is_switch=True)
         self._add_host("relay", internet, "198.51.100.1")
@@ -48,48 +39,6 @@ class Sites:
             for index in (1, 2):
                 self._add_host(f"{site}{index}", gateway, f"192.168.1.{index + 1}")
                 self.succeed(f"{site}{index}", "ip route add default via 192.168.1.1")
-
-    def _namespace(self, name: str, *, is_switch: bool = False) -> str:
-        netns = f"weavesites{os.getpid()}-{name}"
-        (kernel.add_underlay_switch if is_switch else kernel.add_namespace)(netns)
-        self._stack.callback(_remove, netns)
-        return netns
-
-    def _add_host(self, name: str, switch: str, address: str) -> None:
-        netns = self._namespace(name)
-        kernel.plug(switch, netns, port=name, mac=underlay_mac(len(self._pids) + 1), address=f"{address}/24")
-        (files := self._directory / name).mkdir()
-        command = kernel.inside(netns, "unshare", "-m", "-u", str(HOST_FILES / "host.sh"), str(files), name, ETC_HOSTS)
-        process = self._stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-        self._stack.callback(process.kill)
-        assert process.stdout is not None
-        assert process.stdout.readline() == "ready\n"
-        self._pids[name] = process.pid
-
-    def run(self, host: str, command: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
-        """Run a shell command as root on a host."""
-        return subprocess.run(
-            ["nsenter", "-m", "-u", "-n", "-t", str(self._pids[host]), "sh", "-c", command],
-            env={
-                **os.environ,
-                "PATH": f"{HOST_FILES}:{Path(sys.executable).parent}:{os.environ['PATH']}",
-                "WEAVE_STATE_DIR": str(self._directory / host / "state"),
-            },
-            input=stdin,
-            capture_output=True,
-            text=True,
-            timeout=CONVERGE_S,
-            check=False,
-        )
-
-    def succeed(self, host: str, command: str, stdin: str = "") -> str:
-        """Run a command that must succeed, and return its output."""
-        done = self.run(host, command, stdin)
-        assert done.returncode == 0, f"{host}$ {command}: {done.stderr}\n{self._log(host)}"
-        return done.stdout
-
-    def _log(self, host: str) -> str:
-        return self.run(host, f"tail -c {LOG_SHOWN_CHARACTERS} $WEAVE_STATE_DIR/router.log").stdout
 
     def wait_for_clusters(self, host: str, *expected: tuple[object, ...]) -> None:
         """Wait until a host lists exactly these clusters, each as its name, ranges and number of reachable hosts."""
@@ -114,10 +63,3 @@ class Sites:
     def wait_until_reaches(self, host: str, name: str, family: int = 4) -> None:
         """Wait until `reaches` is true."""
         probes.wait_for(lambda: self.reaches(host, name, family), bool, f"{host} does not reach {name}", CONVERGE_S)
-
-
-def _remove(netns: str) -> None:
-    for pid in kernel.pids_in(netns):
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
-    kernel.delete_namespace(netns)

@@ -16,8 +16,10 @@ from typing import Literal, NotRequired, TypedDict
 
 from weave.addresses import parse_address
 from weave.api.errors import NotFound
+from weave.api.sites import normalise_host_name
 from weave.api.text.formatting import align_columns
 from weave.api.text.ids import short_id
+from weave.api.via import forwarder_selector
 from weave.api.vip import ANY_OWNER, VipOwnerPolicy, VipReport, check_vip, parse_owner_policy, vip_candidate_rows
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
@@ -144,6 +146,14 @@ class ServiceSpec:
     external_ips: tuple[str, ...] = ()
     """The requested external IPs. Each is an address or `any`."""
     owner_policy: VipOwnerPolicy = ANY_OWNER
+    targets: tuple[str, ...] = ()
+    """The addresses and DNS names of backends outside the network (`weave.api.via`)."""
+    via_hosts: tuple[str, ...] = ()
+    """The hosts that forward to `targets`, as sorted lower-case nicknames."""
+    site: str = ""
+    """The host name under which the proxies of `weave sites` serve the first TCP port of `targets`."""
+    publish_hosts: tuple[str, ...] = ()
+    """The hosts on whose own addresses the ports are published, as sorted lower-case nicknames."""
 
     def __post_init__(self) -> None:
         """Raise `LocalError` if the specification is invalid."""
@@ -162,6 +172,26 @@ class ServiceSpec:
                 f"the service {self.name} has {len(self.external_ips)} external IPs; the limit is {MAX_EXTERNAL_IPS}"
             )
         parse_selector_labels(self.selector)
+        self._check_targets()
+
+    def _check_targets(self) -> None:
+        if self.targets and not self.via_hosts:
+            raise LocalError("--to needs the hosts that reach the target on their LAN; add --via NICKNAME")
+        if self.via_hosts and not self.targets:
+            raise LocalError("--via needs the device to forward to; add --to ADDRESS")
+        if self.targets and self.selector != forwarder_selector(self.name):
+            raise LocalError("--to and --of both select the backends; remove one of the two options")
+        if self.site and not self.targets:
+            raise LocalError("--site needs --to; give a container the label weave.site instead")
+        if self.site and normalise_host_name(self.site) != self.site:
+            raise LocalError(f"--site {self.site[:80]!r} is not a valid host name; use a name such as nas.example.com")
+        if self.site and all(port.protocol != "tcp" for port in self.ports):
+            raise LocalError("--site needs a TCP port; list the device's HTTP port first")
+
+    @property
+    def needs_operator(self) -> bool:
+        """Return whether the service opens a LAN or takes a host's port, so that no container label may change it."""
+        return bool(self.targets or self.publish_hosts)
 
     def selects_container(self, names: Collection[str], labels: Labels) -> bool:
         """Return whether a container with these names and labels is a backend of the service."""
@@ -212,6 +242,11 @@ class ServiceReport(TypedDict):
     """The external IPs and their owners."""
     SecondsDown: float
     """How long no backend has been up, at most since this router started; 0 while a backend is up."""
+    To: NotRequired[list[str]]
+    """The values of `--to`. This key and the next three are present only if their option is used."""
+    Via: NotRequired[list[str]]
+    Site: NotRequired[str]
+    Publish: NotRequired[list[str]]
     Changes: NotRequired[list[str]]
     """One sentence for each changed setting. Present only in the reply to a request that updates a service."""
 
@@ -339,6 +374,11 @@ def count_backends(service: ServiceReport) -> tuple[int, int]:
     return len({identify(row) for row in rows if row["State"] == "up"}), len(set(map(identify, rows)))
 
 
+def describe_backends(service: ServiceReport) -> str:
+    """Return the backend selector of a service or, if the backends are outside the network, the targets."""
+    return ",".join(service.get("To", ())) or service["Of"]
+
+
 def backend_addresses(service: ServiceReport) -> frozenset[str]:
     """Return the IPs of a service's backends.
 
@@ -445,7 +485,8 @@ def render_services(services: Sequence[ServiceReport]) -> str:
 def service_add_command(service: ServiceReport) -> str:
     """Return the command that defines a service as it is. `weave service add` resets every option that is omitted."""
     argv = ["weave", "service", "add", service["Name"], *service["Ports"]]
-    argv += ["--of", service["Of"], "--check", service["Check"], *non_default_service_options(service)]
+    argv += [] if "To" in service else ["--of", service["Of"]]
+    argv += ["--check", service["Check"], *non_default_service_options(service)]
     vips = service["Outside"]
     for option, values in (
         ("--external-ip", [vip["Address"] for vip in vips]),
@@ -457,13 +498,20 @@ def service_add_command(service: ServiceReport) -> str:
 
 
 def non_default_service_options(service: ServiceReport) -> list[str]:
-    """Return the arguments of `weave service add` for a service's affinity and the details of its health check."""
+    """Return the arguments of `weave service add` for the settings that have no column in `weave service ls`."""
+    texts = {
+        "--to": ",".join(service.get("To", ())),
+        "--via": ",".join(service.get("Via", ())),
+        "--site": service.get("Site", ""),
+        "--publish": ",".join(service.get("Publish", ())),
+    }
     values = (
         ("host", service.get("CheckHost", ""), ""),
         ("interval", service.get("CheckIntervalSeconds", CHECK_INTERVAL_S), CHECK_INTERVAL_S),
         ("timeout", service.get("CheckTimeoutSeconds", CHECK_TIMEOUT_S), CHECK_TIMEOUT_S),
     )
     return [
+        *(arg for option, text in texts.items() if text for arg in (option, text)),
         *(option for option, is_set in (("--sticky", service["Sticky"]), ("--near", service["Near"])) if is_set),
         *(arg for name, value, default in values if value != default for arg in (f"--check-{name}", str(value))),
     ]
@@ -482,12 +530,14 @@ def duplicate_service_warnings(services: Sequence[ServiceReport]) -> list[str]:
 
 def _service_row(service: ServiceReport) -> tuple[str, ...]:
     options = [word for word, is_set in (("sticky", service["Sticky"]), ("near", service["Near"])) if is_set]
+    for option, hosts in (("via", service.get("Via", ())), ("publish", service.get("Publish", ()))):
+        options += [f"{option}={host}" for host in hosts]
     up, total = count_backends(service)
     return (
         service["Name"],
         ",".join(service["Addresses"]),
         ",".join(service["Ports"]),
-        service["Of"],
+        describe_backends(service),
         service["Check"],
         ",".join(options) or "-",
         f"{up} of {total}",

@@ -80,13 +80,14 @@ class DrainReport(TypedDict):
 
 def parse_owner_policy(preferred: Iterable[str], excluded: Iterable[str]) -> VipOwnerPolicy:
     """Parse the values of `--prefer-host` and `--exclude-host`; raise `LocalError` if they are invalid."""
-    policy = VipOwnerPolicy(_parse_nicknames(preferred, "--prefer-host"), _parse_nicknames(excluded, "--exclude-host"))
+    policy = VipOwnerPolicy(parse_nicknames(preferred, "--prefer-host"), parse_nicknames(excluded, "--exclude-host"))
     if both := {*policy.preferred_hosts} & {*policy.excluded_hosts}:
         raise LocalError(f"the host {min(both)} is in both --prefer-host and --exclude-host; remove it from one option")
     return policy
 
 
-def _parse_nicknames(arguments: Iterable[str], option: str) -> tuple[str, ...]:
+def parse_nicknames(arguments: Iterable[str], option: str) -> tuple[str, ...]:
+    """Return the comma-separated nicknames of an option, sorted and in lower case; raise `LocalError` if invalid."""
     names = sorted({name.strip().lower() for word in arguments for name in word.split(",")})
     if len(names) > MAX_NAMED_HOSTS:
         raise LocalError(f"{option} lists {len(names)} hosts; the limit is {MAX_NAMED_HOSTS}")

@@ -30,6 +30,17 @@ def service() -> None:
     "label:app=web.",
 )
 @click.option(
+    "--to",
+    "targets",
+    multiple=True,
+    metavar="ADDRESS,...",
+    help="Instead of containers, use these addresses or DNS names on the LAN of the --via hosts as backends.",
+)
+@click.option(
+    "--via", "via_hosts", multiple=True, metavar="NICKNAME,...", help="The hosts that forward to the targets of --to."
+)
+@click.option("--site", metavar="NAME", help="Let the proxies of `weave sites` serve the first TCP port of --to.")
+@click.option(
     "--check",
     metavar="CHECK",
     help="The health check: tcp (default), http:/health, https:/health, dns or none. To check another port: "
@@ -69,11 +80,21 @@ def service() -> None:
     metavar="NICKNAME",
     help="Never make this host the owner of the external IP. Repeatable.",
 )
+@click.option(
+    "--publish",
+    "publish_hosts",
+    multiple=True,
+    metavar="NICKNAME,...",
+    help="Publish the ports on the own addresses of these hosts.",
+)
 @with_output_options
 def add(
     name: str,
     ports: Sequence[str],
     members: str | None,
+    targets: Sequence[str],
+    via_hosts: Sequence[str],
+    site: str | None,
     check: str | None,
     check_host: str | None,
     check_interval: str | None,
@@ -84,6 +105,7 @@ def add(
     external_ips: Sequence[str],
     prefer_hosts: Sequence[str],
     exclude_hosts: Sequence[str],
+    publish_hosts: Sequence[str],
     as_json: bool,
 ) -> None:
     """Add or change a service, and print its IPs.
@@ -104,6 +126,10 @@ def add(
     body = {
         "ports": list(ports),
         "of": members and workload_to_selector(members),
+        "to": list(targets),
+        "via": list(via_hosts),
+        "site": site,
+        "publish": list(publish_hosts),
         "check": check,
         "check_host": check_host,
         "sticky": sticky,

@@ -5,7 +5,13 @@ Scripts get the stable format of `weave.api.services.render_services`.
 
 from collections.abc import Iterator, Sequence
 
-from weave.api.services import ServiceReport, count_backends, duplicate_service_warnings, non_default_service_options
+from weave.api.services import (
+    ServiceReport,
+    count_backends,
+    describe_backends,
+    duplicate_service_warnings,
+    non_default_service_options,
+)
 from weave.api.text.ids import short_id
 from weave.api.vip import VipReport
 from weave.cli.tables import Cell, Terminal
@@ -48,7 +54,7 @@ def _render_services(services: Sequence[ServiceReport], screen: Terminal) -> Ite
                 row["Name"],
                 ",".join(row["Addresses"]),
                 ",".join(row["Ports"]),
-                row["Of"],
+                describe_backends(row),
                 row["Check"],
                 " of ".join(map(str, count_backends(row))),
             )

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from weave.addresses import IPNetwork, ip_interface, ip_network
 from weave.api.networks import NetworkReport
 from weave.api.report import DnsRecordReport, EndpointReport, Report
-from weave.api.services import count_backends
+from weave.api.services import count_backends, describe_backends
 from weave.api.text.hosts import count_containers_by_peer, host_rows, is_link_encrypted
 from weave.api.workloads import ContainerWorkload, endpoint_ips, endpoints_with_workloads
 from weave.policy_labels import decode_policy_labels
@@ -119,7 +119,7 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
                 "Ports": row["Ports"],
                 "Up": up,
                 "Containers": total,
-                "Of": row["Of"],
+                "Of": describe_backends(row),
                 "Backends": row["Backends"],
                 "ExternalIPs": [vip["Address"] for vip in row["Outside"]],
             }

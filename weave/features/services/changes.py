@@ -32,7 +32,11 @@ def _describe_service_options(service: Service) -> Settings:
     ports = ",".join(map(str, sorted(spec.ports)))
     return {
         "ports": (ports, ports),
-        "backend selector": _describe_option("--of", spec.selector, spec.name),
+        "backend selector": _describe_option("--of", "" if spec.targets else spec.selector, spec.name),
+        "targets": _describe_option("--to", ",".join(spec.targets), ""),
+        "via hosts": _describe_option("--via", ",".join(spec.via_hosts), ""),
+        "site": _describe_option("--site", spec.site, ""),
+        "publishing hosts": _describe_option("--publish", ",".join(spec.publish_hosts), ""),
         "health check": _describe_option("--check", str(check), str(parse_health_check("", spec.ports))),
         "health check host": _describe_option("--check-host", check.host, ""),
         "health check interval": _describe_option("--check-interval", f"{check.interval_s}s", f"{CHECK_INTERVAL_S}s"),
@@ -49,4 +53,4 @@ def _describe_service_options(service: Service) -> Settings:
 
 
 def _describe_option(option: str, value: str, default: str) -> tuple[str, str]:
-    return value or "none", "" if value == default else f"{option} {quote(value)}"
+    return value or "none", "" if value in ("", default) else f"{option} {quote(value)}"

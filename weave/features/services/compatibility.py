@@ -2,8 +2,12 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
+from weave.api.errors import Conflict
+from weave.api.services import ServiceSpec
 from weave.api.text.formatting import abbreviate_list
 from weave.features.services.gossip import Service, legacy_health_check, legacy_port_list
+from weave.mesh.capabilities import require_capability, require_known_hosts
+from weave.mesh.views import PeerView
 
 HAS_SERVICES = "services"
 """The capability of a router that supports services."""
@@ -13,8 +17,32 @@ HAS_DNS_CHECK = "services-dns"
 """The capability of a router that runs DNS health checks."""
 HAS_SERVICES_V3 = "services3"
 """The capability of a router that gives each client only the backends of its own network."""
+HAS_VIA = "services-via"
+"""The capability of a router that supports `--to` and `--via`. Its value is false with `--no-via`."""
+HAS_PUBLISH = "services-publish"
+"""The capability of a router that supports `--publish`."""
 MAX_NAMES = 10
 """The number of hosts or services that a warning lists."""
+
+
+def require_capable_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers: Collection[PeerView]) -> None:
+    """Raise `LocalError` if a member is too old for a service, or if the service names a host that cannot serve it.
+
+    The hosts that the `present` definition names already may be down.
+    """
+    if spec.via_hosts:
+        require_capability(peers, HAS_VIA, "--via")
+        added = [host for host in spec.via_hosts if present is None or host not in present.via_hosts]
+        for peer in require_known_hosts(peers, added, "--via"):
+            if peer.features.get(HAS_VIA) is False:
+                raise Conflict(
+                    f"--via {peer.nickname}: that host's router runs with --no-via; choose another host, or run "
+                    "`weave config unset no-via` there"
+                )
+    if spec.publish_hosts:
+        require_capability(peers, HAS_PUBLISH, "--publish")
+        added = [host for host in spec.publish_hosts if present is None or host not in present.publish_hosts]
+        require_known_hosts(peers, added, "--publish")
 
 
 def version_warnings(services: Mapping[str, Service], hosts: Collection[tuple[str, Collection[str]]]) -> Iterator[str]:
@@ -26,6 +54,15 @@ def version_warnings(services: Mapping[str, Service], hosts: Collection[tuple[st
             "containers can neither call a service nor be backends; upgrade weave there"
         )
     specs = [service.spec for service in services.values()]
+    for option, capability, names in (
+        ("--via", HAS_VIA, [spec.name for spec in specs if spec.via_hosts]),
+        ("--publish", HAS_PUBLISH, [spec.name for spec in specs if spec.publish_hosts]),
+    ):
+        if names and (outdated := [host for host, features in hosts if capability not in features]):
+            yield (
+                f"the option {option} of service {_join_names(names)} does not work on {_join_names(outdated)}: the "
+                "weave version there is too old for it; upgrade weave there"
+            )
     without_dns = [host for host, features in hosts if HAS_SERVICES in features and HAS_DNS_CHECK not in features]
     if without_dns and (names := [spec.name for spec in specs if spec.health_check.kind == "dns"]):
         yield (

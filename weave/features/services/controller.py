@@ -47,9 +47,11 @@ from weave.features.services.balancer import BackendPoolInputs, ClientSideLoadBa
 from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import (
     HAS_DNS_CHECK,
+    HAS_PUBLISH,
     HAS_SERVICES,
     HAS_SERVICES_V2,
     HAS_SERVICES_V3,
+    require_capable_hosts,
     version_warnings,
 )
 from weave.features.services.drains import BackendDrainTable
@@ -227,7 +229,9 @@ class ServiceController:
                 DRAINS.channel: self._drains.replicated_drains.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
-            capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True, HAS_SERVICES_V3: True, HAS_DNS_CHECK: True},
+            capabilities=dict.fromkeys(
+                (HAS_SERVICES, HAS_SERVICES_V2, HAS_SERVICES_V3, HAS_DNS_CHECK, HAS_PUBLISH), True
+            ),
             on_containers_changed=self.containers_changed,
             prepare_container=self.wait_until_services_reachable,
             metrics=self._metrics,
@@ -259,6 +263,8 @@ class ServiceController:
         """
         if self._name_registrar.is_enabled:
             self._name_registrar.validate_name(spec.name)
+        present = self._state.definitions.get(spec.name)
+        require_capable_hosts(spec, None if present is None else present.spec, self._mesh.core.peers())
         replaced = await self._registry.add(spec, requests, from_label=from_label)
         await self._wait_until_applied(spec.name)
         await self._resolve_port_conflict(spec)

@@ -8,7 +8,9 @@
                     "hp": preferred VIP owners, "hx": excluded VIP owners,
                     "r": the full port list, present only if it contains a port range,
                     "k": [health check, Host header, interval, timeout],
-                    "d": [port, interval, timeout] of a DNS check, "f": the `Placement`}
+                    "d": [port, interval, timeout] of a DNS check, "f": the `Placement`,
+                    "t": targets outside the network, "tv": the hosts that forward to them, "ts": their site,
+                    "ph": the hosts that publish the ports}
                     or {"v": version} for a tombstone
 `backends`   key    the name of the service
              value  map {"b": [[address, state, reason], ...] for the backends on the publishing host,
@@ -37,7 +39,8 @@ from weave.api.services import (
     parse_health_check,
     parse_port,
 )
-from weave.api.vip import check_vip, is_unicast
+from weave.api.via import MAX_TARGETS, parse_targets
+from weave.api.vip import MAX_NAMED_HOSTS, check_vip, is_unicast, parse_nicknames
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
 from weave.features.vip.gossip import decode_owner_policy, encode_owner_policy
@@ -143,6 +146,10 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
                 "w": [*spec.external_ips],
                 **encode_owner_policy(spec.owner_policy),
             }
+        if spec.targets:
+            body |= {"t": [*spec.targets], "tv": [*spec.via_hosts], "ts": spec.site}
+        if spec.publish_hosts:
+            body["ph"] = [*spec.publish_hosts]
     return pack(body)
 
 
@@ -204,6 +211,10 @@ def _decode_service(name: str, body: Mapping[str, object]) -> Service:
         expect_bool(body.get("n", False), "near"),
         parse_external_ips(texts("w", "the external IP")),
         decode_owner_policy(body),
+        targets=parse_targets(texts("t", "the target", MAX_TARGETS)),
+        via_hosts=parse_nicknames(texts("tv", "the --via host", MAX_NAMED_HOSTS), "--via"),
+        site=expect_str(body.get("ts", ""), "a site"),
+        publish_hosts=parse_nicknames(texts("ph", "the --publish host", MAX_NAMED_HOSTS), "--publish"),
     )
     return Service(
         spec,

@@ -80,6 +80,11 @@ class ServiceRegistry:
             present = self._state.definitions.get(spec.name)
             if present is None and len(self._reserved_ips_by_service) >= MAX_SERVICES:
                 raise LocalError(f"limit of {MAX_SERVICES} services reached; remove one with `weave service rm`")
+            if from_label and present is not None and present.spec.needs_operator:
+                raise Conflict(
+                    f"the service {spec.name} has --to or --publish, so only `weave service add` can change it; "
+                    "remove the label, or choose another service name"
+                )
             placement, subnets = self._plan_networks(spec, present, requests, from_label=from_label)
             external_ips = await self._external_ip_controller.allocate(spec)
             if present is None:

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from weave.addresses import IPAddress
-from weave.api.services import BackendReport, ServiceReport
+from weave.api.services import BackendReport, ServiceReport, ServiceSpec
 from weave.api.vip import VipReport
 from weave.features.services.gossip import Backend, Service
 from weave.features.services.networks import subnet_of_backend
@@ -40,7 +40,7 @@ def service_reports(
             row["ServiceIP"] = service_ips[subnet]
         return row
 
-    return [
+    reports: list[ServiceReport] = [
         {
             "Name": name,
             "Addresses": [str(address.ip) for address in service.addresses],
@@ -65,3 +65,16 @@ def service_reports(
         }
         for name, service in services.items()
     ]
+    for report, service in zip(reports, services.values(), strict=True):
+        _add_optional_keys(report, service.spec)
+    return reports
+
+
+def _add_optional_keys(report: ServiceReport, spec: ServiceSpec) -> None:
+    if spec.targets:
+        report["To"] = [*spec.targets]
+        report["Via"] = [*spec.via_hosts]
+    if spec.site:
+        report["Site"] = spec.site
+    if spec.publish_hosts:
+        report["Publish"] = [*spec.publish_hosts]

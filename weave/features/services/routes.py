@@ -15,6 +15,8 @@ from weave.api.services import (
     parse_port,
     render_services,
 )
+from weave.api.via import forwarder_selector, parse_targets
+from weave.api.vip import parse_nicknames
 from weave.features.services.controller import ServiceController
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 
@@ -69,6 +71,10 @@ _SERVICE_FIELDS = (
         ("192.168.1.50",),
     ),
     *OWNER_FIELDS,
+    ArgumentSpec("to", ArgumentType.TEXTS, "The addresses or DNS names of external backends.", ("192.168.1.20",)),
+    ArgumentSpec("via", ArgumentType.TEXTS, "The hosts that forward to the external backends.", ("home1",)),
+    ArgumentSpec("site", ArgumentType.TEXT, "The site that proxies serve from the external backends.", "nas.example"),
+    ArgumentSpec("publish", ArgumentType.TEXTS, "The hosts that publish the ports on their own addresses.", ("vps",)),
     ArgumentSpec("outside", ArgumentType.TEXTS, "An older name of external_ips.", ("192.168.1.50",)),
 )
 
@@ -87,16 +93,21 @@ async def _add_service(controller: ServiceController, call: ApiCall) -> ApiReply
         call.int_argument("check_interval"),
         call.int_argument("check_timeout"),
     )
+    targets = parse_targets(call.list_argument("to"))
     service = await controller.add(
         ServiceSpec(
             name,
             ports,
-            call.text_argument("of") or name,
+            call.text_argument("of") or (forwarder_selector(name) if targets else name),
             check,
             call.bool_argument("sticky"),
             call.bool_argument("near"),
             parse_external_ips([*call.list_argument("external_ips"), *call.list_argument("outside")]),
             read_owner_policy(call),
+            targets=targets,
+            via_hosts=parse_nicknames(call.list_argument("via"), "--via"),
+            site=(call.text_argument("site") or "").lower().removesuffix("."),
+            publish_hosts=parse_nicknames(call.list_argument("publish"), "--publish"),
         ),
         parse_address_requests(call.list_argument("addresses")),
     )

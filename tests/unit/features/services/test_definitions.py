@@ -1,15 +1,25 @@
 """Service definitions: gossip that older routers accept, warnings about those routers, changes, and drains."""
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 import pytest
 
 from weave.addresses import parse_address, parse_ip_interface
 from weave.api.errors import Conflict, NotFound
-from weave.api.services import parse_service_label
+from weave.api.services import ServiceSpec, parse_service_label
+from weave.api.via import forwarder_selector
 from weave.controllers.lww import VersionedValue
+from weave.errors import LocalError
 from weave.features.services.changes import describe_changes
-from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
+from weave.features.services.compatibility import (
+    HAS_PUBLISH,
+    HAS_SERVICES,
+    HAS_SERVICES_V2,
+    HAS_VIA,
+    require_capable_hosts,
+    version_warnings,
+)
 from weave.features.services.drains import find_container
 from weave.features.services.gossip import (
     Backend,
@@ -20,6 +30,8 @@ from weave.features.services.gossip import (
     encode_backends,
     encode_definition,
 )
+from weave.mesh.views import PeerView
+from weave.names import PeerName
 from weave.wire import expect_map, unpack
 
 HOSTS = [("h1", {HAS_SERVICES, HAS_SERVICES_V2}), ("h2", {HAS_SERVICES}), ("h3", set[str]())]
@@ -103,3 +115,59 @@ def test_an_ambiguous_or_unknown_backend_is_refused(word: str, error: type[Excep
 def test_a_dns_check_uses_the_first_udp_port_and_is_hidden_from_older_routers(label: str, check: str) -> None:
     assert str(service(label).spec.health_check) == check
     assert "k" not in expect_map(unpack(encode_definition(VersionedValue(1, service(label)))), "a service")
+
+
+def test_the_options_that_only_an_operator_sets_survive_gossip_and_are_listed_as_changes() -> None:
+    before = service("nas 445")
+    spec = replace(
+        before.spec,
+        selector=forwarder_selector("nas"),
+        targets=("192.168.1.20", "nas.lan"),
+        via_hosts=("home1", "home2"),
+        site="nas.example.com",
+        publish_hosts=("vps",),
+    )
+    entry = VersionedValue(1, after := replace(before, spec=spec))
+    assert decode_definition("nas", encode_definition(entry)) == entry
+    assert (
+        "via hosts changed from home1,home2 to none; to restore the old value, repeat the command with "
+        "--via home1,home2"
+    ) in describe_changes(after, before)
+    [warning] = version_warnings({"nas": after}, [("h1", {HAS_SERVICES, HAS_SERVICES_V2, HAS_VIA})])
+    assert warning.startswith("the option --publish of service nas does not work on h1")
+
+
+def peer_view(nickname: str, features: Mapping[str, object], *, is_reachable: bool = True) -> PeerView:
+    return PeerView(PeerName(nickname), nickname, 1, "", False, is_reachable, 6783, 3, 3, (), (), features, ())
+
+
+CURRENT = {HAS_VIA: True, HAS_PUBLISH: True}
+VIA = replace(service("nas 445").spec, selector=forwarder_selector("nas"), targets=("nas.lan",), via_hosts=("home1",))
+PUBLISHED = replace(service("mail 25").spec, publish_hosts=("home1",))
+
+
+@pytest.mark.parametrize("spec", [VIA, PUBLISHED])
+@pytest.mark.parametrize(
+    ("peers", "error"),
+    [
+        ([peer_view("Home1", CURRENT), peer_view("pi", {})], "the weave version on pi is too old"),
+        ([peer_view("home1", CURRENT), peer_view("pi", {}, is_reachable=False)], "version on pi is too old"),
+        ([peer_view("home2", CURRENT)], "home1: no host has that nickname"),
+        ([peer_view("home1", CURRENT), peer_view("HOME1", CURRENT)], "2 hosts have that nickname"),
+    ],
+)
+def test_a_service_is_refused_with_the_host_that_cannot_serve_it(
+    spec: ServiceSpec, peers: list[PeerView], error: str
+) -> None:
+    with pytest.raises(LocalError, match=error):
+        require_capable_hosts(spec, None, peers)
+
+
+def test_a_host_that_has_turned_off_its_role_is_refused_as_via_host() -> None:
+    with pytest.raises(Conflict, match="--no-via"):
+        require_capable_hosts(VIA, None, [peer_view("home1", {HAS_VIA: False})])
+    require_capable_hosts(VIA, None, [peer_view("home1", CURRENT), peer_view("vps", {HAS_VIA: False})])
+
+
+def test_a_service_can_be_edited_while_one_of_its_hosts_is_down() -> None:
+    require_capable_hosts(VIA, VIA, [peer_view("vps", CURRENT)])

@@ -1,0 +1,45 @@
+"""Refuse a command that the members of the network cannot carry out. No I/O.
+
+The checks see the hosts whose peer record this router has. The mesh forgets a host that stays down, so a feature also
+needs a warning for an older router that returns or joins later.
+"""
+
+from collections.abc import Collection, Iterable
+
+from weave.api.errors import Conflict
+from weave.api.text.formatting import abbreviate_list
+from weave.errors import LocalError
+from weave.mesh.views import PeerView
+
+MAX_LISTED_HOSTS = 10
+
+
+def require_capability(peers: Iterable[PeerView], capability: str, option: str) -> None:
+    """Raise `Conflict` if a member's router is too old for an option."""
+    outdated = [
+        peer.nickname or peer.name
+        for peer in peers
+        if peer.uid and not peer.is_self and capability not in peer.features  # a peer without a record has no uid
+    ]
+    if outdated:
+        hosts = abbreviate_list(sorted(outdated), MAX_LISTED_HOSTS)
+        raise Conflict(f"cannot use {option}: the weave version on {hosts} is too old for it; upgrade weave there")
+
+
+def require_known_hosts(peers: Collection[PeerView], nicknames: Iterable[str], option: str) -> list[PeerView]:
+    """Return the hosts with these lower-case nicknames; raise `LocalError` if a nickname is unknown or ambiguous."""
+    hosts = []
+    for nickname in nicknames:
+        matches = [peer for peer in peers if peer.nickname.lower() == nickname]
+        matches = [peer for peer in matches if peer.reachable] or matches  # a rebuilt host replaces its old identity
+        if not matches:
+            raise LocalError(
+                f"{option} {nickname}: no host has that nickname; to list the hosts, run `weave status peers`"
+            )
+        if len(matches) > 1:
+            raise LocalError(
+                f"{option} {nickname}: {len(matches)} hosts have that nickname; rename one with "
+                "`weave config set nickname NAME`"
+            )
+        hosts += matches
+    return hosts
