@@ -4,7 +4,7 @@
     dnsmasq           +--- h2   Traefik, Caddy at port 8080       198.51.100.50 is the external IP of both Traefiks
                       +--- h3
 
-The proxies and the sites are in the network `proxy`.
+The proxies and the sites are in the network `proxy`. The site `photos` is a Compose project with a network of its own.
 """
 
 import json
@@ -41,7 +41,7 @@ TRAEFIKS = ("198.51.100.1", "198.51.100.2")
 CADDY = "198.51.100.2:8080"
 PHOTOS = "photos.home.example.com"
 PHOTOS_LABELS = {"weave.site": f"{PHOTOS} 80"}
-HEALTH_CHECK = ("--health-cmd=wget -qO- http://127.0.0.1/", "--health-interval=1s", "--health-retries=30")
+PHOTOS_PROJECT = Path(__file__).with_name("photos.yaml")
 
 
 def start_proxies(hosts: DockerHosts, pool: ThreadPoolExecutor) -> None:
@@ -99,10 +99,17 @@ def wait_for_state(lab: DockerHosts, container: str, state: str) -> None:
     lab.net.until(read_states, lambda states: states.get(container) == state, f"{container} is not {state}", SETTLE_S)
 
 
+def start_photos(lab: DockerHosts, host: str, name: str) -> None:
+    """Start the Compose project `photos` on a host, with a container of this name."""
+    file = lab.docker[host].place / "photos.yaml"
+    file.write_text(PHOTOS_PROJECT.read_text(encoding="utf-8").replace("REPLICA", name), encoding="utf-8")
+    lab.docker[host].start_project("photos", file)
+
+
 def ensure_photos(lab: DockerHosts, host: str, name: str) -> None:
     """Start a replica of the site unless it runs already, and wait until both kinds of proxy use it."""
     if lab.docker[host].call("inspect", name).returncode:
-        start(lab.docker[host], name, "photos/web", PHOTOS_LABELS, *HEALTH_CHECK)
+        start_photos(lab, host, name)
     for server in (*TRAEFIKS, CADDY):
         expect(lab, server, PHOTOS, name)
 
@@ -185,13 +192,9 @@ def test_traefik_gets_the_same_objects_as_from_its_docker_provider(lab: DockerHo
 
 
 def test_a_new_container_on_another_host_is_served_by_both_kinds_of_proxy(lab: DockerHosts) -> None:
-    start(lab.docker["h3"], "photos1", "photos/web", PHOTOS_LABELS)
+    start_photos(lab, "h3", "photos1")
     expect_within(lab.net, 3, "a new container", lambda: request(lab.net, EXTERNAL_IP, PHOTOS), "photos1")
     expect(lab, CADDY, PHOTOS, "photos1")
-    lab.docker["h3"].create_network(
-        "photos_default", "--label=com.docker.compose.project=photos", "--label=com.docker.compose.network=default"
-    )
-    lab.docker["h3"].run("network", "connect", "photos_default", "photos1")
     assert "1 of 1 container up, 3 paths probed" in lab.net.weave("h1", "check", PHOTOS, timeout=120)
 
 
@@ -262,7 +265,7 @@ def test_a_laptop_opens_a_site_through_dnsmasq(lab: DockerHosts, tmp_path: Path)
 def test_a_rolling_replacement_loses_no_request(lab: DockerHosts) -> None:
     ensure_photos(lab, "h3", "photos1")
     with continuous_requests(lab, EXTERNAL_IP, CADDY) as responses:
-        start(lab.docker["h2"], "photos2", "photos/web", PHOTOS_LABELS, *HEALTH_CHECK)
+        start_photos(lab, "h2", "photos2")
         wait_for_state(lab, "photos2", "up")
         lab.net.weave("h1", "sites", "drain", "photos1")
         lab.docker["h3"].run("rm", "-f", "photos1")
