@@ -12,6 +12,7 @@ import trio.testing
 from tests.unit.api.fake import FakeControl
 from tests.unit.api.harness import read_all, running_server
 from weave.api.server.cni_fast_path import MAX_BODY, DisconnectWatcher, serve_cni_request
+from weave.api.server.serve import serve
 
 HEAD = b"POST /cni/weave-net HTTP/1.0\r\nHost: weave\r\nContent-Length: %d\r\n\r\n"
 BODY = b"CNI_COMMAND=ADD\0\0{}"
@@ -180,6 +181,19 @@ def test_what_fails_because_the_router_ends_has_no_answer(status: int, is_ending
 
     code, said = trio.run(main)
     assert (code, said.endswith(f"\r\n\r\n{status}\n{{}}".encode())) == ((200, True) if is_answered else (None, False))
+
+
+async def test_a_failure_in_the_instant_of_the_stop_has_no_answer(tmp_path: Path) -> None:
+    class Stopping(FakeControl):
+        async def handle_request(self, plugin: str, body: bytes) -> tuple[int, str]:
+            nursery.cancel_scope.cancel()
+            return 1, "address allocation has stopped"
+
+    with ExitStack() as stack:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(serve, Stopping(), tmp_path / "s")
+            [client] = send_requests(stack, tmp_path / "s", 1)
+        assert await read_all(client) == b""
 
 
 @pytest.mark.parametrize("sent", [b"", HEAD % 100], ids=["idle", "half a request"])

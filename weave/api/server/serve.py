@@ -127,6 +127,8 @@ class _Server:
     """Answers requests of the CNI executables; None if this socket does not serve them."""
     active_cni_request_count: int = 0
     shutdown_started: trio.Event = field(default_factory=trio.Event)
+    owner: trio.Nursery | None = None
+    """The nursery that runs this server. In a router, the same nursery runs the components that answer requests."""
     client_streams: set[WriteTimeoutStream] = field(default_factory=set)
     error_log_rate_limit: RateLimit = field(default_factory=RateLimit)
     disconnects: DisconnectWatcher = field(default_factory=DisconnectWatcher)
@@ -139,9 +141,14 @@ class _Server:
                 try:
                     async with BatchingListener(listener, partial(self._accept_batch_size, connections)) as accepting:
                         started()
+                        self.owner = trio.lowlevel.current_task().parent_nursery
                         await self._accept_connections(accepting, connections)
                 finally:
                     self.shutdown_started.set()
+
+    def _is_stopping(self) -> bool:
+        """Return whether the server is cancelled. A cancelled component can fail a request before `run` notices."""
+        return self.shutdown_started.is_set() or (self.owner is not None and self.owner.cancel_scope.cancel_called)
 
     async def _accept_connections(self, listener: BatchingListener, connections: trio.Nursery) -> None:
         while True:
@@ -221,7 +228,7 @@ class _Server:
                 initial_data,
                 answerer,
                 self.disconnects,
-                is_ending=self.shutdown_started.is_set,
+                is_ending=self._is_stopping,
                 is_busy=self.active_cni_request_count > MAX_REQUESTS,
             )
         finally:
