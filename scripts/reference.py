@@ -10,7 +10,7 @@ import click
 
 from weave.api import codes
 from weave.api.findings import FindingType, join_cause_and_fix
-from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING
+from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING, default_severity
 from weave.cli.app import GROUPS, OLDER_SPELLINGS, weave
 from weave.config.options import build_parser
 from weave.router.metrics import KERNEL
@@ -145,7 +145,7 @@ def render_diagnosis() -> Iterator[str]:
     yield page.partition("\n## Rules\n")[0].rstrip()
     yield "## Rules"
     yield (
-        "A finding has the severity that [its code](#findings-by-code) declares, unless one of these rules applies. "
+        "A finding has the severity of [its code](#findings-by-code), unless one of these rules applies. "
         "The first rule that applies decides. `weave check --verbose` and the JSON key `Rule` name that rule."
     )
     rules = [(f"`{rule.qualifier}`", rule.condition, SEVERITY_LABELS[rule.severity]) for rule in RULES]
@@ -158,7 +158,9 @@ def render_diagnosis() -> Iterator[str]:
     )
     retired = ", ".join(f"`{code}`" for code in codes.RETIRED_CODES)
     yield f"Only older routers report `unclassified` and {retired}."
-    problems = [known for _, known in sorted(codes.finding_types_by_code().items()) if known.severity != OK]
+    problems = [
+        known for _, known in sorted(codes.finding_types_by_code().items()) if default_severity(known.code) != OK
+    ]
     yield render_table(("code", "severity", "basis", "meaning", "fix"), [*map(_finding_row, problems)])
 
 
@@ -171,7 +173,13 @@ def _finding_row(known: FindingType) -> tuple[str, ...]:
     if known.explains:
         meaning += f". Explains {', '.join(f'`{code}`' for code in known.explains)}"
     fix = join_cause_and_fix("", fill(known.remedy), fill(known.fix_command))
-    return f"`{known.code}`", SEVERITY_LABELS[known.severity], known.basis, _quote_options(meaning), _quote_options(fix)
+    return (
+        f"`{known.code}`",
+        SEVERITY_LABELS[default_severity(known.code)],
+        known.basis,
+        _quote_options(meaning),
+        _quote_options(fix),
+    )
 
 
 def render_pages() -> dict[Path, str]:

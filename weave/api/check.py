@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import NotRequired, TypedDict
 
 from weave.api.findings import Breakdown, ContainerRef, Finding
-from weave.api.severity import BROKEN, NOTE, OK, WARNING, Severity
+from weave.api.severity import BROKEN, NOTE, OK, WARNING, Severity, as_reported, severity_of
 from weave.api.trace import TraceReport, TraceStepReport
 
 LABELS: Mapping[Severity, str] = {BROKEN: "BROKEN", WARNING: "?", "repaired": "WAS BROKEN", NOTE: "ok", OK: "ok"}
@@ -74,7 +74,7 @@ class FindingReport(TypedDict):
     Basis: NotRequired[str]
     """How the finding is known: measured, reported, inferred or not-tested."""
     Rule: NotRequired[str]
-    """The rule that has decided `State`; empty if the finding has the usual severity of its code."""
+    """The rule that has decided `State`; empty if the finding has the default severity of its code."""
     ExplainedBy: NotRequired[str]
     """The code of the finding that is the root cause of this finding; empty for a root cause."""
 
@@ -137,7 +137,7 @@ def finding_to_json(finding: Finding) -> FindingReport:
     """Render a finding for the API."""
     row: FindingReport = {
         "Code": finding.code,
-        "State": finding.severity,
+        "State": severity_of(finding),
         "Subject": finding.subject,
         "Host": finding.host,
         "Text": finding.text,
@@ -158,9 +158,8 @@ def finding_to_json(finding: Finding) -> FindingReport:
 def parse_finding(row: FindingReport) -> Finding:
     """Parse a finding of the API."""
     container, breakdown = row.get("Container"), row.get("Breakdown")
-    return Finding(
+    finding = Finding(
         row["Code"],
-        row["State"],
         row["Subject"],
         row["Cause"],
         row["Remedy"],
@@ -172,6 +171,7 @@ def parse_finding(row: FindingReport) -> Finding:
         None if container is None else ContainerRef(container["ID"], container["Name"]),
         breakdown=None if breakdown is None else Breakdown(breakdown["Summary"], tuple(breakdown["Hosts"].items())),
     )
+    return as_reported(finding, row["State"])
 
 
 def build_verdict(

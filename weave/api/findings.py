@@ -1,8 +1,8 @@
 """`Finding`: the result of one check, as `weave check`, `weave trace` and `weave status` compute with it. No I/O.
 
-Warnings of the router, findings of `weave check` and steps of a trace are all findings. Logic compares their code,
-severity and subject, and never reads their messages. `weave.api.codes` has the type of each finding, and
-`weave.api.severity` decides its severity.
+Warnings of the router, findings of `weave check` and steps of a trace are all findings. A finding is an observation:
+it has no severity, which only `weave.api.severity` assigns. Logic compares the code, the qualifiers and the subject of
+a finding, and never reads its messages. `weave.api.codes` has the type of each finding.
 `weave.api.check` and `weave.api.trace` render findings as JSON.
 """
 
@@ -10,12 +10,35 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from weave.api.severity import BROKEN, Qualifier, Severity, decide_severity
-
 UNCLASSIFIED = "unclassified"
 """The code of a message that has no code of its own, such as a finding of an older router."""
 THIS_HOST = "this host"
 """The host that a feature gives to a finding about its own host. A finding without a host is about the network."""
+
+
+class Qualifier(StrEnum):
+    """A fact about a finding. `weave.api.severity` has one rule for each qualifier.
+
+    The values appear in JSON and between routers.
+    """
+
+    PROBES_FILTERED = "probes-filtered"
+    ROUTER_SILENT = "router-silent"
+    PORT_NOT_SPECIFIED = "port-not-specified"
+    OTHER_ADDRESS_WORKS = "other-address-works"
+    SENT_FROM_HOST = "sent-from-host"
+    EXPLAINS_FAILURE = "explains-failure"
+    PROBES_PASSED = "probes-passed"
+    UNCONFIRMED = "unconfirmed"
+    BLOCKS_PATH = "blocks-path"
+    UNUSED = "unused"
+    DEGRADED = "degraded"
+    EXPLAINS_WARNING = "explains-warning"
+    HARMLESS = "harmless"
+    REPORTED_FAILURE = "reported-failure"
+    REPORTED_WARNING = "reported-warning"
+    REPORTED_NOTE = "reported-note"
+    REPORTED_PASS = "reported-pass"  # noqa: S105 - no password
 
 
 class Basis(StrEnum):
@@ -48,11 +71,9 @@ class ContainerRef:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """An error, a warning, a note, or a trace step that passed."""
+    """A fault, a risk or a harmless condition that was observed, or a trace step that passed."""
 
     code: str
-    declared_severity: Severity
-    """The severity that the finding's type declares, or that another router has reported."""
     subject: str
     """The affected component, such as firewall, route, link or names."""
     cause: str
@@ -75,19 +96,9 @@ class Finding:
     breakdown: Breakdown | None = None
 
     @property
-    def severity(self) -> Severity:
-        """Return the severity according to the rules."""
-        return decide_severity(self.declared_severity, self.qualifiers)
-
-    @property
     def text(self) -> str:
         """Return the cause, followed by the fix."""
         return join_cause_and_fix(self.cause, self.remedy, self.fix_command)
-
-    @property
-    def is_broken(self) -> bool:
-        """Return whether the finding is an error."""
-        return self.severity == BROKEN
 
     @property
     def has_fix(self) -> bool:
@@ -119,14 +130,13 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class FindingType:
-    """A kind of finding: its stable code, its default subject and severity, and its message templates.
+    """A kind of finding: its stable code, its default subject, and its message templates.
 
     The templates have the syntax of `str.format`. The caller passes a value for each field.
     """
 
     code: str
     subject: str
-    severity: Severity
     cause: str
     remedy: str = ""
     fix_command: str = ""
@@ -144,7 +154,6 @@ class FindingType:
         """Build a finding about `host`. `subject` replaces the default."""
         return Finding(
             self.code,
-            self.severity,
             subject or self.subject,
             *self._render_templates(fields),
             host=host,

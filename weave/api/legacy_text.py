@@ -21,7 +21,7 @@ from weave.api.check import (
 )
 from weave.api.findings import UNCLASSIFIED, Finding
 from weave.api.report import ConnectionReport, IpamReport, LinkCondition, LinkReport, Report
-from weave.api.severity import BROKEN, OK, Severity
+from weave.api.severity import BROKEN, OK, Severity, as_reported
 from weave.api.trace import DIRECTIONS, TraceReport, TraceStepReport, step_to_json
 from weave.connection_failures import ConnectionFailure, FailureCode
 
@@ -101,7 +101,8 @@ def parse_legacy_finding(severity: Severity, subject: str, text: str, host: str 
     cause, remedy = (text, "") if severity == OK else _split_cause_and_fix(text)
     quoted = _COMMAND.search(remedy)
     command = "" if quoted is None else quoted[1]
-    return Finding(_legacy_text_to_code(subject, text), severity, subject, cause, remedy, command, host=host)
+    finding = Finding(_legacy_text_to_code(subject, text), subject, cause, remedy, command, host=host)
+    return as_reported(finding, severity)
 
 
 def parse_legacy_trace_step(severity: Severity, subject: str, text: str) -> Finding:

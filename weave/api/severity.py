@@ -1,13 +1,15 @@
 """The rules that give each finding its severity. No other module assigns a severity. No I/O.
 
-A finding type declares the severity of its plain case. Collectors and the judge add qualifiers to a finding: facts
-such as "the probes on this path passed". The first rule in `RULES` whose qualifier a finding has decides its severity,
-so the order in which the qualifiers were added does not matter. docs/reference/diagnosis.md is generated from `RULES`.
+Collectors and the judge add qualifiers to a finding: facts such as "the probes on this path passed". The first rule in
+`RULES` whose qualifier a finding has decides its severity, so the order in which the qualifiers were added does not
+matter. If no rule applies, the code decides: see `FAILURES`, `NOTES` and `PASSES`. Any other code is a warning.
+
+Collectors must not import this module. docs/reference/diagnosis.md is generated from its tables.
 """
 
-from collections.abc import Collection
-from enum import StrEnum
 from typing import Final, Literal, NamedTuple
+
+from weave.api.findings import Finding, Qualifier
 
 Severity = Literal["broken", "doubt", "repaired", "note", "ok"]
 BROKEN: Final = "broken"
@@ -18,24 +20,6 @@ NOTE: Final = "note"
 """A condition that is unusual but harmless."""
 OK: Final = "ok"
 """A test that passed."""
-
-
-class Qualifier(StrEnum):
-    """A fact about a finding. Each qualifier names one rule. The values appear in JSON and between routers."""
-
-    PROBES_FILTERED = "probes-filtered"
-    ROUTER_SILENT = "router-silent"
-    PORT_NOT_SPECIFIED = "port-not-specified"
-    OTHER_ADDRESS_WORKS = "other-address-works"
-    SENT_FROM_HOST = "sent-from-host"
-    EXPLAINS_FAILURE = "explains-failure"
-    PROBES_PASSED = "probes-passed"
-    UNCONFIRMED = "unconfirmed"
-    BLOCKS_PATH = "blocks-path"
-    UNUSED = "unused"
-    DEGRADED = "degraded"
-    EXPLAINS_WARNING = "explains-warning"
-    HARMLESS = "harmless"
 
 
 class Rule(NamedTuple):
@@ -88,15 +72,285 @@ RULES: Final = (
     ),
     Rule(Qualifier.EXPLAINS_WARNING, WARNING, "The finding is the cause of a warning."),
     Rule(Qualifier.HARMLESS, NOTE, "Traffic passes, and the condition is normal, as with a route through a VPN."),
+    Rule(Qualifier.REPORTED_FAILURE, BROKEN, "A router has reported the finding as a failure, without naming a rule."),
+    Rule(Qualifier.REPORTED_WARNING, WARNING, "The same, as a warning."),
+    Rule(Qualifier.REPORTED_NOTE, NOTE, "The same, as a note."),
+    Rule(Qualifier.REPORTED_PASS, OK, "The same, as a test that passed."),
 )
+_REPORTED_AS: Final = {
+    BROKEN: Qualifier.REPORTED_FAILURE,
+    WARNING: Qualifier.REPORTED_WARNING,
+    NOTE: Qualifier.REPORTED_NOTE,
+    OK: Qualifier.REPORTED_PASS,
+}
+FAILURES: Final = {
+    "address-in-no-cluster",
+    "address-lost",
+    "address-missing",
+    "address-unknown",
+    "arp-disabled",
+    "bgp-session-down",
+    "bridge-address-missing",
+    "bridge-port-blocked",
+    "bridge-port-down",
+    "bridge-port-isolated",
+    "cause-unknown",
+    "client-blocked",
+    "client-denied",
+    "cluster-address-unknown",
+    "cluster-ignored",
+    "cluster-left",
+    "cluster-link-down",
+    "cluster-peer-failed",
+    "cluster-split",
+    "cluster-subnet-isolated",
+    "cluster-unreachable",
+    "cluster-unrouted",
+    "cni-config-overridden",
+    "connection-refused",
+    "conntrack-full",
+    "default-route-missing",
+    "disk-full",
+    "disk-read-only",
+    "dns-blocked-in-container",
+    "dns-disabled",
+    "dns-foreign-server",
+    "dns-foreign-server-down",
+    "dns-host-unreachable",
+    "dns-no-record",
+    "dns-query-denied",
+    "dns-query-rejected",
+    "dns-server-down",
+    "dns-server-order",
+    "dns-server-tcp-down",
+    "dns-server-unroutable",
+    "dns-sinkhole",
+    "dns-tcp-blocked",
+    "dns-upstream-blocked",
+    "dns-upstream-down",
+    "dns-upstream-failed",
+    "dns-upstream-no-record",
+    "docker-subnet-mismatch",
+    "egress-family-missing",
+    "egress-foreign-snat",
+    "egress-ip-bypassed",
+    "egress-ip-ownerless",
+    "egress-owner-unreachable",
+    "endpoint-moved",
+    "ephemeral-ports-exhausted",
+    "export-refused",
+    "fdb-entry-wrong",
+    "file-limit-reached",
+    "firewall-drops",
+    "firewall-drops-routed",
+    "firewall-drops-routed-source",
+    "firewall-drops-source",
+    "firewall-foreign-nat",
+    "firewall-notrack",
+    "forwarding-disabled",
+    "handshake-incomplete",
+    "host-cloned",
+    "host-no-external-route",
+    "host-route-dead",
+    "imported-service-down",
+    "interface-down",
+    "interface-lost",
+    "interface-missing",
+    "ipam-awaiting-network",
+    "ipam-conflict",
+    "ipam-no-quorum",
+    "ipam-only-observers",
+    "ipam-owners-unreachable",
+    "ipam-subnet-full",
+    "ipv6-disabled",
+    "labels-unknown",
+    "large-pings-lost",
+    "large-replies-lost",
+    "large-segments-lost",
+    "link-down",
+    "link-loss",
+    "link-no-reply",
+    "link-path-mtu",
+    "listener-missing",
+    "listener-wrong-address",
+    "mac-changed",
+    "mesh-isolated",
+    "mtu-black-hole",
+    "neighbour-unresolved",
+    "neighbour-wrong",
+    "network-covers-address",
+    "network-subnets-overlap",
+    "networks-isolated",
+    "no-link",
+    "not-admitted",
+    "not-an-external-ip",
+    "npc-stopped",
+    "only-proxy-answered",
+    "packet-loss",
+    "path-flapping",
+    "peer-cloned",
+    "peer-left",
+    "peer-misrouted",
+    "peer-unreachable",
+    "peer-unroutable",
+    "pods-not-attached",
+    "policy-bypassed-by-interface",
+    "policy-denies",
+    "policy-denies-connection",
+    "policy-files-conflict",
+    "policy-label-invalid",
+    "policy-label-not-attached",
+    "policy-label-not-enforced",
+    "policy-misses-shared-netns",
+    "policy-not-enforced",
+    "policy-not-loaded",
+    "policy-overridden",
+    "policy-router-too-old",
+    "policy-set-not-enforced",
+    "policy-set-unknown",
+    "policy-wiped",
+    "port-not-forwarded",
+    "probe-response-invalid",
+    "probe-router-unresponsive",
+    "probes-bypass-weave",
+    "probes-failed",
+    "probes-lost-before-backend",
+    "probes-lost-in-sender",
+    "probes-lost-in-tunnel",
+    "probes-lost-on-host",
+    "probes-lost-on-lan",
+    "probes-lost-outside",
+    "probes-lost-uncounted",
+    "probes-no-route",
+    "probes-not-sent",
+    "probes-partly-lost",
+    "probes-rejected",
+    "probes-rejected-in-sender",
+    "probes-unanswered",
+    "process-stopped",
+    "range-owner-unreachable",
+    "reconcile-failed",
+    "rejected-upstream",
+    "replies-dropped-by-client",
+    "replies-fail-rp-filter",
+    "replies-from-other-address",
+    "return-path-full",
+    "return-route-bypasses-weave",
+    "reverse-path-filter",
+    "route-conflict",
+    "route-rejects",
+    "router-exited",
+    "router-hung",
+    "router-not-running",
+    "runtime-interface-lost",
+    "server-not-accepting",
+    "server-not-reading",
+    "service-down",
+    "service-fault",
+    "service-in-other-subnet",
+    "service-label-invalid",
+    "service-netns-unknown",
+    "service-table-failed",
+    "services-unsupported",
+    "site-down",
+    "site-without-proxy",
+    "snat-between-containers",
+    "snat-to-foreign-address",
+    "state-not-stored",
+    "static-neighbour-wrong",
+    "subnet-isolated",
+    "too-many-imports",
+    "ttl-too-low",
+    "underlay-address-conflict",
+    "underlay-mac-duplicate",
+    "uplink-ipv6-disabled",
+    "veth-mtu-too-small",
+    "veth-not-on-bridge",
+    "vip-answered-by-other",
+    "vip-fault",
+    "vip-no-arp-reply",
+    "vip-ownerless",
+}
+"""The codes that are `BROKEN` unless a rule applies."""
+NOTES: Final = {
+    "clusters-joined",
+    "connections-denied",
+    "external-path-not-tested",
+    "lan-unreachable",
+    "link-behind-nat",
+    "link-not-direct",
+    "peer-down",
+    "peer-restarting",
+    "peer-stopped",
+    "peer-tunnel-only",
+    "published-port-closed",
+    "published-port-closed-by-label",
+    "published-port-denied",
+    "site-object-renamed",
+    "sources-partly-tested",
+    "too-many-addresses",
+}
+"""The codes of harmless conditions, and of what no host can test."""
+PASSES: Final = {
+    "address-external",
+    "address-of-host",
+    "bridge-ok",
+    "dns-ok",
+    "egress-ip-ok",
+    "fdb-ok",
+    "firewall-ok",
+    "group-address",
+    "host-route-ok",
+    "hosts-file-ok",
+    "interface-ok",
+    "large-segments-ok",
+    "link-ok",
+    "listener-ok",
+    "neighbour-ok",
+    "policy-allows",
+    "policy-allows-connection",
+    "probes-ok",
+    "published-port-forwarded",
+    "published-port-proxied",
+    "repaired",
+    "route-on-link",
+    "route-outside-weave",
+    "route-via-host",
+    "same-host",
+    "segments-clamped",
+    "udp-arrived",
+}
+"""The codes of the tests that passed."""
 
 
-def deciding_rule(qualifiers: Collection[Qualifier]) -> Rule | None:
-    """Return the first rule that applies; None if the finding keeps the severity that its type declares."""
-    return next((rule for rule in RULES if rule.qualifier in qualifiers), None) if qualifiers else None
-
-
-def decide_severity(declared: Severity, qualifiers: Collection[Qualifier]) -> Severity:
+def severity_of(finding: Finding) -> Severity:
     """Return the severity of a finding."""
-    rule = deciding_rule(qualifiers)
-    return declared if rule is None else rule.severity
+    rule = deciding_rule(finding)
+    return default_severity(finding.code) if rule is None else rule.severity
+
+
+def is_broken(finding: Finding) -> bool:
+    """Return whether a finding is an error."""
+    return severity_of(finding) == BROKEN
+
+
+def deciding_rule(finding: Finding) -> Rule | None:
+    """Return the first rule that applies to a finding; None if its code decides."""
+    return next((rule for rule in RULES if rule.qualifier in finding.qualifiers), None)
+
+
+def default_severity(code: str) -> Severity:
+    """Return the severity of the findings with a code to which no rule applies."""
+    if code in FAILURES:
+        return BROKEN
+    if code in NOTES:
+        return NOTE
+    return OK if code in PASSES else WARNING
+
+
+def as_reported(finding: Finding, severity: Severity) -> Finding:
+    """Return a finding that a router has reported, with a qualifier if the rules would give it another severity.
+
+    Older routers send no qualifiers, or not even codes, and newer routers have codes that this version does not know.
+    """
+    return finding.qualified_if(severity_of(finding) != severity, _REPORTED_AS.get(severity, Qualifier.REPORTED_NOTE))

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NotRequired, TypedDict
 
 from weave.api.findings import Finding
-from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.api.severity import BROKEN, OK, WARNING, Severity, severity_of
 
 SYMBOLS: Mapping[Severity, str] = {OK: "ok", WARNING: "?", BROKEN: "BROKEN"}
 DIRECTIONS: Final = "Legs"
@@ -84,7 +84,7 @@ class TraceReport(TypedDict):
 
 def step_to_json(step: Finding) -> TraceStepReport:
     """Render a trace step for the API. A step without a fix has only the keys `Code`, `Step`, `State` and `Text`."""
-    row: TraceStepReport = {"Code": step.code, "Step": step.subject, "State": step.severity, "Text": step.text}
+    row: TraceStepReport = {"Code": step.code, "Step": step.subject, "State": severity_of(step), "Text": step.text}
     if step.has_fix:
         row |= {
             "Cause": step.cause,

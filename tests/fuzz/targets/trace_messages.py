@@ -45,10 +45,7 @@ SEEDS: list[bytes] = [
     pack(encode_request(TraceRequest(ip_address("fd00::1"), ip_address("fd00::2")))),
     pack(
         encode_steps(
-            (
-                Finding("interface-ok", "ok", "container", "ethwe is up"),
-                Finding("no-link", "broken", "link", "there is no link"),
-            )
+            (Finding("interface-ok", "container", "ethwe is up"), Finding("no-link", "link", "there is no link"))
         )
     ),
 ]

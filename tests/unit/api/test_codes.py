@@ -9,9 +9,9 @@ import pytest
 
 from tests.lab.observability import remedies
 from weave.api import codes
-from weave.api.findings import FindingType
+from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.legacy_text import parse_legacy_finding
-from weave.api.severity import RULES, Qualifier
+from weave.api.severity import FAILURES, NOTES, PASSES, RULES, default_severity
 from weave.config.options import argparse_actions_by_option
 
 ROOT = Path(__file__).parents[3]
@@ -57,8 +57,13 @@ def test_each_qualifier_has_one_rule() -> None:
     assert [rule.qualifier for rule in RULES] == list(Qualifier)
 
 
-def test_no_module_overrides_the_severity_that_a_finding_declares(sources: list[str]) -> None:
-    assert [text.partition("\n")[0] for text in sources if "severity=" in text] == []
+def test_the_tables_of_severities_list_only_known_codes_and_each_only_once() -> None:
+    listed = [*FAILURES, *NOTES, *PASSES]
+    assert sorted(listed) == sorted(codes.finding_types_by_code().keys() & listed)
+
+
+def test_an_observation_has_no_severity() -> None:
+    assert [name for kind in (Finding, FindingType) for name in dir(kind) if re.search("severity|broken", name)] == []
 
 
 def test_an_advised_router_option_exists_and_is_named_in_the_remedy() -> None:
@@ -107,4 +112,5 @@ def test_each_command_is_run_in_a_lab_or_has_a_reason_why_not() -> None:
     ],
 )
 def test_a_setting_that_traffic_may_not_depend_on_is_a_warning(code: str) -> None:
-    assert codes.finding_types_by_code()[code].severity == "doubt"
+    assert code in codes.finding_types_by_code()
+    assert default_severity(code) == "doubt"

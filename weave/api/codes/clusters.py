@@ -1,15 +1,13 @@
 """The codes for joined clusters and container networks."""
 
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, WARNING
 
 CLUSTER_PEER_FAILED = FindingType(
-    "cluster-peer-failed", "router", BROKEN, "cannot connect to --cluster-peer {address}: {cause}", remedy="{remedy}"
+    "cluster-peer-failed", "router", "cannot connect to --cluster-peer {address}: {cause}", remedy="{remedy}"
 )
 CLUSTER_UNREACHABLE = FindingType(
     "cluster-unreachable",
     "router",
-    BROKEN,
     "no host of the cluster {cluster} is reachable",
     remedy="check `weave status connections` in both clusters. Only if {cluster} no longer exists, remove it with "
     "`weave cluster leave {cluster}`",
@@ -17,7 +15,6 @@ CLUSTER_UNREACHABLE = FindingType(
 CLUSTER_UNROUTED = FindingType(
     "cluster-unrouted",
     "router",
-    BROKEN,
     "this host has no route to the cluster {cluster}: the range {range} overlaps the host's route {route}",
     remedy="move that network out of --network-range",
     router_option="--network-range",
@@ -25,7 +22,6 @@ CLUSTER_UNROUTED = FindingType(
 CLUSTER_SPLIT = FindingType(
     "cluster-split",
     "router",
-    BROKEN,
     "{peer} has this cluster's name and range, but is not connected to this cluster, and may allocate the same "
     "addresses",
     remedy="if it belongs to this cluster, run `weave connect HOST`, "
@@ -36,7 +32,6 @@ CLUSTER_SPLIT = FindingType(
 CLUSTER_LEFT = FindingType(
     "cluster-left",
     "router",
-    BROKEN,
     "the cluster {cluster} has left the network",
     remedy="remove the cluster options from its routers: run `weave config unset cluster-name network-range "
     "cluster-peer` on each installed host, and `weave cluster name --undo` if that command named the cluster. To "
@@ -47,7 +42,6 @@ CLUSTER_LEFT = FindingType(
 CLUSTER_NOT_TRACED = FindingType(
     "cluster-not-traced",
     "address",
-    WARNING,
     "{address} is in the cluster {name}, whose hosts and policies are not traced",
     remedy="to see whether a policy denies the connection, run on a host of {name}",
     fix_command="weave flows --denied",
@@ -56,14 +50,12 @@ CLUSTER_NOT_TRACED = FindingType(
 CLUSTER_SUBNET_ISOLATED = FindingType(
     "cluster-subnet-isolated",
     "clusters",
-    BROKEN,
     "{destination} is in the cluster {cluster}, and only the default subnet {default} reaches other clusters",
     remedy="attach the client to the default subnet",
 )
 CLUSTERS_JOINED = FindingType(
     "clusters-joined",
     "clusters",
-    "note",
     "{message}",
     remedy="the other clusters were not checked; check each from one of its hosts",
     meaning="lists the joined clusters, whose hosts were not checked",
@@ -71,7 +63,6 @@ CLUSTERS_JOINED = FindingType(
 ADDRESS_IN_NO_CLUSTER = FindingType(
     "address-in-no-cluster",
     "clusters",
-    BROKEN,
     "{destination} is in --network-range, but in no joined cluster",
     remedy="to list the clusters, run",
     fix_command="weave cluster ls",
@@ -79,35 +70,30 @@ ADDRESS_IN_NO_CLUSTER = FindingType(
 CLUSTER_IGNORED = FindingType(
     "cluster-ignored",
     "clusters",
-    BROKEN,
     "this host ignores the cluster {cluster}: {reason}",
     remedy="to remove that cluster, run `weave cluster leave {cluster}`",
 )
 CLUSTER_ADDRESS_UNKNOWN = FindingType(
     "cluster-address-unknown",
     "clusters",
-    BROKEN,
     "no container or host of the cluster {cluster} has {destination}",
     remedy="check in that cluster that the container is running",
 )
 CLUSTER_HOSTS_UNREACHABLE = FindingType(
     "cluster-hosts-unreachable",
     "clusters",
-    WARNING,
     "cannot reach {down} in the cluster {cluster}",
     remedy="for the cause, run `weave status connections` on a host of that cluster",
 )
 CLUSTER_LINK_DOWN = FindingType(
     "cluster-link-down",
     "clusters",
-    BROKEN,
     "there is no data path to {dead} in the cluster {cluster}",
     remedy="allow UDP on the router's port between the sites, or to a relay; `weave status links` shows the reason",
 )
 NETWORKS_ISOLATED = FindingType(
     "networks-isolated",
     "isolation",
-    BROKEN,
     "{destination} is in the network {network}, the client is in {client_network}, and networks are isolated "
     "from each other",
     remedy="to allow the traffic, connect the client to {network} with `docker network connect` or `podman network "

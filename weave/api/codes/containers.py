@@ -1,12 +1,10 @@
 """The codes for the interfaces, addresses and sockets of containers."""
 
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, WARNING
 
 SPOOFED_MAC = FindingType(
     "spoofed-mac",
     "container",
-    WARNING,
     "{container} sends from the MAC {mac}, which weave did not assign to it, so the source guard drops these packets",
     remedy="if the container runs a bridge, macvlan or VM, masquerade that traffic, or start this host's router with "
     "--no-source-guard",
@@ -16,7 +14,6 @@ SPOOFED_MAC = FindingType(
 SPOOFED_ADDRESS = FindingType(
     "spoofed-address",
     "container",
-    WARNING,
     "{container} sends from {address}, which {status}, so the source guard drops these packets",
     remedy="assign the address to {container} with `weave attach CIDR CONTAINER`, or masquerade the traffic that "
     "{container} forwards",
@@ -25,7 +22,6 @@ SPOOFED_ADDRESS = FindingType(
 CNI_CONFIG_OVERRIDDEN = FindingType(
     "cni-config-overridden",
     "container",
-    BROKEN,
     "new pods bypass weave and its network policies, or do not start, because the container runtime uses the CNI "
     "configuration {file}",
     remedy="uninstall the other pod network, remove {file} from the node's /etc/cni/net.d, and reboot the node",
@@ -33,14 +29,12 @@ CNI_CONFIG_OVERRIDDEN = FindingType(
 PODS_NOT_ATTACHED = FindingType(
     "pods-not-attached",
     "container",
-    BROKEN,
     "running pods are not attached to weave, so its network policies do not apply to them: {pods}",
     remedy="delete these pods, so that they are recreated on the weave network",
 )
 INTERFACE_DOWN = FindingType(
     "interface-down",
     "container",
-    BROKEN,
     "{interface} is down in {container}",
     fix_command="{nsenter}ip link set {interface} up",
     is_safe_to_fix=True,
@@ -49,7 +43,6 @@ INTERFACE_DOWN = FindingType(
 ARP_DISABLED = FindingType(
     "arp-disabled",
     "container",
-    BROKEN,
     "{interface} of {container} has ARP disabled (NOARP), so it cannot reach other containers",
     fix_command="{nsenter}ip link set {interface} arp on",
     is_safe_to_fix=True,
@@ -58,7 +51,6 @@ ARP_DISABLED = FindingType(
 MAC_CHANGED = FindingType(
     "mac-changed",
     "container",
-    BROKEN,
     "{interface} of {container} has the MAC {actual_mac} instead of {mac}, so the source guard drops its packets",
     fix_command="{nsenter}ip link set {interface} address {mac}",
     is_safe_to_fix=True,
@@ -67,7 +59,6 @@ MAC_CHANGED = FindingType(
 MTU_TOO_LARGE = FindingType(
     "mtu-too-large",
     "container",
-    WARNING,
     "{interface} of {container} has MTU {actual_mtu}, but the weave network has MTU {mtu}, so larger packets are lost",
     fix_command="{nsenter}ip link set {interface} mtu {mtu}",
     is_safe_to_fix=True,
@@ -76,7 +67,6 @@ MTU_TOO_LARGE = FindingType(
 VETH_MTU_TOO_SMALL = FindingType(
     "veth-mtu-too-small",
     "container",
-    BROKEN,
     "the host-side veth {port} of {container} has MTU {port_mtu} instead of {actual_mtu}, so large packets are lost",
     fix_command="ip link set {port} mtu {actual_mtu}",
     is_safe_to_fix=True,
@@ -85,7 +75,6 @@ VETH_MTU_TOO_SMALL = FindingType(
 IPV6_DISABLED = FindingType(
     "ipv6-disabled",
     "container",
-    BROKEN,
     "IPv6 is disabled on {interface} in {container}, so it lost its address {ip}",
     fix_command="{nsenter}sh -c 'sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0; ip address add {address} dev "
     "{interface}'",
@@ -95,7 +84,6 @@ IPV6_DISABLED = FindingType(
 ADDRESS_MISSING = FindingType(
     "address-missing",
     "container",
-    BROKEN,
     "{interface} in {container} is missing the address {ip}",
     fix_command="{nsenter}ip address add {address} dev {interface}",
     is_safe_to_fix=True,
@@ -105,7 +93,6 @@ ADDRESS_MISSING = FindingType(
 TEMPORARY_ADDRESS = FindingType(
     "temporary-address",
     "container",
-    WARNING,
     "{container} sends from the temporary (privacy) IPv6 address {ip}, so the source guard drops its packets",
     remedy="disable temporary addresses",
     fix_command="{nsenter}sysctl -w net.ipv6.conf.{interface}.use_tempaddr=0",
@@ -115,7 +102,6 @@ TEMPORARY_ADDRESS = FindingType(
 ADDRESS_OF_OTHER_CONTAINER = FindingType(
     "address-of-other-container",
     "container",
-    WARNING,
     "{container} uses {ip}, which is assigned to {owner}, so the source guard drops packets from this address",
     remedy="detach {cidr} from {owner}, then assign it to {container}",
     fix_command="weave attach {cidr} {container_id}",
@@ -124,7 +110,6 @@ ADDRESS_OF_OTHER_CONTAINER = FindingType(
 ADDRESS_UNASSIGNED = FindingType(
     "address-unassigned",
     "container",
-    WARNING,
     "{container} has the address {ip}, which weave did not assign to it, so the source guard drops packets "
     "from this address",
     remedy="remove the address, or assign it to the container",
@@ -134,7 +119,6 @@ ADDRESS_UNASSIGNED = FindingType(
 SERVER_NOT_ACCEPTING = FindingType(
     "server-not-accepting",
     "service",
-    BROKEN,
     "the process that listens on tcp/{port} in {container} is not accepting connections ({waiting} are queued)",
     remedy="restart the process, or find out why it is blocked",
     evidence="{waiting} connections were not accepted for two seconds",
@@ -143,7 +127,6 @@ SERVER_NOT_ACCEPTING = FindingType(
 SERVER_NOT_READING = FindingType(
     "server-not-reading",
     "service",
-    BROKEN,
     "the process that listens on udp/{port} in {container} is not reading its socket, and the receive queue is full",
     remedy="restart the process, or find out why it is blocked",
     evidence="{waiting} bytes were not read for two seconds",
@@ -152,7 +135,6 @@ SERVER_NOT_READING = FindingType(
 REQUESTS_UNREAD = FindingType(
     "requests-unread",
     "service",
-    WARNING,
     "the process that listens on tcp/{port} in {container} has accepted connections, but has not read their requests",
     remedy="find out why its workers are blocked or leak sockets, or restart the process",
     evidence="{count} connections that their clients have closed are in CLOSE_WAIT with unread data",
@@ -161,7 +143,6 @@ REQUESTS_UNREAD = FindingType(
 INTERFACE_LOST = FindingType(
     "interface-lost",
     "container",
-    BROKEN,
     "{name} has lost its interface {interface} and is no longer attached (it had {addresses})",
     fix_command="weave attach {container}",
     is_safe_to_fix=True,
@@ -169,14 +150,12 @@ INTERFACE_LOST = FindingType(
 RUNTIME_INTERFACE_LOST = FindingType(
     "runtime-interface-lost",
     "container",
-    BROKEN,
     "{name} has lost its interface {interface} and is no longer attached (it had {addresses})",
     remedy="restart the container, so that its runtime attaches it again",
 )
 CONNECTS_TO_UNASSIGNED_IP = FindingType(
     "connects-to-unassigned-ip",
     "traffic",
-    WARNING,
     "{container} is connecting to {addresses}, which no container, host or service has",
     remedy="if the application has cached the IP of a removed container, reload the application; to keep the IP "
     "stable, use a service",
@@ -185,7 +164,6 @@ CONNECTS_TO_UNASSIGNED_IP = FindingType(
 CONNECTIONS_STALLED = FindingType(
     "connections-stalled",
     "traffic",
-    WARNING,
     "new connections work, but existing connections of {source} to {address} port {port} get no reply to their "
     "retransmissions ({count} stalled)",
     remedy="reconnect; if a NAT gateway or firewall expires idle connections, set TCP keep-alive below its timeout",
@@ -194,7 +172,6 @@ CONNECTIONS_STALLED = FindingType(
 CONNECTIONS_UNANSWERED = FindingType(
     "connections-unanswered",
     "traffic",
-    WARNING,
     "a process in {container} is connecting to {destinations}, and gets no reply to its SYNs",
     remedy="if the application needs that connection, test it with that address as TO; otherwise check the "
     "application's configuration, and the redirects that it follows",
@@ -203,7 +180,6 @@ CONNECTIONS_UNANSWERED = FindingType(
 ACCEPT_QUEUE_OVERFLOW = FindingType(
     "accept-queue-overflow",
     "traffic",
-    WARNING,
     "a TCP server in {place} has dropped {count} handshake packets {period}, because its accept queue was full",
     remedy="raise the server's listen backlog and net.core.somaxconn, or add workers",
     evidence="{counters}",
@@ -212,7 +188,6 @@ ACCEPT_QUEUE_OVERFLOW = FindingType(
 UDP_BUFFER_OVERFLOW = FindingType(
     "udp-buffer-overflow",
     "traffic",
-    WARNING,
     "UDP sockets in {place} have dropped {count} datagrams {period}, because a receive buffer was full",
     remedy="make the process read faster, or raise its SO_RCVBUF and net.core.rmem_max",
     evidence="{counters}",
@@ -221,7 +196,6 @@ UDP_BUFFER_OVERFLOW = FindingType(
 CHECKSUM_ERRORS = FindingType(
     "checksum-errors",
     "traffic",
-    WARNING,
     "{place} has dropped {count} packets with a bad checksum {period}",
     remedy="check the NICs on the path, and test without checksum offload (`ethtool -K DEVICE tx off`) on the senders",
     evidence="{counters}",
@@ -230,7 +204,6 @@ CHECKSUM_ERRORS = FindingType(
 REASSEMBLY_FAILURES = FindingType(
     "reassembly-failures",
     "traffic",
-    WARNING,
     "{place} has failed to reassemble {count} fragmented packets {period}",
     remedy="check for a firewall that drops IP fragments, or keep datagrams below the MTU",
     evidence="{counters}",
@@ -239,7 +212,6 @@ REASSEMBLY_FAILURES = FindingType(
 FORWARDS_WITHOUT_SNAT = FindingType(
     "forwards-without-snat",
     "traffic",
-    WARNING,
     "{container} forwards packets without SNAT, and weave drops packets whose source is not the container's address",
     remedy="if that traffic enters the weave network, masquerade it in {container}",
     basis=Basis.MEASURED,

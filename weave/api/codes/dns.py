@@ -1,21 +1,18 @@
 """The codes for name resolution."""
 
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, WARNING
 
 HOSTS_FILE_CONFLICT = FindingType(
     "hosts-file-conflict",
     "names",
-    WARNING,
     "/etc/hosts of {container} maps {name} to {conflicting}, but its address is {known}",
     remedy="unless that is intended, remove the entry for {entry} from that file",
     basis=Basis.INFERRED,
 )
-HOSTS_FILE_OK = FindingType("hosts-file-ok", "names", "ok", "/etc/hosts of {container} maps {name} to {listed}")
+HOSTS_FILE_OK = FindingType("hosts-file-ok", "names", "/etc/hosts of {container} maps {name} to {listed}")
 DNS_DISABLED = FindingType(
     "dns-disabled",
     "names",
-    BROKEN,
     "DNS is disabled in /etc/nsswitch.conf of {container}",
     remedy="add `dns` to the `hosts:` line",
     basis=Basis.INFERRED,
@@ -23,7 +20,6 @@ DNS_DISABLED = FindingType(
 DNS_NO_NAMESERVER = FindingType(
     "dns-no-nameserver",
     "names",
-    WARNING,
     "the resolv.conf of {container} lists no nameserver",
     remedy="start the container with the options that `weave dns args` prints",
     basis=Basis.INFERRED,
@@ -31,7 +27,6 @@ DNS_NO_NAMESERVER = FindingType(
 DNS_FOREIGN_SERVER_DOWN = FindingType(
     "dns-foreign-server-down",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure}), and it is not "
     "weave DNS ({expected})",
     remedy="start the container with the options that `weave dns args` prints",
@@ -40,7 +35,6 @@ DNS_FOREIGN_SERVER_DOWN = FindingType(
 DNS_HOST_UNREACHABLE = FindingType(
     "dns-host-unreachable",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its host {lost} is unreachable, and weave DNS omits the records of "
     "unreachable hosts",
     remedy="start the router of {lost}, or restore its network",
@@ -49,7 +43,6 @@ DNS_HOST_UNREACHABLE = FindingType(
 DNS_FOREIGN_SERVER = FindingType(
     "dns-foreign-server",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its nameserver {servers} has no record for {queried}, and it is not "
     "weave DNS ({expected})",
     remedy="start the container with the options that `weave dns args` prints",
@@ -58,7 +51,6 @@ DNS_FOREIGN_SERVER = FindingType(
 DNS_NO_RECORD = FindingType(
     "dns-no-record",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its nameserver {servers} has no record for {queried}",
     remedy="use the fully qualified name, or add its domain to `search` in resolv.conf",
     basis=Basis.MEASURED,
@@ -66,7 +58,6 @@ DNS_NO_RECORD = FindingType(
 DNS_UPSTREAM_NO_RECORD = FindingType(
     "dns-upstream-no-record",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: the host's upstream DNS server {upstream} returns no address",
     remedy="check the name, whether it has only an IPv6 (AAAA) or only an IPv4 (A) address, "
     "and that server's block lists and DNS rebinding protection",
@@ -75,7 +66,6 @@ DNS_UPSTREAM_NO_RECORD = FindingType(
 DNS_SINKHOLE = FindingType(
     "dns-sinkhole",
     "names",
-    BROKEN,
     "{container} resolves {name} to {address}, so a DNS filter blocks the name",
     remedy="allow the name in the block lists of the upstream DNS server",
     basis=Basis.MEASURED,
@@ -83,7 +73,6 @@ DNS_SINKHOLE = FindingType(
 DNS_QUERY_DENIED = FindingType(
     "dns-query-denied",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: {cause}",
     remedy="{remedy}",
     basis=Basis.MEASURED,
@@ -92,7 +81,6 @@ DNS_QUERY_DENIED = FindingType(
 DNS_UPSTREAM_FAILED = FindingType(
     "dns-upstream-failed",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: the host's upstream DNS server {upstream} does not respond or has no "
     "such record",
     remedy="check the name, that server, and the host's route to it; to use another server, change the host's "
@@ -103,7 +91,6 @@ DNS_UPSTREAM_FAILED = FindingType(
 DNS_TCP_BLOCKED = FindingType(
     "dns-tcp-blocked",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: the answer is truncated over UDP, and the upstream DNS server {upstream} "
     "accepts no TCP connection",
     remedy="allow tcp/53 from the host to {upstream}",
@@ -112,7 +99,6 @@ DNS_TCP_BLOCKED = FindingType(
 DNS_SERVER_UNROUTABLE = FindingType(
     "dns-server-unroutable",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure})",
     remedy="run `weave expose net:SUBNET` for the container's subnet, and use that address as its nameserver",
     basis=Basis.MEASURED,
@@ -120,7 +106,6 @@ DNS_SERVER_UNROUTABLE = FindingType(
 DNS_SERVER_DOWN = FindingType(
     "dns-server-down",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure})",
     remedy="check that a DNS server listens on {server}, and whether a firewall rule, a tc filter or weave-npc drops "
     "udp/53",
@@ -129,7 +114,6 @@ DNS_SERVER_DOWN = FindingType(
 DNS_QUERY_REJECTED = FindingType(
     "dns-query-rejected",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its nameserver {server} answers {rcode}",
     remedy="{remedy}",
     basis=Basis.MEASURED,
@@ -137,7 +121,6 @@ DNS_QUERY_REJECTED = FindingType(
 DNS_BLOCKED_IN_CONTAINER = FindingType(
     "dns-blocked-in-container",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its own firewall drops the queries to {server}",
     remedy="allow udp/53 and tcp/53 to {server} in the firewall of {container}",
     basis=Basis.MEASURED,
@@ -145,7 +128,6 @@ DNS_BLOCKED_IN_CONTAINER = FindingType(
 RESOLV_CONF_CRLF = FindingType(
     "resolv-conf-crlf",
     "names",
-    WARNING,
     "the resolv.conf of {container} has CRLF line endings, so programs that use glibc ignore its nameservers",
     remedy="convert the file to LF line endings",
     basis=Basis.INFERRED,
@@ -153,7 +135,6 @@ RESOLV_CONF_CRLF = FindingType(
 RESOLV_CONF_UNREADABLE = FindingType(
     "resolv-conf-unreadable",
     "names",
-    WARNING,
     "only some users of {container} may read its resolv.conf, so the others cannot resolve names",
     remedy="run `chmod 644 /etc/resolv.conf` in {container}",
     basis=Basis.INFERRED,
@@ -161,7 +142,6 @@ RESOLV_CONF_UNREADABLE = FindingType(
 DNS_SEARCH_SHADOWS_NAME = FindingType(
     "dns-search-shadows-name",
     "names",
-    WARNING,
     "{container} resolves {name} through its search list as {expanded} ({address}), not as {name}. ({intended})",
     remedy="remove the wildcard record or the search domain, lower ndots, or end the name with a dot",
     basis=Basis.MEASURED,
@@ -169,7 +149,6 @@ DNS_SEARCH_SHADOWS_NAME = FindingType(
 DNS_SERVER_SLOW = FindingType(
     "dns-server-slow",
     "names",
-    WARNING,
     "the DNS server {server} takes {seconds:.1f} s to respond to {container}",
     remedy="check that server, or use another",
     basis=Basis.MEASURED,
@@ -177,7 +156,6 @@ DNS_SERVER_SLOW = FindingType(
 DNS_FIRST_SERVER_DOWN = FindingType(
     "dns-first-server-down",
     "names",
-    WARNING,
     "the first nameserver of {container}, {dead}, fails ({failure}), so lookups fall back to {server}",
     remedy="remove it from the container's resolv.conf, or list {server} first",
     basis=Basis.MEASURED,
@@ -185,7 +163,6 @@ DNS_FIRST_SERVER_DOWN = FindingType(
 DNS_UPSTREAM_BLOCKED = FindingType(
     "dns-upstream-blocked",
     "names",
-    BROKEN,
     "the host's firewall blocks the upstream DNS server {upstream}: {cause}",
     remedy="allow this traffic",
     fix_command="{command}",
@@ -195,7 +172,6 @@ DNS_UPSTREAM_BLOCKED = FindingType(
 DNS_UPSTREAM_DOWN = FindingType(
     "dns-upstream-down",
     "names",
-    BROKEN,
     "the upstream DNS server {dead} of {host} does not respond to a test query, so {effect}",
     remedy="unless the server answers only allowed domains, check that server and the host's route to it; to use "
     "another server, change /etc/resolv.conf, or select another file with --resolv-conf",
@@ -206,7 +182,6 @@ DNS_UPSTREAM_DOWN = FindingType(
 DNS_UPSTREAM_SLOW = FindingType(
     "dns-upstream-slow",
     "names",
-    WARNING,
     "the upstream DNS server {server} of {host} takes {seconds:.1f} s to respond",
     remedy="correct the host's /etc/resolv.conf, or select another file with --resolv-conf",
     router_option="--resolv-conf",
@@ -215,7 +190,6 @@ DNS_UPSTREAM_SLOW = FindingType(
 DNS_UPSTREAM_DROPS_QUERY = FindingType(
     "dns-upstream-drops-query",
     "names",
-    WARNING,
     "the upstream DNS servers of {host} ({servers}) ignore a client's {kind} query for {name}, but answer other "
     "queries, so that client waits for a timeout",
     remedy="make the server answer such queries, at least with NXDOMAIN, or disable the lookup in the application",
@@ -224,16 +198,14 @@ DNS_UPSTREAM_DROPS_QUERY = FindingType(
 DNS_WRONG_ANSWER = FindingType(
     "dns-wrong-answer",
     "names",
-    WARNING,
     "{container} resolves {name} to {conflicting} via {server}, but its address on the weave network is {known}",
     remedy="unless that is intended, remove the conflicting record, or use the fully qualified name",
     basis=Basis.MEASURED,
 )
-DNS_OK = FindingType("dns-ok", "names", "ok", "{container} resolves {name} to {addresses} via {server}")
+DNS_OK = FindingType("dns-ok", "names", "{container} resolves {name} to {addresses} via {server}")
 DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
     "domain-rules-untrusted-dns",
     "policy",
-    WARNING,
     "{container} has domain name rules, but queries the nameserver {server} instead of weave DNS, so those "
     "rules allow nothing",
     remedy="start the container with the options that `weave dns args` prints",
@@ -242,7 +214,6 @@ DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
 DNS_SERVER_ORDER = FindingType(
     "dns-server-order",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: its nameserver {first} answers that the name does not exist, so the resolver "
     "does not query {server}",
     remedy="remove {first} from the container's resolv.conf, or list {server} first and remove `options rotate`",
@@ -251,7 +222,6 @@ DNS_SERVER_ORDER = FindingType(
 DNS_UPSTREAM_REFUSES = FindingType(
     "dns-upstream-refuses",
     "names",
-    WARNING,
     "the upstream DNS server {server} of {host} answers {rcode} for a public name",
     remedy="unless the network is isolated, allow recursion for this host on that server, or select another file with "
     "--resolv-conf",
@@ -261,7 +231,6 @@ DNS_UPSTREAM_REFUSES = FindingType(
 DNS_RECORD_STALE = FindingType(
     "dns-record-stale",
     "names",
-    WARNING,
     "{name} resolves to {address}, which no container, host or service has",
     remedy="remove the record",
     fix_command="weave dns rm {owner} -h {name}",
@@ -270,7 +239,6 @@ DNS_RECORD_STALE = FindingType(
 DNS_SERVER_TCP_DOWN = FindingType(
     "dns-server-tcp-down",
     "names",
-    BROKEN,
     "{container} cannot resolve {name}: the lookup needs TCP, and its nameserver {server} does not respond over TCP "
     "({failure})",
     remedy="allow tcp/53 in network policy, and in the firewalls of the container and its host",
@@ -279,7 +247,6 @@ DNS_SERVER_TCP_DOWN = FindingType(
 DNS_SERVERS_DISAGREE = FindingType(
     "dns-servers-disagree",
     "names",
-    WARNING,
     "{container} may fail to resolve {name}: its nameserver {other} answers that the name does not exist, and musl "
     "(Alpine) uses the fastest answer",
     remedy="remove {other} from the container's resolv.conf",
@@ -288,7 +255,6 @@ DNS_SERVERS_DISAGREE = FindingType(
 DNS_HOST_RESOLVER = FindingType(
     "dns-host-resolver",
     "names",
-    WARNING,
     "programs on {host} cannot resolve {name}: the host's resolver returns no address",
     remedy="configure the host's resolver to forward the weave domain to the server that `weave dns args` prints, or "
     "connect to {address}",

@@ -2,12 +2,10 @@
 
 from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, WARNING
 
 FIREWALL_LIMIT = FindingType(
     "firewall-limit",
     "limit",
-    WARNING,
     "{cause}",
     remedy="allow this traffic",
     fix_command="{command}",
@@ -17,7 +15,6 @@ FIREWALL_LIMIT = FindingType(
 FIREWALL_MAY_DROP = FindingType(
     "firewall-may-drop",
     "firewall",
-    WARNING,
     "perhaps: {cause}",
     remedy="allow this traffic",
     fix_command="{command}",
@@ -27,7 +24,6 @@ FIREWALL_MAY_DROP = FindingType(
 FIREWALL_NOTRACK = FindingType(
     "firewall-notrack",
     "firewall",
-    BROKEN,
     "{cause}",
     remedy="remove the rule, or exclude this traffic from it",
     basis=Basis.INFERRED,
@@ -36,7 +32,6 @@ FIREWALL_NOTRACK = FindingType(
 FIREWALL_FOREIGN_NAT = FindingType(
     "firewall-foreign-nat",
     "firewall",
-    BROKEN,
     "{cause}",
     remedy="remove the rule, or exclude this traffic from it",
     basis=Basis.INFERRED,
@@ -45,7 +40,6 @@ FIREWALL_FOREIGN_NAT = FindingType(
 FIREWALL_DROPS_ROUTED_SOURCE = FindingType(
     "firewall-drops-routed-source",
     "firewall",
-    BROKEN,
     "{cause}, because of the client's source address",
     remedy="if {source} should have access, change the rules. To list them, run",
     fix_command="{command}",
@@ -54,7 +48,6 @@ FIREWALL_DROPS_ROUTED_SOURCE = FindingType(
 FIREWALL_DROPS_SOURCE = FindingType(
     "firewall-drops-source",
     "firewall",
-    BROKEN,
     "{cause}, because of the client's source address",
     remedy="if {source} should have access, change the rules. To list them, run",
     fix_command="{command}",
@@ -63,7 +56,6 @@ FIREWALL_DROPS_SOURCE = FindingType(
 FIREWALL_DROPS_ROUTED = FindingType(
     "firewall-drops-routed",
     "firewall",
-    BROKEN,
     "{cause}",
     remedy="allow this traffic",
     fix_command="{command}",
@@ -73,7 +65,6 @@ FIREWALL_DROPS_ROUTED = FindingType(
 FIREWALL_DROPS = FindingType(
     "firewall-drops",
     "firewall",
-    BROKEN,
     "{cause}",
     remedy="allow this traffic",
     fix_command="{command}",
@@ -83,7 +74,6 @@ FIREWALL_DROPS = FindingType(
 DNS_BLOCKED_ON_HOST = FindingType(
     "dns-blocked-on-host",
     "firewall",
-    WARNING,
     "{cause}",
     remedy="accept the queries",
     fix_command="{command}",
@@ -94,15 +84,13 @@ DNS_BLOCKED_ON_HOST = FindingType(
 FIREWALL_NOT_CHECKED = FindingType(
     "firewall-not-checked",
     "firewall",
-    WARNING,
     "the firewall rules could not be read, so they were not checked",
     basis=Basis.NOT_TESTED,
 )
-FIREWALL_OK = FindingType("firewall-ok", "firewall", "ok", "no rule in {source} or on this host drops the packet")
+FIREWALL_OK = FindingType("firewall-ok", "firewall", "no rule in {source} or on this host drops the packet")
 CONNECTION_LIMIT = FindingType(
     "connection-limit",
     "limit",
-    WARNING,
     "the probes may have tripped a connection limit: {cause}",
     remedy="test with a real client, after any rate limit has expired; if that client fails too, raise the limit",
     basis=Basis.INFERRED,
@@ -112,7 +100,6 @@ CONNECTION_LIMIT = FindingType(
 PING_LIMITED = FindingType(
     "ping-limited",
     "ping",
-    WARNING,
     "the quality of this host's links was not tested, because {cause}",
     remedy="exempt the weave bridge from the limit, or test between two containers",
     basis=Basis.NOT_TESTED,
@@ -120,7 +107,6 @@ PING_LIMITED = FindingType(
 EGRESS_FOREIGN_SNAT = FindingType(
     "egress-foreign-snat",
     "firewall",
-    BROKEN,
     "the egress IP is not used, because {cause}",
     remedy="remove the rule, or exclude this traffic from it",
     basis=Basis.INFERRED,
@@ -128,7 +114,6 @@ EGRESS_FOREIGN_SNAT = FindingType(
 FIREWALL_FILTERS_MAC = FindingType(
     "firewall-filters-mac",
     "firewall",
-    WARNING,
     "a source MAC filter may drop the probes but accept clients behind the gateway: {rule}",
     remedy="test from a real client",
     basis=Basis.INFERRED,
@@ -136,7 +121,6 @@ FIREWALL_FILTERS_MAC = FindingType(
 FIREWALL_MATCHES_USER = FindingType(
     "firewall-matches-user",
     "probe",
-    WARNING,
     "the probes came from root, but {container} filters or redirects {flow} by user, group or cgroup: {rule}",
     remedy="test as the application's user, and remove the rule if it is left over from a sidecar proxy",
     basis=Basis.INFERRED,
@@ -144,7 +128,6 @@ FIREWALL_MATCHES_USER = FindingType(
 FIREWALL_MATCHES_CLIENT = FindingType(
     "firewall-matches-client",
     "firewall",
-    WARNING,
     "a rule in {place} may stop the probes for {flow}, but accept real clients: {rule}",
     remedy="test with the real client",
     basis=Basis.INFERRED,

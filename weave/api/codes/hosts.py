@@ -2,12 +2,10 @@
 
 from weave.api.codes.symptoms import HOST_TO_CONTAINER_FAILURES, LOST_LARGE_PACKETS, LOST_PROBES
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, WARNING
 
 FORWARDING_DISABLED = FindingType(
     "forwarding-disabled",
     "settings",
-    BROKEN,
     "net.{name} is 0, so this host does not forward between containers and external networks",
     fix_command="sysctl -w net.{name}=1",
     is_safe_to_fix=True,
@@ -16,7 +14,6 @@ FORWARDING_DISABLED = FindingType(
 CONNTRACK_FULL = FindingType(
     "conntrack-full",
     "settings",
-    BROKEN,
     "the conntrack table has {count} of at most {limit} entries, and the kernel drops new connections when it is full",
     fix_command="sysctl -w net.netfilter.nf_conntrack_max={raised_limit}",
     is_safe_to_fix=True,
@@ -26,7 +23,6 @@ CONNTRACK_FULL = FindingType(
 CONNTRACK_TIMEOUT_SHORT = FindingType(
     "conntrack-timeout-short",
     "settings",
-    WARNING,
     "conntrack on {where} forgets a TCP connection after {seconds} s without traffic, so idle connections through NAT "
     "or a stateful firewall break",
     fix_command="sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000",
@@ -35,7 +31,6 @@ CONNTRACK_TIMEOUT_SHORT = FindingType(
 CONTAINERS_MISROUTED = FindingType(
     "containers-misrouted",
     "route",
-    WARNING,
     "this host routes container addresses such as {address} via {device} instead of via the bridge {bridge}{rule}",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",
@@ -45,7 +40,6 @@ CONTAINERS_MISROUTED = FindingType(
 CONTAINERS_UNROUTABLE = FindingType(
     "containers-unroutable",
     "route",
-    WARNING,
     "a route of this host rejects container addresses such as {address} ({error})",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",
@@ -55,7 +49,6 @@ CONTAINERS_UNROUTABLE = FindingType(
 VXLAN_SOURCE_MISMATCH = FindingType(
     "vxlan-source-mismatch",
     "route",
-    WARNING,
     "this host sends to {peer} from {source}, but {peer} accepts its VXLAN packets only from {own}, so "
     "traffic uses the slower sleeve tunnel",
     remedy="set `src {own}` on the route, or start this router with --advertise-address {source}",
@@ -65,7 +58,6 @@ VXLAN_SOURCE_MISMATCH = FindingType(
 UNDERLAY_MTU_TOO_SMALL = FindingType(
     "underlay-mtu-too-small",
     "mtu",
-    WARNING,
     "{device} has MTU {mtu}, but VXLAN needs {needed}, so large container packets are slow or lost",
     remedy="start one router with a smaller --mtu, or raise the MTU of {device}",
     fix_command="ip link set {device} mtu {needed}",
@@ -76,7 +68,6 @@ UNDERLAY_MTU_TOO_SMALL = FindingType(
 PEER_UNROUTABLE = FindingType(
     "peer-unroutable",
     "route",
-    BROKEN,
     "this host has no usable route to {host} ({error})",
     remedy="add or correct the route. To show the route, run",
     fix_command="ip route get {remote}",
@@ -85,7 +76,6 @@ PEER_UNROUTABLE = FindingType(
 PEER_MISROUTED = FindingType(
     "peer-misrouted",
     "route",
-    BROKEN,
     "this host routes packets for {host} via {device}{on_link}",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {remote}",
@@ -94,7 +84,6 @@ PEER_MISROUTED = FindingType(
 BRIDGE_PORT_ISOLATED = FindingType(
     "bridge-port-isolated",
     "forwarding",
-    BROKEN,
     "the bridge port {port} is isolated, so {container} cannot reach containers on other hosts",
     fix_command="bridge link set dev {port} isolated off",
     is_safe_to_fix=True,
@@ -103,7 +92,6 @@ BRIDGE_PORT_ISOLATED = FindingType(
 BRIDGE_PORT_DOWN = FindingType(
     "bridge-port-down",
     "container",
-    BROKEN,
     "the bridge port {port} is down, so {affected} unreachable",
     fix_command="ip link set {port} up",
     is_safe_to_fix=True,
@@ -112,7 +100,6 @@ BRIDGE_PORT_DOWN = FindingType(
 BRIDGE_PORT_BLOCKED = FindingType(
     "bridge-port-blocked",
     "container",
-    BROKEN,
     "the bridge port {port} is not forwarding, so {affected} unreachable",
     fix_command="bridge link set dev {port} state 3",
     is_safe_to_fix=True,
@@ -121,7 +108,6 @@ BRIDGE_PORT_BLOCKED = FindingType(
 DISK_READ_ONLY = FindingType(
     "disk-read-only",
     "disk",
-    BROKEN,
     "the file system of {path} is read-only, so no address can be allocated",
     remedy="check `dmesg` for disk errors, then remount the file system",
     fix_command="mount -o remount,rw $(findmnt -nT {path} -o TARGET)",
@@ -130,7 +116,6 @@ DISK_READ_ONLY = FindingType(
 DISK_FULL = FindingType(
     "disk-full",
     "disk",
-    BROKEN,
     "the disk of {path} has {free_mib} MiB free, and no address can be allocated when it is full",
     remedy="free some disk space",
     basis=Basis.INFERRED,
@@ -138,7 +123,6 @@ DISK_FULL = FindingType(
 CPU_STARVED = FindingType(
     "cpu-starved",
     "cpu",
-    WARNING,
     "the router waited {delay_s:.1f} s for CPU time",
     remedy="add CPU capacity to this host, or raise the priority of the router",
     basis=Basis.MEASURED,
@@ -146,7 +130,6 @@ CPU_STARVED = FindingType(
 NPC_STOPPED = FindingType(
     "npc-stopped",
     "policy",
-    BROKEN,
     "weave-npc is not running on this host, so policy changes have no effect and new containers stay blocked",
     remedy="start weave-npc",
     explains=("not-admitted",),
@@ -154,7 +137,6 @@ NPC_STOPPED = FindingType(
 PROCESS_STOPPED = FindingType(
     "process-stopped",
     "router",
-    BROKEN,
     "the {name} process {pid} is stopped (state T), for example by SIGSTOP",
     remedy="`kill -CONT {pid}` resumes it",
     fix_command="kill -CONT {pid}",
@@ -163,7 +145,6 @@ PROCESS_STOPPED = FindingType(
 PROCESS_BLOCKED = FindingType(
     "process-blocked",
     "router",
-    WARNING,
     "the {name} process {pid} is blocked on disk I/O or in the kernel (state D)",
     remedy="check the kernel log",
     fix_command="dmesg",
@@ -171,17 +152,13 @@ PROCESS_BLOCKED = FindingType(
 FILE_LIMIT_REACHED = FindingType(
     "file-limit-reached",
     "router",
-    BROKEN,
     "the {name} process {pid} has {open_files} of at most {file_limit} file descriptors open",
     remedy="raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router",
 )
-HOST_NOT_CHECKED = FindingType(
-    "host-not-checked", "router", WARNING, "cannot check this host: {error}", basis=Basis.NOT_TESTED
-)
+HOST_NOT_CHECKED = FindingType("host-not-checked", "router", "cannot check this host: {error}", basis=Basis.NOT_TESTED)
 HOST_CHECK_TIMED_OUT = FindingType(
     "host-check-timed-out",
     "probe",
-    WARNING,
     "the settings of this host were not tested: {error}",
     remedy="reduce the CPU load of this host",
     basis=Basis.NOT_TESTED,
@@ -189,7 +166,6 @@ HOST_CHECK_TIMED_OUT = FindingType(
 ROUTER_NOT_RUNNING = FindingType(
     "router-not-running",
     "router",
-    BROKEN,
     "the router is not running: nothing listens at {socket}",
     remedy="select another socket with `weave --socket`, or start the router",
     fix_command="{command}",
@@ -197,7 +173,6 @@ ROUTER_NOT_RUNNING = FindingType(
 ROUTER_EXITED = FindingType(
     "router-exited",
     "router",
-    BROKEN,
     "the router is not running. It exited with: {reason}",
     remedy="fix that error, then start the router",
     fix_command="{command}",
@@ -206,7 +181,6 @@ ROUTER_EXITED = FindingType(
 ROUTER_BUSY = FindingType(
     "router-busy",
     "router",
-    WARNING,
     "the router process {pid} is busy and has not responded yet",
     remedy="try again later, or add CPU capacity to this host",
     evidence="{evidence}",
@@ -214,7 +188,6 @@ ROUTER_BUSY = FindingType(
 ROUTER_HUNG = FindingType(
     "router-hung",
     "router",
-    BROKEN,
     "the router process {pid} does not respond, although it is idle (state {process_state})",
     remedy="check its log, then restart the router",
     fix_command="kill {pid}; {start}",
@@ -223,21 +196,18 @@ ROUTER_HUNG = FindingType(
 BRIDGE_MISSING = FindingType(
     "bridge-missing",
     "bridge",
-    WARNING,
     "this host has no weave bridge with containers; the router creates the bridge when it starts",
     basis=Basis.INFERRED,
 )
 FORWARDING_WITHOUT_ROUTER = FindingType(
     "forwarding-without-router",
     "bridge",
-    WARNING,
     "this host still forwards traffic for {containers}, but applies no changes from the mesh while the router is down",
     basis=Basis.INFERRED,
 )
 KERNEL_NOT_CHECKED = FindingType(
     "kernel-not-checked",
     "bridge",
-    WARNING,
     "{message}",
     basis=Basis.NOT_TESTED,
     meaning="the router is down, and the kernel's state could not be read",

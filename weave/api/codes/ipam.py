@@ -1,15 +1,13 @@
 """The codes for IP allocation."""
 
 from weave.api.findings import FindingType
-from weave.api.severity import BROKEN, WARNING
 
 IPAM_CONFLICT = FindingType(
-    "ipam-conflict", "addresses", BROKEN, "{conflict}", meaning="two rings, ranges or containers conflict"
+    "ipam-conflict", "addresses", "{conflict}", meaning="two rings, ranges or containers conflict"
 )
 ADDRESS_LOST = FindingType(
     "address-lost",
     "addresses",
-    BROKEN,
     "the container {container} has lost {address}: this host assigned the IP before it joined the network, where "
     "{user} has it",
     remedy="restart the container, or attach it again",
@@ -17,7 +15,6 @@ ADDRESS_LOST = FindingType(
 IPAM_OWNERS_UNREACHABLE = FindingType(
     "ipam-owners-unreachable",
     "addresses",
-    BROKEN,
     "the free addresses of {range} belong to unreachable hosts ({hosts})",
     remedy="start their routers; if the hosts were removed permanently, run",
     fix_command="weave rmpeer {hosts}",
@@ -25,21 +22,18 @@ IPAM_OWNERS_UNREACHABLE = FindingType(
 IPAM_REQUEST_UNANSWERED = FindingType(
     "ipam-request-unanswered",
     "addresses",
-    WARNING,
     "this host has requested address space from {awaited}, and has no answer yet",
     remedy="if this lasts, read the router's log on {awaited}",
 )
 IPAM_SUBNET_FULL = FindingType(
     "ipam-subnet-full",
     "addresses",
-    BROKEN,
     "{subnet} is full: {wait} for an address",
     remedy="detach unused containers, or {larger}",
 )
 IPAM_AWAITING_NETWORK = FindingType(
     "ipam-awaiting-network",
     "addresses",
-    BROKEN,
     "this host was rebuilt or has lost its state file, and waits for its peers before it allocates from {range}",
     remedy="start the other hosts, or run `weave connect HOST`; if this host is really alone, restart its router with "
     "`--ipalloc-init consensus=1` and without `--rejoin`",
@@ -48,7 +42,6 @@ IPAM_AWAITING_NETWORK = FindingType(
 IPAM_ONLY_OBSERVERS = FindingType(
     "ipam-only-observers",
     "addresses",
-    BROKEN,
     "the range {range} is not initialised, because all reachable routers are observers",
     remedy="start one router without `--ipalloc-init observer`",
     router_option="--ipalloc-init",
@@ -56,7 +49,6 @@ IPAM_ONLY_OBSERVERS = FindingType(
 IPAM_NO_QUORUM = FindingType(
     "ipam-no-quorum",
     "addresses",
-    BROKEN,
     "the range {range} is not initialised, because consensus needs {quorum} routers and has only {known_nodes}",
     remedy="start more routers, or lower `--ipalloc-init consensus=N`",
     router_option="--ipalloc-init",

@@ -2,19 +2,16 @@
 
 from weave.api.codes.symptoms import ABSENT_HOST_SYMPTOMS, ABSENT_ROUTER_SYMPTOMS, UNREACHABLE_ROUTER_SYMPTOMS
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, NOTE, WARNING
 
 ROUTER_STARTING = FindingType(
     "router-starting",
     "router",
-    WARNING,
     "the router is still starting",
     remedy="check the router's log to see what it is waiting for",
 )
 HOST_DRAINED = FindingType(
     "host-drained",
     "router",
-    WARNING,
     "the host is drained, so it serves no VIP and no service",
     remedy="end the drain after the maintenance",
     fix_command="weave drain --undo",
@@ -22,7 +19,6 @@ HOST_DRAINED = FindingType(
 MESH_ISOLATED = FindingType(
     "mesh-isolated",
     "mesh",
-    BROKEN,
     "this host cannot reach any peer",
     remedy="check that the other routers are running and that TCP {port} is open",
     explains=UNREACHABLE_ROUTER_SYMPTOMS,
@@ -30,7 +26,6 @@ MESH_ISOLATED = FindingType(
 PEER_UNREACHABLE = FindingType(
     "peer-unreachable",
     "mesh",
-    BROKEN,
     "the router of {peer} cannot be reached",
     remedy="check that the host is up and reachable, and start its router",
     explains=UNREACHABLE_ROUTER_SYMPTOMS,
@@ -38,7 +33,6 @@ PEER_UNREACHABLE = FindingType(
 PEER_DOWN = FindingType(
     "peer-down",
     "mesh",
-    NOTE,
     "{peer} may be off, or has lost its network: neither its router nor its containers answer",
     remedy="check that {peer} is powered on and connected",
     explains=ABSENT_HOST_SYMPTOMS,
@@ -46,7 +40,6 @@ PEER_DOWN = FindingType(
 PEER_RESTARTING = FindingType(
     "peer-restarting",
     "mesh",
-    NOTE,
     "the router of {peer} has announced a restart",
     remedy="if the router is not back within a minute, read `weave logs` on {peer}",
     explains=ABSENT_ROUTER_SYMPTOMS,
@@ -54,18 +47,16 @@ PEER_RESTARTING = FindingType(
 PEER_STOPPED = FindingType(
     "peer-stopped",
     "mesh",
-    NOTE,
     "the router of {peer} was stopped",
     remedy="start the router on {peer}",
     explains=ABSENT_ROUTER_SYMPTOMS,
 )
 PEER_TUNNEL_ONLY = FindingType(
-    "peer-tunnel-only", "mesh", NOTE, "the containers of {peer} answer through the tunnel, and keep getting traffic"
+    "peer-tunnel-only", "mesh", "the containers of {peer} answer through the tunnel, and keep getting traffic"
 )
 LAN_UNREACHABLE = FindingType(
     "lan-unreachable",
     "mesh",
-    NOTE,
     "this host is isolated: no gateway or neighbour on its LAN answers",
     remedy="check the NIC and the switch port of this host",
     explains=ABSENT_HOST_SYMPTOMS,
@@ -73,7 +64,6 @@ LAN_UNREACHABLE = FindingType(
 RANGE_OWNER_UNREACHABLE = FindingType(
     "range-owner-unreachable",
     "mesh",
-    BROKEN,
     "the router of {peer} cannot be reached (it owns {ips} addresses)",
     remedy="check that the host is up and reachable, and start its router; "
     'if the host is gone for good, follow "Remove a host" in the guide',
@@ -81,7 +71,6 @@ RANGE_OWNER_UNREACHABLE = FindingType(
 RANGE_OWNER_REVOKED = FindingType(
     "range-owner-revoked",
     "mesh",
-    WARNING,
     "the revoked host {peer} still owns {ips} addresses",
     remedy="reclaim the addresses",
     fix_command="weave rmpeer {name}",
@@ -89,7 +78,6 @@ RANGE_OWNER_REVOKED = FindingType(
 NICKNAME_DUPLICATE = FindingType(
     "nickname-duplicate",
     "mesh",
-    WARNING,
     "{hosts} hosts have the nickname {peer}, so their findings are ambiguous",
     remedy="start each router with a unique --nickname",
     router_option="--nickname",
@@ -97,7 +85,6 @@ NICKNAME_DUPLICATE = FindingType(
 PEER_NAME_UNRESOLVED = FindingType(
     "peer-name-unresolved",
     "mesh",
-    WARNING,
     "no connection to {address}: {reason}",
     remedy="correct the host name, or remove it from the peers",
     fix_command="weave forget {host}",
@@ -105,7 +92,6 @@ PEER_NAME_UNRESOLVED = FindingType(
 PEER_REFUSES_CONNECTION = FindingType(
     "peer-refuses-connection",
     "mesh",
-    WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="start the router on that host",
     meaning="a peer's address refuses the mesh connection",
@@ -113,7 +99,6 @@ PEER_REFUSES_CONNECTION = FindingType(
 PEER_NO_ROUTE = FindingType(
     "peer-no-route",
     "mesh",
-    WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="check that the host is up and that no firewall rejects TCP {port}",
     meaning="a peer's address is unreachable",
@@ -121,7 +106,6 @@ PEER_NO_ROUTE = FindingType(
 PEER_CONNECT_TIMEOUT = FindingType(
     "peer-connect-timeout",
     "mesh",
-    WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="check that the host is up and that no firewall drops TCP {port}",
     meaning="a peer's address does not answer",
@@ -129,7 +113,6 @@ PEER_CONNECT_TIMEOUT = FindingType(
 PEER_CONNECTION_DEAD = FindingType(
     "peer-connection-dead",
     "mesh",
-    WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="check that the host is up, that the network is not partitioned, and that no firewall drops TCP {port}",
     meaning="an established mesh connection has stopped answering",
@@ -137,43 +120,36 @@ PEER_CONNECTION_DEAD = FindingType(
 PEER_CONNECTION_FAILED = FindingType(
     "peer-connection-failed",
     "mesh",
-    WARNING,
     "no connection {direction} {address}: {reason}",
     remedy="{remedy}",
     meaning="a mesh connection fails for another reason, such as a wrong password",
 )
-LINK_DOWN = FindingType("link-down", "link", BROKEN, "there is no data path to {peer}: {reason}")
-LINK_LOSS = FindingType(
-    "link-loss", "link", BROKEN, "{loss_percent:.0f}% of the packets to {peer} are lost", remedy="{remedy}"
-)
+LINK_DOWN = FindingType("link-down", "link", "there is no data path to {peer}: {reason}")
+LINK_LOSS = FindingType("link-loss", "link", "{loss_percent:.0f}% of the packets to {peer} are lost", remedy="{remedy}")
 LINK_RELAYED = FindingType(
     "link-relayed",
     "link",
-    WARNING,
     "traffic to {peer} is relayed {address}, because the direct path fails",
     remedy="check the network between the hosts, and allow UDP {port} and 6784",
 )
 LINK_BEHIND_NAT = FindingType(
     "link-behind-nat",
     "link",
-    "note",
     "traffic to {peer} uses the sleeve tunnel, because one of the two hosts is behind a NAT",
     remedy="no action is needed",
 )
 LINK_ON_SLEEVE = FindingType(
-    "link-on-sleeve", "link", WARNING, "traffic to {peer} uses the slower sleeve tunnel: {reason}", remedy="{remedy}"
+    "link-on-sleeve", "link", "traffic to {peer} uses the slower sleeve tunnel: {reason}", remedy="{remedy}"
 )
 LINK_NOT_DIRECT = FindingType(
     "link-not-direct",
     "link",
-    "note",
     "traffic to {peer} is encapsulated, although --direct-subnets allows direct routing ({reason})",
     remedy="if probes are lost, check whether a switch drops packets with container source addresses",
 )
 LINK_PATH_MTU = FindingType(
     "link-path-mtu",
     "link",
-    BROKEN,
     "large packets to {peer} are lost, because the path MTU is smaller than the interface MTU",
     remedy="raise the MTU on the path, or start one router with a smaller --mtu",
     router_option="--mtu",
@@ -181,14 +157,12 @@ LINK_PATH_MTU = FindingType(
 LINK_NO_REPLY = FindingType(
     "link-no-reply",
     "link",
-    BROKEN,
     "no reply from {peer} on UDP {port}",
     remedy="allow UDP {port} on both hosts, and check the network between them",
 )
 DNS_NO_UPSTREAM = FindingType(
     "dns-no-upstream",
     "names",
-    WARNING,
     "this host has no upstream DNS server, so external names do not resolve",
     remedy="unless the network is isolated, add a nameserver to the host's /etc/resolv.conf, or select another "
     "file with --resolv-conf",
@@ -199,7 +173,6 @@ DNS_NO_UPSTREAM = FindingType(
 ROUTER_UNRESPONSIVE = FindingType(
     "router-unresponsive",
     "router",
-    WARNING,
     "the router of {host} is connected but does not respond: it is hung, suspended or overloaded, or has just "
     "lost its network",
     remedy="check the router's state and log on that host",
@@ -209,7 +182,6 @@ ROUTER_UNRESPONSIVE = FindingType(
 ROUTER_MUST_RESTART = FindingType(
     "router-must-restart",
     "router",
-    WARNING,
     "{host} was not checked, because its weave package was replaced while its router ran",
     remedy="run `weave restart` on {host}",
     basis=Basis.NOT_TESTED,
@@ -217,7 +189,6 @@ ROUTER_MUST_RESTART = FindingType(
 ROUTER_OUTDATED = FindingType(
     "router-outdated",
     "router",
-    WARNING,
     "{host} was not checked, because its version of weave is too old",
     remedy="upgrade weave on {host}",
     basis=Basis.NOT_TESTED,
@@ -225,7 +196,6 @@ ROUTER_OUTDATED = FindingType(
 CONNECTIONS_DENIED = FindingType(
     "connections-denied",
     "policy",
-    "note",
     "network policy has denied connections between {pairs} of endpoints, such as {pair} {protocol}/{port}{reason}",
     remedy="this includes denied probes. To list the connections, run",
     fix_command="weave flows --denied",
@@ -233,7 +203,6 @@ CONNECTIONS_DENIED = FindingType(
 TC_FILTER = FindingType(
     "tc-filter",
     "filter",
-    WARNING,
     "a tc filter on {device} ({direction}) may drop packets",
     remedy="if the filter is left over from another network plugin, remove it",
     fix_command="tc qdisc del dev {device} clsact",
@@ -242,7 +211,6 @@ TC_FILTER = FindingType(
 TBF_BURST_TOO_SMALL = FindingType(
     "tbf-burst-too-small",
     "queue",
-    WARNING,
     "the tbf qdisc on {device} drops all packets that exceed its burst of {burst} bytes, which is below the MTU",
     remedy="raise the burst above the MTU, or remove the qdisc",
     fix_command="tc qdisc del dev {device} root",
@@ -251,7 +219,6 @@ TBF_BURST_TOO_SMALL = FindingType(
 QDISC = FindingType(
     "qdisc",
     "queue",
-    WARNING,
     "the {kind} qdisc on {device} may delay, drop or rate-limit packets",
     remedy="if the qdisc is not intended, remove it",
     fix_command="tc qdisc del dev {device} root",
@@ -260,7 +227,6 @@ QDISC = FindingType(
 IPSEC_POLICY = FindingType(
     "ipsec-policy",
     "filter",
-    WARNING,
     "an IPsec policy may drop packets ({selector}, {direction}, {action})",
     remedy="if the policy is stale, remove it",
     fix_command="ip xfrm policy delete {selector} dir {direction}",
@@ -269,7 +235,6 @@ IPSEC_POLICY = FindingType(
 UNDERLAY_ADDRESS_CONFLICT = FindingType(
     "underlay-address-conflict",
     "underlay",
-    BROKEN,
     "address conflict: {count} machines answer ARP for {address}, the address of {owner}: {macs}",
     remedy="change the address of the other machine, or disable proxy_arp on that machine",
     basis=Basis.MEASURED,
@@ -277,7 +242,6 @@ UNDERLAY_ADDRESS_CONFLICT = FindingType(
 UNDERLAY_MAC_DUPLICATE = FindingType(
     "underlay-mac-duplicate",
     "underlay",
-    BROKEN,
     "{first_host} and {second_host} have the same MAC {mac} on the underlay, so packets reach the wrong host",
     remedy="change the MAC of {second_host} in the VM's settings, or with `ip link set DEVICE address ...`",
     basis=Basis.INFERRED,
@@ -285,7 +249,6 @@ UNDERLAY_MAC_DUPLICATE = FindingType(
 VXLAN_PORT_MISMATCH = FindingType(
     "vxlan-port-mismatch",
     "underlay",
-    WARNING,
     "{peer} uses UDP {remote_port} for VXLAN, but {host} uses UDP {local_port}, so their traffic uses the "
     "slower sleeve tunnel or is lost",
     remedy="start both routers with the same --vxlan-port, such as {local_port}",
@@ -295,7 +258,6 @@ VXLAN_PORT_MISMATCH = FindingType(
 DNS_DOMAIN_MISMATCH = FindingType(
     "dns-domain-mismatch",
     "names",
-    WARNING,
     "{peer} uses the DNS domain {remote_domain}, but {host} uses {local_domain}, so they cannot resolve each "
     "other's containers",
     remedy="start both routers with the same --dns-domain",
@@ -306,7 +268,6 @@ DNS_DOMAIN_MISMATCH = FindingType(
 PATH_FLAPPING = FindingType(
     "path-flapping",
     "link",
-    BROKEN,
     "the path between {pair} is flapping or failing over: {percent}% of the packets are lost, in long runs",
     remedy="check again; if the loss repeats, watch `ip monitor link`",
     evidence="{answered} were answered",
@@ -315,7 +276,6 @@ PATH_FLAPPING = FindingType(
 PACKET_LOSS = FindingType(
     "packet-loss",
     "link",
-    BROKEN,
     "{percent}% of the packets between {pair} are lost",
     remedy="check the NICs, switch ports and load between the hosts",
     evidence="{answered} were answered",
@@ -324,7 +284,6 @@ PACKET_LOSS = FindingType(
 LARGE_PINGS_LOST = FindingType(
     "large-pings-lost",
     "link",
-    BROKEN,
     "large packets between {pair} are lost, but small packets pass",
     remedy="the path MTU is too small: raise it, or start one router with a smaller --mtu",
     evidence="{answered} and none of {large} large packets were answered",
@@ -334,7 +293,6 @@ LARGE_PINGS_LOST = FindingType(
 BURST_LOSS = FindingType(
     "burst-loss",
     "link",
-    WARNING,
     "packets between {pair} are lost in bursts of traffic",
     remedy="check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`, `nft list ruleset`)",
     evidence="{burst_replies} of {burst} packets in a burst and {small_replies} of {small} paced packets were answered",
@@ -343,7 +301,6 @@ BURST_LOSS = FindingType(
 LOW_BANDWIDTH = FindingType(
     "low-bandwidth",
     "link",
-    WARNING,
     "the path between {pair} carries only {mbit_per_s:.1f} Mbit/s",
     remedy="check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`)",
     evidence="the rate at which {burst_replies} replies to a burst arrived",
@@ -352,7 +309,6 @@ LOW_BANDWIDTH = FindingType(
 HIGH_LATENCY = FindingType(
     "high-latency",
     "link",
-    WARNING,
     "the round-trip time between {pair} is high: {rtt}",
     remedy="check for a congested network or an overloaded host",
     evidence="none of {small_replies} round trips was faster",
@@ -361,7 +317,6 @@ HIGH_LATENCY = FindingType(
 PROXY_ARP = FindingType(
     "proxy-arp",
     "underlay",
-    WARNING,
     "the machine with the MAC {mac} answers ARP for all addresses (proxy ARP), also for {peer} at {address}",
     remedy="unless that machine forwards the packets, disable its proxy_arp, and check why {peer} does not answer ARP",
     basis=Basis.MEASURED,
@@ -369,7 +324,6 @@ PROXY_ARP = FindingType(
 VIP_OWNER_NO_DEFAULT_ROUTE = FindingType(
     "vip-owner-no-default-route",
     "route",
-    WARNING,
     "{owner} owns the VIP {address} but has no default route, so it cannot reply to clients beyond the LAN",
     remedy="add the default route that {peer} has",
     basis=Basis.INFERRED,

@@ -1,49 +1,44 @@
 """The codes for the settings on the path between two endpoints."""
 
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, WARNING
 
 NOT_ADMITTED = FindingType(
     "not-admitted",
     "admission",
-    BROKEN,
     "weave-npc has not admitted {source} yet, so all its traffic is blocked",
     remedy="to see the reason, run",
     fix_command="weave policy status",
     basis=Basis.INFERRED,
 )
 SAME_HOST = FindingType(
-    "same-host", "forwarding", "ok", "{destination} is also on this host, so the bridge forwards to it directly"
+    "same-host", "forwarding", "{destination} is also on this host, so the bridge forwards to it directly"
 )
-BRIDGE_OK = FindingType("bridge-ok", "host", "ok", "the bridge {bridge} has {address} and MTU {mtu}")
+BRIDGE_OK = FindingType("bridge-ok", "host", "the bridge {bridge} has {address} and MTU {mtu}")
 BRIDGE_ADDRESS_MISSING = FindingType(
     "bridge-address-missing",
     "host",
-    BROKEN,
     "the bridge {bridge} is missing the address {address}",
     remedy="restore the address",
     fix_command="weave expose {address}/{prefix_length}",
     basis=Basis.INFERRED,
 )
 CONTAINER_NOT_INSPECTED = FindingType(
-    "container-not-inspected", "container", WARNING, "cannot inspect {source}: {read_error}", basis=Basis.NOT_TESTED
+    "container-not-inspected", "container", "cannot inspect {source}: {read_error}", basis=Basis.NOT_TESTED
 )
 INTERFACE_MISSING = FindingType(
     "interface-missing",
     "container",
-    BROKEN,
     "{interface} is missing in {source}, or belongs to another network",
     remedy="detach the container and attach it again",
     fix_command="weave detach {container_id}; weave attach {container_id}",
     basis=Basis.INFERRED,
 )
 INTERFACE_OK = FindingType(
-    "interface-ok", "container", "ok", "{interface} is up, on the bridge, with {address}, {mac} and MTU {actual_mtu}"
+    "interface-ok", "container", "{interface} is up, on the bridge, with {address}, {mac} and MTU {actual_mtu}"
 )
 VETH_NOT_ON_BRIDGE = FindingType(
     "veth-not-on-bridge",
     "container",
-    BROKEN,
     "the host-side veth {host_interface} of {source} is not a port of the bridge",
     remedy="wait for the router to add the port again",
     basis=Basis.INFERRED,
@@ -51,7 +46,6 @@ VETH_NOT_ON_BRIDGE = FindingType(
 MTU_TOO_SMALL = FindingType(
     "mtu-too-small",
     "container",
-    WARNING,
     "{interface} has MTU {actual_mtu} instead of {mtu}, so larger incoming packets are lost",
     remedy="unless the MTU is intended, raise it",
     fix_command="{nsenter}ip link set {interface} mtu {mtu}",
@@ -60,7 +54,6 @@ MTU_TOO_SMALL = FindingType(
 STATIC_NEIGHBOUR_WRONG = FindingType(
     "static-neighbour-wrong",
     "neighbour",
-    BROKEN,
     "{source} has a permanent neighbour entry that maps {address} to {actual_mac}, but {destination} has the MAC {mac}",
     remedy="remove the entry",
     fix_command="{nsenter}ip neigh del {address} dev {device}",
@@ -70,30 +63,26 @@ STATIC_NEIGHBOUR_WRONG = FindingType(
 NEIGHBOUR_MISSING = FindingType(
     "neighbour-missing",
     "neighbour",
-    WARNING,
     "this host has no proxy {protocol} entry for {address}, so requests are flooded to all hosts",
     basis=Basis.INFERRED,
 )
 NEIGHBOUR_WRONG = FindingType(
     "neighbour-wrong",
     "neighbour",
-    BROKEN,
     "this host answers {protocol} for {address} with {neighbour}, but {destination} has the MAC {mac}",
     remedy="check whether two containers have that address",
     basis=Basis.INFERRED,
 )
-NEIGHBOUR_OK = FindingType("neighbour-ok", "neighbour", "ok", "this host answers {protocol}: {address} is at {mac}")
+NEIGHBOUR_OK = FindingType("neighbour-ok", "neighbour", "this host answers {protocol}: {address} is at {mac}")
 FDB_ENTRY_MISSING = FindingType(
     "fdb-entry-missing",
     "forwarding",
-    WARNING,
     "the bridge has no FDB entry for {mac}, so its packets are flooded to all hosts",
     basis=Basis.INFERRED,
 )
 FDB_MODE_MISMATCH = FindingType(
     "fdb-mode-mismatch",
     "forwarding",
-    WARNING,
     "{mac} is forwarded via {device}, but the link mode is {mode}",
     remedy="try again: the link may be changing its mode",
     basis=Basis.INFERRED,
@@ -101,41 +90,33 @@ FDB_MODE_MISMATCH = FindingType(
 FDB_ENTRY_WRONG = FindingType(
     "fdb-entry-wrong",
     "forwarding",
-    BROKEN,
     "the FDB entry for {mac} points to {vtep}, but {host} is at {expected}, so another process has changed the entry",
     remedy="stop that process; the router restores the entry at its next resync",
     basis=Basis.INFERRED,
 )
-FDB_OK = FindingType("fdb-ok", "forwarding", "ok", "{mac} is forwarded via {device}{towards}")
+FDB_OK = FindingType("fdb-ok", "forwarding", "{mac} is forwarded via {device}{towards}")
 PEER_LEFT = FindingType(
-    "peer-left",
-    "link",
-    BROKEN,
-    "{host} is no longer part of the mesh",
-    remedy="check that the router of {host} is running",
+    "peer-left", "link", "{host} is no longer part of the mesh", remedy="check that the router of {host} is running"
 )
-NO_LINK = FindingType("no-link", "link", BROKEN, "there is no link to {host}: {reason}")
+NO_LINK = FindingType("no-link", "link", "there is no link to {host}: {reason}")
 LINK_WITHOUT_ROUTER = FindingType(
     "link-without-router",
     "link",
-    WARNING,
     "the router of {host} cannot be reached, but the existing data path stays in use: {summary}",
 )
 LINK_LOSSY = FindingType(
     "link-lossy",
     "link",
-    WARNING,
     "{loss_percent:.0f}% of the packets to {host} are lost",
     remedy="{remedy}",
     evidence="{summary}",
     basis=Basis.MEASURED,
 )
-LINK_OK = FindingType("link-ok", "link", "ok", "{summary}")
-LISTENER_OK = FindingType("listener-ok", "service", "ok", "a process in {container} listens on {flow}")
+LINK_OK = FindingType("link-ok", "link", "{summary}")
+LISTENER_OK = FindingType("listener-ok", "service", "a process in {container} listens on {flow}")
 LISTENER_WRONG_ADDRESS = FindingType(
     "listener-wrong-address",
     "service",
-    BROKEN,
     "{container} listens on {flow} only at {addresses}",
     remedy="bind the server to all addresses, or to {address}",
     basis=Basis.INFERRED,
@@ -143,16 +124,14 @@ LISTENER_WRONG_ADDRESS = FindingType(
 LISTENER_MISSING = FindingType(
     "listener-missing",
     "service",
-    BROKEN,
     "nothing listens on {flow} in {container}{open_ports}",
     remedy="start the server, or specify the port that it listens on",
     basis=Basis.INFERRED,
 )
-ROUTE_ON_LINK = FindingType("route-on-link", "route", "ok", "{address} is on-link{in_subnet}")
+ROUTE_ON_LINK = FindingType("route-on-link", "route", "{address} is on-link{in_subnet}")
 SUBNET_ISOLATED = FindingType(
     "subnet-isolated",
     "route",
-    BROKEN,
     "{address} is not in the subnet of {container} ({network}), and subnets are isolated by default",
     remedy="{remedy}",
     basis=Basis.INFERRED,
@@ -160,7 +139,6 @@ SUBNET_ISOLATED = FindingType(
 DEFAULT_ROUTE_MISSING = FindingType(
     "default-route-missing",
     "route",
-    BROKEN,
     "{container} has no route to the external address {address}",
     remedy="run `weave expose` on the host, and add a default route, as `weave attach --default-route` does",
     fix_command="{nsenter}ip route add default via {gateway}",
@@ -169,7 +147,6 @@ DEFAULT_ROUTE_MISSING = FindingType(
 ROUTE_REJECTS = FindingType(
     "route-rejects",
     "route",
-    BROKEN,
     "the routes or ip rules of {container} reject {flow} to {address} ({error})",
     remedy="restore the route, or remove the rule. To test the route, run",
     fix_command="{command}",
@@ -179,33 +156,28 @@ ROUTE_REJECTS = FindingType(
 ROUTE_CONFLICT = FindingType(
     "route-conflict",
     "route",
-    BROKEN,
     "{container} routes packets for {address} via {device} instead of {interface}{rule}",
     remedy="remove the conflicting {culprit}. To show the route, run",
     fix_command="{command}",
     basis=Basis.INFERRED,
 )
 ROUTE_OUTSIDE_WEAVE = FindingType(
-    "route-outside-weave", "route", "ok", "{container} routes {address} via {device}, outside the weave network"
+    "route-outside-weave", "route", "{container} routes {address} via {device}, outside the weave network"
 )
 ROUTE_VIA_OTHER_GATEWAY = FindingType(
     "route-via-other-gateway",
     "route",
-    WARNING,
     "{address} is routed via the gateway {gateway}, which is not this host",
     remedy="if the gateway is a container, its host needs --no-source-guard and must not run weave-npc; "
     "both drop the packets that a container forwards",
     router_option="--no-source-guard",
     basis=Basis.INFERRED,
 )
-ROUTE_VIA_HOST = FindingType(
-    "route-via-host", "route", "ok", "{address} is routed via the gateway {gateway} (this host)"
-)
-ADDRESS_OF_HOST = FindingType("address-of-host", "forward", "ok", "{address} is an address of this host")
+ROUTE_VIA_HOST = FindingType("route-via-host", "route", "{address} is routed via the gateway {gateway} (this host)")
+ADDRESS_OF_HOST = FindingType("address-of-host", "forward", "{address} is an address of this host")
 REVERSE_PATH_FILTER = FindingType(
     "reverse-path-filter",
     "forward",
-    BROKEN,
     "this host does not forward {packets} from {sender} to {address} ({error})",
     remedy="correct the route to {source} for the reverse path filter (rp_filter)",
     fix_command="ip route get {source}",
@@ -214,7 +186,6 @@ REVERSE_PATH_FILTER = FindingType(
 HOST_NO_EXTERNAL_ROUTE = FindingType(
     "host-no-external-route",
     "forward",
-    BROKEN,
     "this host does not forward {packets} from {sender} to {address} ({error})",
     remedy="correct the route to {address}",
     fix_command="ip route get {address}",
@@ -223,7 +194,6 @@ HOST_NO_EXTERNAL_ROUTE = FindingType(
 UPLINK_IPV6_DISABLED = FindingType(
     "uplink-ipv6-disabled",
     "forward",
-    BROKEN,
     "IPv6 is disabled on this host's uplink {device}, so the host has no route to {address}",
     remedy="set the sysctl disable_ipv6 of {device} to 0, then restore its IPv6 address and default route",
     basis=Basis.INFERRED,
@@ -231,7 +201,6 @@ UPLINK_IPV6_DISABLED = FindingType(
 HOST_ROUTE_DEAD = FindingType(
     "host-route-dead",
     "forward",
-    BROKEN,
     "this host routes {packets} for {address} via {device}, which has no carrier or is a bridge without ports",
     remedy="restore the link, or remove the address or route of {device} that covers {address}, such as that of an "
     "unused Docker network",
@@ -240,7 +209,6 @@ HOST_ROUTE_DEAD = FindingType(
 RETURN_ROUTE_OVERLAPS = FindingType(
     "return-route-overlaps",
     "forward",
-    WARNING,
     "this host routes replies for {address} to the container bridge {device}",
     remedy="unless the client is a container on that bridge, give the bridge a subnet that does not cover {address}",
     basis=Basis.INFERRED,
@@ -248,7 +216,6 @@ RETURN_ROUTE_OVERLAPS = FindingType(
 HOST_ROUTE_OVERLAPS = FindingType(
     "host-route-overlaps",
     "forward",
-    WARNING,
     "this host routes packets for {address} to the container bridge {device}",
     remedy="unless the server is a container on that bridge, give the bridge a subnet that does not cover {address}",
     basis=Basis.INFERRED,
@@ -256,7 +223,6 @@ HOST_ROUTE_OVERLAPS = FindingType(
 RETURN_ROUTE_ASYMMETRIC = FindingType(
     "return-route-asymmetric",
     "forward",
-    WARNING,
     "this host routes replies for {address} via {device}, but the VIP is on {vip_device}",
     remedy="unless the network accepts the VIP as a source on {device}, add a route to {address} via {vip_device}",
     basis=Basis.INFERRED,
@@ -264,22 +230,17 @@ RETURN_ROUTE_ASYMMETRIC = FindingType(
 TTL_TOO_LOW = FindingType(
     "ttl-too-low",
     "route",
-    BROKEN,
     "the default TTL of {container} is 1, so its packets expire at the gateway {gateway}",
     remedy="set the sysctl net.ipv4.ip_default_ttl to 64 in {container}",
     basis=Basis.INFERRED,
 )
-HOST_ROUTE_OK = FindingType("host-route-ok", "forward", "ok", "this host has a route to {address} via {device}")
+HOST_ROUTE_OK = FindingType("host-route-ok", "forward", "this host has a route to {address} via {device}")
 ADDRESS_EXTERNAL = FindingType(
-    "address-external",
-    "address",
-    "ok",
-    "{address} is outside the weave network; the path beyond the gateway is not traced",
+    "address-external", "address", "{address} is outside the weave network; the path beyond the gateway is not traced"
 )
 ADDRESS_UNKNOWN = FindingType(
     "address-unknown",
     "address",
-    BROKEN,
     "no container or host has {address}{owner}",
     remedy="if that is an external machine, its network overlaps --ipalloc-range, so choose another range. Otherwise "
     "check that the container is running, and attach it on its host",
@@ -290,7 +251,6 @@ ADDRESS_UNKNOWN = FindingType(
 TRACE_HOST_UNREACHABLE = FindingType(
     "trace-host-unreachable",
     "router",
-    WARNING,
     "the router of {nickname} is unreachable, so this direction was not traced",
     remedy="check on that host that the router is running",
     fix_command="weave status",
@@ -299,12 +259,11 @@ TRACE_HOST_UNREACHABLE = FindingType(
 TRACE_RESPONSE_INVALID = FindingType(
     "trace-response-invalid",
     "router",
-    WARNING,
     "the router of {nickname} sent an invalid response: {error}",
     basis=Basis.NOT_TESTED,
 )
-ENDPOINT_MOVED = FindingType("endpoint-moved", "router", BROKEN, "{address} is not on this host{where}")
+ENDPOINT_MOVED = FindingType("endpoint-moved", "router", "{address} is not on this host{where}")
 TRACE_FAILED = FindingType(
-    "trace-failed", "router", WARNING, "cannot read the kernel state of this host: {error}", basis=Basis.NOT_TESTED
+    "trace-failed", "router", "cannot read the kernel state of this host: {error}", basis=Basis.NOT_TESTED
 )
-REPAIRED = FindingType("repaired", "repaired", "ok", "{component}: until {seconds:.0f} s ago, {text}")
+REPAIRED = FindingType("repaired", "repaired", "{component}: until {seconds:.0f} s ago, {text}")

@@ -1,12 +1,10 @@
 """The codes for network policy."""
 
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, NOTE, WARNING
 
 POLICY_BLOCKS_DNS = FindingType(
     "policy-blocks-dns",
     "names",
-    WARNING,
     "network policy blocks DNS queries from {client} to {server} (udp/53): {policies}",
     remedy="allow udp/53 in an egress rule",
     basis=Basis.INFERRED,
@@ -14,48 +12,38 @@ POLICY_BLOCKS_DNS = FindingType(
 SELECTOR_UNMATCHED = FindingType(
     "selector-unmatched",
     "selector",
-    WARNING,
     "{selector} in policy {policy} matches no container or node",
     remedy="if that is not intended, correct its labels",
     basis=Basis.INFERRED,
 )
 MORE_SELECTORS_UNMATCHED = FindingType(
-    "more-selectors-unmatched",
-    "selector",
-    WARNING,
-    "{more} more selectors match no container or node",
-    basis=Basis.INFERRED,
+    "more-selectors-unmatched", "selector", "{more} more selectors match no container or node", basis=Basis.INFERRED
 )
-POLICY_ALLOWS = FindingType(
-    "policy-allows", "policy", "ok", "{flow}: the {direction} rules on this host allow the packet"
-)
+POLICY_ALLOWS = FindingType("policy-allows", "policy", "{flow}: the {direction} rules on this host allow the packet")
 POLICY_DENIES = FindingType(
     "policy-denies",
     "policy",
-    BROKEN,
     "{flow}: {direction} is denied: {error}",
     remedy="to allow the connection, change the policy. To show the matching rules, run",
     fix_command="weave policy trace {request}",
     basis=Basis.INFERRED,
 )
 NPC_UNRESPONSIVE = FindingType(
-    "npc-unresponsive", "policy", WARNING, "cannot query weave-npc on this host: {error}", basis=Basis.NOT_TESTED
+    "npc-unresponsive", "policy", "cannot query weave-npc on this host: {error}", basis=Basis.NOT_TESTED
 )
 POLICY_DENIES_CONNECTION = FindingType(
     "policy-denies-connection",
     "policy",
-    BROKEN,
     "{port}: {reason}",
     basis=Basis.INFERRED,
     meaning="`weave trace` found that network policy denies the connection",
 )
 POLICY_ALLOWS_CONNECTION = FindingType(
-    "policy-allows-connection", "policy", "ok", "{port} is allowed; `weave policy trace` shows why"
+    "policy-allows-connection", "policy", "{port} is allowed; `weave policy trace` shows why"
 )
 NPC_TIMED_OUT = FindingType(
     "npc-timed-out",
     "policy",
-    WARNING,
     "network policy was not checked, because weave-npc did not respond in time",
     remedy="try again; if the timeout repeats, check the load of this host and the log of weave-npc",
     basis=Basis.NOT_TESTED,
@@ -63,28 +51,24 @@ NPC_TIMED_OUT = FindingType(
 POLICIES_NOT_READ = FindingType(
     "policies-not-read",
     "policy",
-    WARNING,
     "weave-npc cannot read all policies, so the rules in force may be out of date: {error}",
     remedy="fix what `weave policy status` reports",
 )
 POLICY_OVERRIDDEN = FindingType(
     "policy-overridden",
     "policy",
-    BROKEN,
     "a policy is defined twice, and only the later definition is enforced: {overrides}",
     remedy="move backup copies out of the policy directory, or rename one policy",
 )
 POLICY_REMOVAL_HELD = FindingType(
     "policy-removal-held",
     "policy",
-    WARNING,
     "the removal of {objects} is held back, because the policy directory is changing or has a rejected file",
     remedy="finish the deployment, and fix what `weave policy status` reports",
 )
 HTTP_PROXY_DOWN = FindingType(
     "http-proxy-down",
     "policy",
-    WARNING,
     "HTTP rules allow no requests: {error}",
     remedy="to see whether the HTTP proxy has started, run",
     fix_command="weave policy status",
@@ -92,21 +76,18 @@ HTTP_PROXY_DOWN = FindingType(
 POLICY_HAS_PROBLEMS = FindingType(
     "policy-has-problems",
     "policy",
-    WARNING,
     "parts of {policies} are invalid, or may not match as intended",
     remedy="fix what `weave policy status` reports",
 )
 POLICY_LABEL_INVALID = FindingType(
     "policy-label-invalid",
     "policy",
-    BROKEN,
     "{container} is blocked by an invalid policy label: {error}",
     remedy="correct the label, and recreate the container",
 )
 POLICY_LABEL_NOT_ENFORCED = FindingType(
     "policy-label-not-enforced",
     "policy",
-    BROKEN,
     "the label {label} of {container} has no effect: {reason}",
     remedy="run the container in a weave network, with its own network namespace",
     basis=Basis.INFERRED,
@@ -114,14 +95,12 @@ POLICY_LABEL_NOT_ENFORCED = FindingType(
 POLICY_LABEL_NOT_ATTACHED = FindingType(
     "policy-label-not-attached",
     "policy",
-    BROKEN,
     "the label {label} of {container} has no effect, because the container was attached without that label",
     remedy="`weave attach` does not read a runtime's labels; repeat the command with --label {label}=...",
 )
 POLICY_BYPASSED_BY_INTERFACE = FindingType(
     "policy-bypassed-by-interface",
     "policy",
-    BROKEN,
     "{policies} selects {container}, but weave cannot enforce policy on its interface {interface} ({kind})",
     remedy="disconnect the container from the network of {interface}, or use a network of the `bridge` driver",
     basis=Basis.INFERRED,
@@ -129,7 +108,6 @@ POLICY_BYPASSED_BY_INTERFACE = FindingType(
 POLICY_NOT_ENFORCED = FindingType(
     "policy-not-enforced",
     "policy",
-    BROKEN,
     "{policies} matches the labels of {container}, but weave cannot enforce policy on that container: it uses "
     "{networks}, and no weave network",
     remedy="run the container in a weave network, or change its labels",
@@ -138,7 +116,6 @@ POLICY_NOT_ENFORCED = FindingType(
 POLICY_MISSES_SHARED_NETNS = FindingType(
     "policy-misses-shared-netns",
     "policy",
-    BROKEN,
     "{policies} matches the labels of {container}, but does not apply to it: it shares the network namespace of "
     "{owner}, whose labels decide",
     remedy="move the labels to {owner}, or give {container} its own network",
@@ -147,21 +124,18 @@ POLICY_MISSES_SHARED_NETNS = FindingType(
 POLICY_COVERAGE_NOT_CHECKED = FindingType(
     "policy-coverage-not-checked",
     "policy",
-    WARNING,
     "cannot check whether policy governs all containers that it selects: {error}",
     basis=Basis.NOT_TESTED,
 )
 PUBLISHED_PORT_CLOSED = FindingType(
     "published-port-closed",
     "policy",
-    NOTE,
     "{policies} closes the published port {ports} of {container} to external clients that no rule allows{proxy}",
     remedy="to open the port to all clients, add this ingress rule to a {kind} that selects {container}: {rule}",
 )
 PUBLISHED_PORT_CLOSED_BY_LABEL = FindingType(
     "published-port-closed-by-label",
     "policy",
-    NOTE,
     "the label {kind} closes the published port {ports} of {container} to external clients that it does not "
     "list{proxy}",
     remedy="to open the port to all clients, add this entry to the label: {rule}",
@@ -169,26 +143,22 @@ PUBLISHED_PORT_CLOSED_BY_LABEL = FindingType(
 PUBLISHED_PORT_DENIED = FindingType(
     "published-port-denied",
     "policy",
-    NOTE,
     "a deny rule of {policies} closes the published port {ports} of {container} to the addresses that it lists{proxy}",
     remedy="to open the port to all clients, exclude the port from that rule",
 )
 PUBLISHED_PORT_FORWARDED = FindingType(
     "published-port-forwarded",
     "published",
-    "ok",
     "{frontend} is DNATed to port {port} of {container}; policy sees the client {client}",
 )
 PUBLISHED_PORT_PROXIED = FindingType(
     "published-port-proxied",
     "published",
-    "ok",
     "docker-proxy forwards {frontend} to port {port} of {container}; policy sees an unknown client",
 )
 POLICY_SET_UNKNOWN = FindingType(
     "policy-set-unknown",
     "policy",
-    BROKEN,
     "this host admits no container, because it has not received the network's policies since it joined or lost its "
     "state",
     remedy="connect this host to another host of the network; to run without policy, run `weave-npc --wipe`",
@@ -196,42 +166,36 @@ POLICY_SET_UNKNOWN = FindingType(
 POLICY_SET_NOT_ENFORCED = FindingType(
     "policy-set-not-enforced",
     "policy",
-    BROKEN,
     "weave-npc does not enforce version {version} of the network's policies",
     remedy="fix what `weave policy status` reports; after an upgrade, restart weave-npc",
 )
 POLICY_ROUTER_TOO_OLD = FindingType(
     "policy-router-too-old",
     "policy",
-    BROKEN,
     "the router on {hosts} is too old to enforce the network's policies, so the containers there are open",
     remedy="upgrade weave on {hosts}",
 )
 POLICY_EDIT_LOST = FindingType(
     "policy-edit-lost",
     "policy",
-    WARNING,
     "{policy} was changed on two hosts at once: the edit on {winner} is in force, and the {edit} on {loser} is not",
     remedy="`weave policy get` shows both; apply the correct version, or remove the policy",
 )
 POLICY_WIPED = FindingType(
     "policy-wiped",
     "policy",
-    BROKEN,
     "this host has policies, but does not enforce them since `weave-npc --wipe`",
     remedy="to enforce them again, run `weave-npc --resume`",
 )
 POLICY_LABEL_MISSPELLED = FindingType(
     "policy-label-misspelled",
     "policy",
-    WARNING,
     "the label {key} of container {container} is not a policy label, so it restricts nothing",
     remedy="if you meant {intended}, correct the label and recreate the container",
 )
 POLICY_FILE_MISSING = FindingType(
     "policy-file-missing",
     "policy",
-    WARNING,
     "{policies} in this host's files selects {containers} on {remote}, but files apply only to their own host, and no "
     "policy restricts that traffic on {remote}",
     remedy="to enforce the file on all hosts, run `weave policy apply FILE`",
@@ -239,14 +203,12 @@ POLICY_FILE_MISSING = FindingType(
 POLICY_FILES_CONFLICT = FindingType(
     "policy-files-conflict",
     "policy",
-    BROKEN,
     "policy files contradict each other, so a change is not in force: {conflicts}",
     remedy="move backup copies out of the policy directory, or rename one policy",
 )
 POLICY_ALSO_IN_FILE = FindingType(
     "policy-also-in-file",
     "policy",
-    WARNING,
     "this host's files and the network define {policies} differently, and a connection must pass both definitions",
     remedy="delete the file if the network's policy has replaced it, or rename one policy",
 )

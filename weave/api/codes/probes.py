@@ -1,12 +1,10 @@
 """The codes for the results of probes."""
 
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, WARNING
 
 PROBES_REJECTED_IN_SENDER = FindingType(
     "probes-rejected-in-sender",
     "packets",
-    BROKEN,
     "{flow}: the packets are rejected before they leave {source}",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
     basis=Basis.MEASURED,
@@ -14,7 +12,6 @@ PROBES_REJECTED_IN_SENDER = FindingType(
 CONNECTION_REFUSED = FindingType(
     "connection-refused",
     "packets",
-    BROKEN,
     "{flow}: {destination} refuses the connections",
     remedy="check that the server is running, that it listens on all addresses, and that no firewall rule rejects "
     "the port",
@@ -23,7 +20,6 @@ CONNECTION_REFUSED = FindingType(
 PROBES_REACHED_ONLY_PROXY = FindingType(
     "probes-reached-only-proxy",
     "packets",
-    WARNING,
     "{flow}: the probes reached only the HTTP proxy on {host}, so the path from the proxy to {destination} "
     "was not tested",
     remedy="send a request from {source} that the HTTP rules allow",
@@ -32,16 +28,14 @@ PROBES_REACHED_ONLY_PROXY = FindingType(
 ONLY_PROXY_ANSWERED = FindingType(
     "only-proxy-answered",
     "packets",
-    BROKEN,
     "{flow}: {destination} received the packets but sent no reply, and only the HTTP proxy answered",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {destination}",
     basis=Basis.MEASURED,
 )
-PROBES_OK = FindingType("probes-ok", "packets", "ok", "{flow}: {sent} packets reached {destination}{note}; RTT {rtt}")
+PROBES_OK = FindingType("probes-ok", "packets", "{flow}: {sent} packets reached {destination}{note}; RTT {rtt}")
 PROBES_PARTLY_LOST = FindingType(
     "probes-partly-lost",
     "packets",
-    BROKEN,
     "{flow}: {lost} of {sent} probes from {source} to {destination} got no reply",
     remedy="check the links and the backends",
     fix_command="weave status",
@@ -50,18 +44,14 @@ PROBES_PARTLY_LOST = FindingType(
 PROBES_NO_ROUTE = FindingType(
     "probes-no-route",
     "route",
-    BROKEN,
     "{flow}: {source} has no route to {destination}",
     remedy="add a route in {source}, such as the default route that `weave attach --default-route` sets",
     basis=Basis.MEASURED,
 )
-UDP_ARRIVED = FindingType(
-    "udp-arrived", "packets", "ok", "{flow}: {sent} datagrams passed {hop} (UDP requires no reply)"
-)
+UDP_ARRIVED = FindingType("udp-arrived", "packets", "{flow}: {sent} datagrams passed {hop} (UDP requires no reply)")
 UDP_UNCONFIRMED = FindingType(
     "udp-unconfirmed",
     "packets",
-    WARNING,
     "{flow}: {sent} empty datagrams to {destination} got neither a reply nor an error",
     remedy="test with the application's own client",
     basis=Basis.NOT_TESTED,
@@ -69,7 +59,6 @@ UDP_UNCONFIRMED = FindingType(
 VIP_NO_ARP_REPLY = FindingType(
     "vip-no-arp-reply",
     "packets",
-    BROKEN,
     "{flow}: {host} gets no ARP or NDP reply for {address} from its owner {owner}",
     remedy="check the LAN, and the ARP and NDP filters of {owner}",
     basis=Basis.MEASURED,
@@ -77,7 +66,6 @@ VIP_NO_ARP_REPLY = FindingType(
 REJECTED_UPSTREAM = FindingType(
     "rejected-upstream",
     "packets",
-    BROKEN,
     "{flow}: the packets to {address} leave {host}, and a router or firewall on the path rejects them",
     remedy="check that the upstream router has a route to {address}; for the BGP sessions, see `weave status routes`",
     basis=Basis.MEASURED,
@@ -85,7 +73,6 @@ REJECTED_UPSTREAM = FindingType(
 VIP_ANSWERED_BY_OTHER = FindingType(
     "vip-answered-by-other",
     "packets",
-    BROKEN,
     "{flow}: the probes to {address} were answered, but not through its owner {owner}",
     remedy="find the machine that answers: `ip neigh show {address}` on {host}",
     basis=Basis.MEASURED,
@@ -93,7 +80,6 @@ VIP_ANSWERED_BY_OTHER = FindingType(
 NOT_AN_EXTERNAL_IP = FindingType(
     "not-an-external-ip",
     "packets",
-    BROKEN,
     "{flow}: {address} is not an external IP, and probes via the gateway got no reply",
     remedy="use a service with --external-ip, or route the container range from the gateway to a host",
     basis=Basis.MEASURED,
@@ -101,7 +87,6 @@ NOT_AN_EXTERNAL_IP = FindingType(
 LARGE_SEGMENTS_LOST = FindingType(
     "large-segments-lost",
     "packets",
-    BROKEN,
     "{flow}: connections from {source} to {destination} open, but large packets are lost",
     remedy="check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
     evidence="a segment with 2 bytes was answered, and segments with {size} bytes were not",
@@ -110,7 +95,6 @@ LARGE_SEGMENTS_LOST = FindingType(
 EPHEMERAL_PORTS_EXHAUSTED = FindingType(
     "ephemeral-ports-exhausted",
     "service",
-    BROKEN,
     "{container} has run out of ephemeral ports ({strerror})",
     remedy="close connections in the container, or widen its port range",
     fix_command="{nsenter}sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
@@ -120,7 +104,6 @@ EPHEMERAL_PORTS_EXHAUSTED = FindingType(
 PROBES_FAILED = FindingType(
     "probes-failed",
     "packets",
-    BROKEN,
     "{flow}: cannot send packets from {container}: {error}",
     remedy="check that the container is running and has its address",
     fix_command="weave ps",
@@ -129,7 +112,6 @@ PROBES_FAILED = FindingType(
 PROBES_NOT_SENT = FindingType(
     "probes-not-sent",
     "packets",
-    BROKEN,
     "{flow}: the kernel refuses to send the packets from {source} ({error})",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
     basis=Basis.MEASURED,
@@ -137,7 +119,6 @@ PROBES_NOT_SENT = FindingType(
 PROBES_REJECTED = FindingType(
     "probes-rejected",
     "packets",
-    BROKEN,
     "{flow}: the packets are rejected after {hop} ({error})",
     remedy="check for a `reject` rule in the firewall of {host}",
     fix_command="nft list ruleset",
@@ -146,7 +127,6 @@ PROBES_REJECTED = FindingType(
 PROBES_BYPASS_WEAVE = FindingType(
     "probes-bypass-weave",
     "packets",
-    BROKEN,
     "{flow}: the packets did not pass any weave interface ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
     basis=Basis.MEASURED,
@@ -154,7 +134,6 @@ PROBES_BYPASS_WEAVE = FindingType(
 PROBES_LOST_OUTSIDE = FindingType(
     "probes-lost-outside",
     "packets",
-    BROKEN,
     "{flow}: the packets left {source}{via}, and were not answered ({sent} probes, no reply)",
     remedy="check that {destination} is up and has a return route, and that no firewall on the path drops the packets",
     basis=Basis.MEASURED,
@@ -162,7 +141,6 @@ PROBES_LOST_OUTSIDE = FindingType(
 PROBES_LOST_UNCOUNTED = FindingType(
     "probes-lost-uncounted",
     "packets",
-    BROKEN,
     "{flow}: the packets left {host}, and {remote_host} did not report whether they arrived ({sent} probes, no reply)",
     remedy="check {remote_host} and the firewalls between the hosts",
     basis=Basis.MEASURED,
@@ -170,7 +148,6 @@ PROBES_LOST_UNCOUNTED = FindingType(
 PROBES_LOST_BEFORE_BACKEND = FindingType(
     "probes-lost-before-backend",
     "packets",
-    BROKEN,
     "{flow}: the packets were last seen at {hop} ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in the backends of {destination}",
     basis=Basis.MEASURED,
@@ -178,7 +155,6 @@ PROBES_LOST_BEFORE_BACKEND = FindingType(
 PROBES_UNANSWERED = FindingType(
     "probes-unanswered",
     "packets",
-    BROKEN,
     "{flow}: {destination} received the packets but sent no reply ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {destination}",
     basis=Basis.MEASURED,
@@ -186,7 +162,6 @@ PROBES_UNANSWERED = FindingType(
 REPLIES_DROPPED_BY_CLIENT = FindingType(
     "replies-dropped-by-client",
     "packets",
-    BROKEN,
     "{flow}: the replies reached {source}, which dropped them ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {source}",
     basis=Basis.MEASURED,
@@ -194,7 +169,6 @@ REPLIES_DROPPED_BY_CLIENT = FindingType(
 PROBES_LOST_IN_SENDER = FindingType(
     "probes-lost-in-sender",
     "packets",
-    BROKEN,
     "{flow}: the {packets} were lost inside {sender}, before {hop} ({sent} probes, no reply)",
     remedy="check `nft list ruleset`, `ip rule` and `ip route` in {sender}, and `ip neigh` for unanswered ARP or NDP "
     "requests",
@@ -203,7 +177,6 @@ PROBES_LOST_IN_SENDER = FindingType(
 PROBES_LOST_ON_HOST = FindingType(
     "probes-lost-on-host",
     "packets",
-    BROKEN,
     "{flow}: the {packets} were lost on {host}, between {first} and {second} ({sent} probes, no reply)",
     remedy="check `nft list ruleset` and `bridge fdb` on {host}",
     basis=Basis.MEASURED,
@@ -211,7 +184,6 @@ PROBES_LOST_ON_HOST = FindingType(
 PROBES_LOST_ON_LAN = FindingType(
     "probes-lost-on-lan",
     "packets",
-    BROKEN,
     "{flow}: the {packets} were lost between {first} and {second} ({sent} probes, no reply)",
     remedy="check the LAN, and the firewalls and IP forwarding of {before} and {after}",
     basis=Basis.MEASURED,
@@ -219,17 +191,15 @@ PROBES_LOST_ON_LAN = FindingType(
 PROBES_LOST_IN_TUNNEL = FindingType(
     "probes-lost-in-tunnel",
     "packets",
-    BROKEN,
     "{flow}: the {packets} were lost between the hosts {before} and {after} ({sent} probes, no reply)",
     remedy="check that all firewalls between the hosts allow UDP 6783 and 6784; if ping passes, test without "
     "checksum offload (`ethtool -K DEVICE tx off`)",
     basis=Basis.MEASURED,
 )
-LARGE_SEGMENTS_OK = FindingType("large-segments-ok", "size", "ok", "{flow}: segments with {size} bytes pass")
+LARGE_SEGMENTS_OK = FindingType("large-segments-ok", "size", "{flow}: segments with {size} bytes pass")
 LARGE_REPLIES_LOST = FindingType(
     "large-replies-lost",
     "size",
-    BROKEN,
     "large packets from {destination} to {source} are lost, but small packets pass",
     remedy="the path MTU is too small: raise it, or start one router with a smaller --mtu",
     evidence="the replies left {destination}",
@@ -238,7 +208,6 @@ LARGE_REPLIES_LOST = FindingType(
 PROBE_RESPONSE_INVALID = FindingType(
     "probe-response-invalid",
     "router",
-    BROKEN,
     "no probe was sent: the router of {host} sent an invalid response ({error})",
     remedy="upgrade weave on {host}",
     basis=Basis.NOT_TESTED,
@@ -246,7 +215,6 @@ PROBE_RESPONSE_INVALID = FindingType(
 PROBE_ROUTER_UNRESPONSIVE = FindingType(
     "probe-router-unresponsive",
     "router",
-    BROKEN,
     "no probe was sent: the router of {host} does not respond",
     remedy="check whether the router of {host} is suspended, overloaded or of an older version",
     basis=Basis.NOT_TESTED,
@@ -254,17 +222,15 @@ PROBE_ROUTER_UNRESPONSIVE = FindingType(
 DNS_NOT_CHECKED = FindingType(
     "dns-not-checked",
     "names",
-    WARNING,
     "the resolv.conf of {source} could not be found, so DNS was not checked",
     basis=Basis.NOT_TESTED,
 )
 PORT_NOT_FORWARDED = FindingType(
-    "port-not-forwarded", "service", BROKEN, "{address} ({service}) does not forward {flow}", remedy="{remedy}"
+    "port-not-forwarded", "service", "{address} ({service}) does not forward {flow}", remedy="{remedy}"
 )
 CAUSE_UNKNOWN = FindingType(
     "cause-unknown",
     "packets",
-    BROKEN,
     "no probe was answered, and the cause is unknown",
     remedy="compare the settings on the path with `weave trace FROM TO`",
     basis=Basis.MEASURED,
@@ -272,7 +238,6 @@ CAUSE_UNKNOWN = FindingType(
 LARGE_PACKETS_NOT_TESTED = FindingType(
     "large-packets-not-tested",
     "probe",
-    WARNING,
     "{flows}: large packets were not tested, because {target} does not answer ping",
     remedy="allow ICMP in network policy and firewalls, or test with a real client",
     basis=Basis.NOT_TESTED,
@@ -280,7 +245,6 @@ LARGE_PACKETS_NOT_TESTED = FindingType(
 FRAGMENTS_LOST = FindingType(
     "fragments-lost",
     "probe",
-    WARNING,
     "fragmented pings between {pair} are lost, but full-sized pings pass, so UDP datagrams above the MTU of {mtu} "
     "may be lost too",
     remedy="check both endpoints and their hosts for a firewall rule that drops IP fragments, or keep datagrams "
@@ -290,7 +254,6 @@ FRAGMENTS_LOST = FindingType(
 PINGS_LOST = FindingType(
     "pings-lost",
     "quality",
-    WARNING,
     "{flows} works, but some pings to {target} are lost",
     remedy="check for a firewall rule that limits ICMP, and for loss in `weave status links`",
     evidence="{evidence}",
@@ -299,7 +262,6 @@ PINGS_LOST = FindingType(
 PORTS_NOT_LISTED = FindingType(
     "ports-not-listed",
     "probe",
-    WARNING,
     "the ports of {destination} were not tested, because the router of {host} did not list them in time",
     remedy="specify a port",
     basis=Basis.NOT_TESTED,
@@ -307,7 +269,6 @@ PORTS_NOT_LISTED = FindingType(
 LISTENERS_ON_OTHER_ADDRESSES = FindingType(
     "listeners-on-other-addresses",
     "service",
-    WARNING,
     "{destination} has no server at {address}: it listens on {flows} only at loopback or other addresses",
     remedy="bind the server to all addresses, or to {address}",
     basis=Basis.INFERRED,
@@ -315,7 +276,6 @@ LISTENERS_ON_OTHER_ADDRESSES = FindingType(
 MTU_BLACK_HOLE = FindingType(
     "mtu-black-hole",
     "quality",
-    BROKEN,
     "large packets from {target} are lost, but small packets pass: unless the server filters large pings, the path "
     "MTU is too small, and no ICMP error reports it",
     remedy="raise the MTU of the path, clamp the TCP MSS on its gateway, or attach the container with a smaller "
@@ -326,7 +286,6 @@ MTU_BLACK_HOLE = FindingType(
 REDIRECTED_BY_HOST = FindingType(
     "redirected-by-host",
     "packets",
-    WARNING,
     "{flow}: a NAT rule on {host} redirects the connections to its own port {port}, so the path to {destination} "
     "was not tested",
     remedy="unless that is a transparent proxy, exclude this traffic from the REDIRECT or DNAT rule. To list the "
@@ -337,21 +296,19 @@ REDIRECTED_BY_HOST = FindingType(
 DNAT_BY_HOST = FindingType(
     "dnat-by-host",
     "packets",
-    WARNING,
     "{flow}: a DNAT rule on {host} sends the connections to {target} port {port} instead of {destination}",
     remedy="if that is not intended, correct the rule. To list the rules, run",
     fix_command="iptables-save -t nat; nft list ruleset",
     basis=Basis.MEASURED,
 )
 SEGMENTS_CLAMPED = FindingType(
-    "segments-clamped", "size", "ok", "{flow}: the MSS is clamped, and segments with {size} bytes pass"
+    "segments-clamped", "size", "{flow}: the MSS is clamped, and segments with {size} bytes pass"
 )
 
 
 DNAT_IN_CONTAINER = FindingType(
     "dnat-in-container",
     "packets",
-    WARNING,
     "{flow}: a NAT rule in {source} sends the connections to {target} port {port}, so the path to {destination} "
     "was not tested",
     remedy="unless that is a sidecar proxy, correct the rule",
@@ -360,7 +317,6 @@ DNAT_IN_CONTAINER = FindingType(
 LARGE_REPLIES_NOT_TESTED = FindingType(
     "large-replies-not-tested",
     "quality",
-    WARNING,
     "large replies were not tested, because {target} answers only small pings",
     remedy="test a download; if it hangs, check the MTU of the path",
     evidence="{evidence}",
@@ -369,7 +325,6 @@ LARGE_REPLIES_NOT_TESTED = FindingType(
 LARGE_REPLIES_FRAGMENTED = FindingType(
     "large-replies-fragmented",
     "probe",
-    WARNING,
     "the return path from {target} has an MTU below {mtu}, so downloads work only if ICMP errors reach that server",
     remedy="test a download; if it hangs, allow the ICMP errors of path MTU discovery, or clamp the TCP MSS",
     evidence="the replies to full-sized pings arrive in fragments",
@@ -378,7 +333,6 @@ LARGE_REPLIES_FRAGMENTED = FindingType(
 DOWNLOADS_NOT_TESTED = FindingType(
     "downloads-not-tested",
     "probe",
-    WARNING,
     "large packets from {target} were not tested, because {target} does not answer ping",
     remedy="test a download; if it hangs, check the MTU of the path",
     basis=Basis.NOT_TESTED,
@@ -386,7 +340,6 @@ DOWNLOADS_NOT_TESTED = FindingType(
 UDP_REPLIES_NOT_TESTED = FindingType(
     "udp-replies-not-tested",
     "probe",
-    WARNING,
     "{flow}: the datagrams arrive, but the replies were not tested, because the server ignores empty datagrams",
     remedy="test with the application's own client; if that fails, check the server's access rules",
     basis=Basis.NOT_TESTED,
@@ -394,7 +347,6 @@ UDP_REPLIES_NOT_TESTED = FindingType(
 HTTP_REQUESTS_NOT_TESTED = FindingType(
     "http-requests-not-tested",
     "probe",
-    WARNING,
     "{flow}: connections open, but HTTP rules filter the requests, and no request was tested",
     remedy="TLS passes only with a rule for its server name. To list the allowed requests, run",
     fix_command="weave policy trace {source} {destination} {flow}",
@@ -403,7 +355,6 @@ HTTP_REQUESTS_NOT_TESTED = FindingType(
 HANDSHAKE_INCOMPLETE = FindingType(
     "handshake-incomplete",
     "packets",
-    BROKEN,
     "{flow}: connections from {source} to {destination} open, but the segments after the SYN are lost",
     remedy="check for an asymmetric route through a stateful firewall, and route both directions through one gateway",
     evidence="{stalled} of {sent} probes got a SYN-ACK, but no acknowledgement of their next segment",
@@ -412,7 +363,6 @@ HANDSHAKE_INCOMPLETE = FindingType(
 VIP_ARP_NOT_TESTED = FindingType(
     "vip-arp-not-tested",
     "packets",
-    WARNING,
     "{flow}: ARP or NDP for {address} was not tested, because {host} does not get or accept the replies of the "
     "owner {owner} on {device}",
     remedy="test from an external machine; if that fails, check the LAN, and the ARP and NDP filters of {owner}",
@@ -421,7 +371,6 @@ VIP_ARP_NOT_TESTED = FindingType(
 VIP_PROBES_NOT_SEEN = FindingType(
     "vip-probes-not-seen",
     "packets",
-    WARNING,
     "{flow}: the backends of {address} were not tested: the probes were answered, but not seen on {owner}",
     remedy="test from an external machine, and check the NAT rules of {owner}",
     basis=Basis.MEASURED,
@@ -429,7 +378,6 @@ VIP_PROBES_NOT_SEEN = FindingType(
 PORT_UNKNOWN = FindingType(
     "port-unknown",
     "probe",
-    WARNING,
     "{destination} was not tested: it answers neither ping nor the default port, and its open ports are unknown",
     remedy="specify a port",
     basis=Basis.NOT_TESTED,
@@ -437,7 +385,6 @@ PORT_UNKNOWN = FindingType(
 NEIGHBOUR_UNRESOLVED = FindingType(
     "neighbour-unresolved",
     "packets",
-    BROKEN,
     "{flow}: {source} gets no ARP or NDP reply for {address}",
     remedy="check for ebtables, ip6tables or nftables rules that drop ARP or NDP, on {host} and in both endpoints",
     basis=Basis.MEASURED,
@@ -445,7 +392,6 @@ NEIGHBOUR_UNRESOLVED = FindingType(
 SNAT_TO_FOREIGN_ADDRESS = FindingType(
     "snat-to-foreign-address",
     "packets",
-    BROKEN,
     "{flow}: the packets were not answered, and a NAT rule on {host} SNATs them to {address}, which that host does "
     "not have",
     remedy="remove or correct the SNAT rule on {host}, unless the network routes {address} to that host",
@@ -454,7 +400,6 @@ SNAT_TO_FOREIGN_ADDRESS = FindingType(
 REPLIES_FROM_OTHER_ADDRESS = FindingType(
     "replies-from-other-address",
     "packets",
-    BROKEN,
     "{flow}: the replies come from {actual} instead of {address}, so a connected socket ignores them",
     remedy="bind the server to {address}, or use {actual} as the destination",
     basis=Basis.MEASURED,
@@ -462,7 +407,6 @@ REPLIES_FROM_OTHER_ADDRESS = FindingType(
 SNAT_BETWEEN_CONTAINERS = FindingType(
     "snat-between-containers",
     "packets",
-    BROKEN,
     "{flow}: a NAT rule on {host} changes the source of {source} to {address}, and the probes get no reply; network "
     "policy and firewalls see only that address",
     remedy="exclude traffic within {subnet} from the SNAT or MASQUERADE rule of the other program",
@@ -471,7 +415,6 @@ SNAT_BETWEEN_CONTAINERS = FindingType(
 ADDRESS_NEEDS_FALLBACK = FindingType(
     "address-needs-fallback",
     "probe",
-    WARNING,
     "{name} fails at {failing}, but works at {working}, so only clients that try the next address connect",
     remedy="repair that address, or remove it from the name",
     basis=Basis.MEASURED,
@@ -479,7 +422,6 @@ ADDRESS_NEEDS_FALLBACK = FindingType(
 OTHER_PORTS_ALLOWED = FindingType(
     "other-ports-allowed",
     "probe",
-    WARNING,
     "{destination} also listens on {flows}, which no rule blocks, and which was not probed",
     remedy="specify the port that the client uses",
     basis=Basis.INFERRED,
@@ -487,16 +429,14 @@ OTHER_PORTS_ALLOWED = FindingType(
 PADDED_SYNS_DROPPED = FindingType(
     "padded-syns-dropped",
     "size",
-    WARNING,
     "{flow}: large packets were not tested, because the path to {destination} drops even a SYN with {size} bytes",
     remedy="test a large transfer; if it hangs, check for firewall rules that match the packet length",
     basis=Basis.NOT_TESTED,
 )
-GROUP_ADDRESS = FindingType("group-address", "address", "ok", "{address} is a multicast or broadcast address")
+GROUP_ADDRESS = FindingType("group-address", "address", "{address} is a multicast or broadcast address")
 GROUP_NOT_TESTED = FindingType(
     "group-not-tested",
     "packets",
-    WARNING,
     "{address} is a multicast or broadcast address, so delivery to all members was not tested",
     remedy="test with the application's own client",
     evidence="{evidence}",
@@ -505,7 +445,6 @@ GROUP_NOT_TESTED = FindingType(
 REPLIES_FAIL_RP_FILTER = FindingType(
     "replies-fail-rp-filter",
     "packets",
-    BROKEN,
     "{flow}: the packets were not answered, and the reverse path filter of {host} dropped packets at the same time",
     remedy="if the replies of {destination} arrive on another NIC, route {destination} via that NIC, or set its "
     "rp_filter to 2",
@@ -515,7 +454,6 @@ REPLIES_FAIL_RP_FILTER = FindingType(
 REPLIES_FROM_OTHER_PORT = FindingType(
     "replies-from-other-port",
     "packets",
-    WARNING,
     "{flow}: the replies come from port {port}, as in TFTP, so a connected socket or a stateful firewall ignores them",
     remedy="test with the application's own client",
     basis=Basis.MEASURED,
@@ -523,7 +461,6 @@ REPLIES_FROM_OTHER_PORT = FindingType(
 PASSED_ON_RETRY = FindingType(
     "passed-on-retry",
     "probe",
-    WARNING,
     "only a repeated check passed. In the first attempt: {symptom}",
     remedy="if that recurs, check for a dead LAG member or ECMP path",
     basis=Basis.MEASURED,
@@ -531,7 +468,6 @@ PASSED_ON_RETRY = FindingType(
 ONLY_PROBES_FAIL = FindingType(
     "only-probes-fail",
     "packets",
-    WARNING,
     "{flow}: the probes fail, but a process in {source} has just opened a connection to {destination}, so a filter "
     "treats the probes differently, or the loss is intermittent",
     remedy="test with the real client",
@@ -541,7 +477,6 @@ ONLY_PROBES_FAIL = FindingType(
 SOME_FLOWS_LOST = FindingType(
     "some-flows-lost",
     "quality",
-    WARNING,
     "{dead} of {count} flows between {pair} lose all their packets, and the other flows lose none",
     remedy="check for a dead LAG member or ECMP path between the hosts, or an ACL on the tunnel's UDP source ports",
     basis=Basis.MEASURED,
@@ -549,7 +484,6 @@ SOME_FLOWS_LOST = FindingType(
 INTERCEPTED_BY_HOST = FindingType(
     "intercepted-by-host",
     "packets",
-    WARNING,
     "{flow}: a transparent proxy (TPROXY) on {host} accepts the connections, so the path to {destination} was not "
     "tested",
     remedy="test with the real client; if that fails, read the proxy's log, or exclude this traffic from its rule",
@@ -558,7 +492,6 @@ INTERCEPTED_BY_HOST = FindingType(
 CONNECTIONS_SLOW = FindingType(
     "connections-slow",
     "probe",
-    WARNING,
     "{flow}: connections take {seconds:.1f} s to open",
     remedy="unless the path is that slow, check for lost SYNs, a rate limit or a full accept queue",
     basis=Basis.MEASURED,

@@ -2,43 +2,37 @@
 
 from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
 from weave.api.findings import FindingType
-from weave.api.severity import BROKEN, WARNING
 
 RECONCILE_FAILED = FindingType(
     "reconcile-failed",
     "router",
-    BROKEN,
     "{message}",
     meaning="a control loop of the router keeps failing; the finding quotes its error",
 )
 HOST_CLONED = FindingType(
     "host-cloned",
     "router",
-    BROKEN,
     "another machine runs with the key of this peer ({name}), so IP allocation is suspended on both",
     remedy="stop the clone and delete its state directory, and allocation resumes on the original",
 )
 PEER_CLONED = FindingType(
     "peer-cloned",
     "router",
-    BROKEN,
     "two machines run with the key of peer {name} ({nickname}), one of them at {address}",
     remedy="stop one and delete its state directory",
 )
 STATE_OUTDATED = FindingType(
     "state-outdated",
     "router",
-    WARNING,
     "the state file is older than what other peers have stored about this peer",
     remedy="was it restored from a backup? The missing state was recovered, so no action is needed",
 )
 STATE_NOT_STORED = FindingType(
-    "state-not-stored", "router", BROKEN, "{message}", meaning="the router cannot write its state file"
+    "state-not-stored", "router", "{message}", meaning="the router cannot write its state file"
 )
 LABELS_UNKNOWN = FindingType(
     "labels-unknown",
     "router",
-    BROKEN,
     "the labels of container {container} ({addresses}) are unknown, so its traffic is dropped wherever a policy or "
     "egress rule could select it",
     remedy="if `weave attach` attached it, repeat that command with every --label (if it has none, run "
@@ -46,66 +40,47 @@ LABELS_UNKNOWN = FindingType(
     "Compose project)",
 )
 RANGE_OVERLAPS_ROUTE = FindingType(
-    "range-overlaps-route", "router", WARNING, "{message}", meaning="a route of the host overlaps the allocation range"
+    "range-overlaps-route", "router", "{message}", meaning="a route of the host overlaps the allocation range"
 )
 SLEEVE_FAILED = FindingType(
-    "sleeve-failed",
-    "router",
-    WARNING,
-    "{message}",
-    explains=("link-down", "no-link"),
-    meaning="the sleeve process cannot run",
+    "sleeve-failed", "router", "{message}", explains=("link-down", "no-link"), meaning="the sleeve process cannot run"
 )
 DIRECT_ROUTING_FAILED = FindingType(
-    "direct-routing-failed", "router", WARNING, "{message}", meaning="the kernel refuses the rules for --direct-subnets"
+    "direct-routing-failed", "router", "{message}", meaning="the kernel refuses the rules for --direct-subnets"
 )
 DNS_NOT_LISTENING = FindingType(
-    "dns-not-listening",
-    "router",
-    WARNING,
-    "{message}",
-    explains=WEAVE_DNS_FAILURES,
-    meaning="weave DNS cannot bind an address",
+    "dns-not-listening", "router", "{message}", explains=WEAVE_DNS_FAILURES, meaning="weave DNS cannot bind an address"
 )
 SECOND_ROUTER = FindingType(
     "second-router",
     "router",
-    WARNING,
     "a second router tried to start on this host and was refused",
     remedy="if a service or container keeps starting that router, stop it",
 )
 POLICY_NOT_LOADED = FindingType(
     "policy-not-loaded",
     "router",
-    BROKEN,
     "all containers on this host are blocked, because weave-npc has not loaded its rules since the boot or a flush",
     remedy="start weave-npc, and fix what `weave policy status` reports; to stop using policy, run `weave-npc --wipe`",
 )
 TOO_MANY_HOST_ADDRESSES = FindingType(
     "too-many-host-addresses",
     "router",
-    WARNING,
     "this host has {count} IP addresses, but publishes only {limit}; network policy on other hosts treats the "
     "remaining addresses as external",
 )
 INTERFACE_NOT_REMOVED = FindingType(
     "interface-not-removed",
     "router",
-    WARNING,
     "{message}",
     meaning="an interface of another network could not be removed from a container",
 )
 SERVICE_LABEL_INVALID = FindingType(
-    "service-label-invalid",
-    "router",
-    BROKEN,
-    "{message}",
-    meaning="the label `weave.service` of a container has no effect",
+    "service-label-invalid", "router", "{message}", meaning="the label `weave.service` of a container has no effect"
 )
 DOCKER_SUBNET_MISMATCH = FindingType(
     "docker-subnet-mismatch",
     "router",
-    BROKEN,
     "containers in the network {network} cannot reach other hosts: its subnet is {local} on this host, but "
     "{remote} on other hosts",
     remedy="remove and recreate the network on this host",
@@ -113,21 +88,18 @@ DOCKER_SUBNET_MISMATCH = FindingType(
 NETWORK_SUBNETS_OVERLAP = FindingType(
     "network-subnets-overlap",
     "router",
-    BROKEN,
     "the network {network} is not isolated from the network {other}: its subnet {subnet} overlaps that network's",
     remedy="remove one of the networks, and recreate it without --subnet",
 )
 NETWORK_COVERS_ADDRESS = FindingType(
     "network-covers-address",
     "router",
-    BROKEN,
     "{address} is cut off from its own network, because it is in the subnet {subnet} of the network {network}",
     remedy="give that container another IP, or remove the network and recreate it without --subnet",
 )
 PUBLISHED_PORT_IPV6_UNREACHABLE = FindingType(
     "published-port-ipv6-unreachable",
     "router",
-    WARNING,
     "IPv6 clients cannot reach the published ports of Podman containers, such as {port}, because IPv6 forwarding is "
     "disabled",
     remedy="set net.ipv6.conf.all.forwarding=1; if the host uses router advertisements, first set accept_ra=2 on its "
@@ -136,7 +108,6 @@ PUBLISHED_PORT_IPV6_UNREACHABLE = FindingType(
 COMPOSE_CONFIG_DIFFERS = FindingType(
     "compose-config-differs",
     "router",
-    WARNING,
     "the network {network} is shared with {peer}, which runs {services} with a different configuration, so "
     "containers may connect to the wrong service",
     remedy="if the projects are independent, rename one project (`docker compose -p`) or give its networks "
@@ -145,53 +116,42 @@ COMPOSE_CONFIG_DIFFERS = FindingType(
 COMPOSE_VOLUME_DUPLICATED = FindingType(
     "compose-volume-duplicated",
     "router",
-    WARNING,
     "{project}/{service} has a volume and runs on {hosts}; each host has its own data, and clients use the nearest "
     "container",
     remedy="run `docker compose rm --stop {service}` on each host that should not run it, and place it with a Compose "
     "profile; if the replicas are intended, add the label `weave.replicas: {count}`",
 )
 SERVICE_FAULT = FindingType(
-    "service-fault", "router", BROKEN, "{message}", meaning="two services use one port of an external IP"
+    "service-fault", "router", "{message}", meaning="two services use one port of an external IP"
 )
 SERVICE_VERSION_MISMATCH = FindingType(
-    "service-version-mismatch",
-    "router",
-    WARNING,
-    "{message}",
-    meaning="a host's router is too old for a service's options",
+    "service-version-mismatch", "router", "{message}", meaning="a host's router is too old for a service's options"
 )
-SERVICE_TABLE_FAILED = FindingType(
-    "service-table-failed", "router", BROKEN, "{container} cannot reach services: {error}"
-)
+SERVICE_TABLE_FAILED = FindingType("service-table-failed", "router", "{container} cannot reach services: {error}")
 SERVICE_NETNS_UNKNOWN = FindingType(
     "service-netns-unknown",
     "router",
-    BROKEN,
     "{container} cannot reach services: its network namespace is unknown",
     remedy="restart the container",
 )
-VIP_FAULT = FindingType("vip-fault", "router", BROKEN, "{message}", meaning="no host is eligible to own a VIP")
-EGRESS_FAULT = FindingType("egress-fault", "router", WARNING, "{message}", meaning="an egress rule does not work")
+VIP_FAULT = FindingType("vip-fault", "router", "{message}", meaning="no host is eligible to own a VIP")
+EGRESS_FAULT = FindingType("egress-fault", "router", "{message}", meaning="an egress rule does not work")
 BGP_NOT_EXPOSED = FindingType(
     "bgp-not-exposed",
     "router",
-    WARNING,
     "nothing is announced by BGP, because this host is not exposed",
     remedy="run `weave expose`",
 )
-BGP_SESSION_DOWN = FindingType("bgp-session-down", "router", BROKEN, "no BGP session with {neighbour}: {error}")
+BGP_SESSION_DOWN = FindingType("bgp-session-down", "router", "no BGP session with {neighbour}: {error}")
 EXPORT_REFUSED = FindingType(
     "export-refused",
     "router",
-    BROKEN,
     "cannot export the service {service}: {reason}",
     remedy="change the service or its ServiceExport",
 )
 TOO_MANY_IMPORTS = FindingType(
     "too-many-imports",
     "router",
-    BROKEN,
     "limit of {limit} imported services reached: {count} services, such as {service}, do not work on this host",
     remedy="export fewer services",
 )

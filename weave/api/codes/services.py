@@ -1,12 +1,10 @@
 """The codes for services, VIPs and egress IPs."""
 
 from weave.api.findings import Basis, FindingType
-from weave.api.severity import BROKEN, NOTE, WARNING
 
 LAN_NOT_TESTED = FindingType(
     "lan-not-tested",
     "lan",
-    WARNING,
     "the LAN was not tested: no other host can reach {address} through the LAN, so {host} sent the probes itself",
     remedy="test from an external machine",
     basis=Basis.NOT_TESTED,
@@ -14,7 +12,6 @@ LAN_NOT_TESTED = FindingType(
 EXTERNAL_PATH_NOT_TESTED = FindingType(
     "external-path-not-tested",
     "lan",
-    NOTE,
     "the route from external clients to {addresses} was not tested",
     remedy="test from an external machine; with BGP, check that the upstream router accepts the routes",
     basis=Basis.NOT_TESTED,
@@ -22,23 +19,20 @@ EXTERNAL_PATH_NOT_TESTED = FindingType(
 LOAD_BALANCER_PENDING = FindingType(
     "load-balancer-pending",
     "service",
-    WARNING,
     "the LoadBalancer service {service} is pending: it has no external IP",
     remedy="read the reason in the service's events, with `kubectl describe service -n {namespace} {name}`",
 )
 CLIENT_PATH_NOT_TESTED = FindingType(
     "client-path-not-tested",
     "lan",
-    WARNING,
     "the probes came from {host} ({sender}), so the path between {client} and the LAN was not tested",
     remedy="test from the client; if that fails, check its routes, and the gateway's ARP or NDP entry for {address}",
     basis=Basis.NOT_TESTED,
 )
-CLIENT_DENIED = FindingType("client-denied", "packets", BROKEN, "{flow}: policy denies {client}", basis=Basis.INFERRED)
+CLIENT_DENIED = FindingType("client-denied", "packets", "{flow}: policy denies {client}", basis=Basis.INFERRED)
 ONLY_PROBES_BLOCKED = FindingType(
     "only-probes-blocked",
     "packets",
-    WARNING,
     "{flow}: the probes came from {sender}, not from {client}, and {host} blocks only {sender}",
     remedy="test from the client",
     basis=Basis.NOT_TESTED,
@@ -46,7 +40,6 @@ ONLY_PROBES_BLOCKED = FindingType(
 CLIENT_POLICY_NOT_EVALUATED = FindingType(
     "client-policy-not-evaluated",
     "router",
-    WARNING,
     "{flow}: policy was not evaluated for {client}, because the router or weave-npc on {peer} did not respond",
     remedy="check both processes on that host",
     fix_command="weave policy status",
@@ -55,18 +48,16 @@ CLIENT_POLICY_NOT_EVALUATED = FindingType(
 EGRESS_NOT_TESTED = FindingType(
     "egress-not-tested",
     "probe",
-    WARNING,
     "{target} was not tested, because the default gateway of {host} is missing, is link-local or does not answer ping",
     remedy="test a connection from {source} to an external server",
     basis=Basis.NOT_TESTED,
 )
 ADDRESS_NOT_TESTED = FindingType(
-    "address-not-tested", "probe", WARNING, "{target} was not tested: {error}", basis=Basis.NOT_TESTED
+    "address-not-tested", "probe", "{target} was not tested: {error}", basis=Basis.NOT_TESTED
 )
 ADDRESS_TIMED_OUT = FindingType(
     "address-timed-out",
     "probe",
-    WARNING,
     "{target} was not tested, because the probes did not finish in {deadline_s:g} s",
     remedy="test that address alone, with {sender} as FROM and {address} as TO",
     basis=Basis.NOT_TESTED,
@@ -74,7 +65,6 @@ ADDRESS_TIMED_OUT = FindingType(
 TOO_MANY_ADDRESSES = FindingType(
     "too-many-addresses",
     "probe",
-    "note",
     "only {max_addresses} of {count} VIPs and service IPs were probed",
     remedy="to probe another address, specify FROM and TO",
     basis=Basis.NOT_TESTED,
@@ -82,7 +72,6 @@ TOO_MANY_ADDRESSES = FindingType(
 PARTLY_TESTED = FindingType(
     "partly-tested",
     "probe",
-    WARNING,
     "only {tested} of the {count} {what} of {destination} were probed",
     remedy="to probe one of the others, specify it",
     basis=Basis.NOT_TESTED,
@@ -90,7 +79,6 @@ PARTLY_TESTED = FindingType(
 SOURCES_PARTLY_TESTED = FindingType(
     "sources-partly-tested",
     "probe",
-    NOTE,
     "{source} matches {count} containers, but the probes came only from {senders}",
     remedy="to test another container, specify its IP as FROM",
     basis=Basis.NOT_TESTED,
@@ -98,7 +86,6 @@ SOURCES_PARTLY_TESTED = FindingType(
 PROBES_NOT_ALLOWED = FindingType(
     "probes-not-allowed",
     "firewall",
-    WARNING,
     "{target} was not tested",
     basis=Basis.NOT_TESTED,
     meaning="a VIP or service IP was not tested, because a firewall allows only certain clients or limits connections",
@@ -106,7 +93,6 @@ PROBES_NOT_ALLOWED = FindingType(
 SERVICE_IGNORES_HOST = FindingType(
     "service-ignores-host",
     "service",
-    WARNING,
     "{target} works for the container {client}, but not for the host {host}",
     remedy="if processes on the host need the service, check the source filters of its backends",
     basis=Basis.MEASURED,
@@ -114,7 +100,6 @@ SERVICE_IGNORES_HOST = FindingType(
 PORT_RANGE_NOT_TESTED = FindingType(
     "port-range-not-tested",
     "probe",
-    WARNING,
     "only the first port of {protocol}/{first_port}-{last_port} was tested",
     remedy="to test another port, specify it",
     basis=Basis.NOT_TESTED,
@@ -122,7 +107,6 @@ PORT_RANGE_NOT_TESTED = FindingType(
 EGRESS_IP_OWNERLESS = FindingType(
     "egress-ip-ownerless",
     "forward",
-    BROKEN,
     "the container must use the egress IP {address}, but no host owns that address",
     remedy="to see the reason, run",
     fix_command="weave status",
@@ -130,16 +114,14 @@ EGRESS_IP_OWNERLESS = FindingType(
 EGRESS_OWNER_UNREACHABLE = FindingType(
     "egress-owner-unreachable",
     "forward",
-    BROKEN,
     "the container must use the egress IP {address}, but its owner {owner} is unreachable",
     remedy="to see the reason, run",
     fix_command="weave status connections",
 )
-EGRESS_IP_OK = FindingType("egress-ip-ok", "forward", "ok", "an egress rule assigns the egress IP {address} on {owner}")
+EGRESS_IP_OK = FindingType("egress-ip-ok", "forward", "an egress rule assigns the egress IP {address} on {owner}")
 CLIENT_BLOCKED = FindingType(
     "client-blocked",
     "packets",
-    BROKEN,
     "{flow}: the probes came from {sender}, not from {client}",
     remedy="on {host}, {text}",
     basis=Basis.INFERRED,
@@ -147,14 +129,12 @@ CLIENT_BLOCKED = FindingType(
 SERVICES_UNSUPPORTED = FindingType(
     "services-unsupported",
     "service",
-    BROKEN,
     "the weave version on {peer} has no services, so its containers cannot use the service {service}",
     remedy="upgrade weave on {peer}",
 )
 SERVICE_IN_OTHER_SUBNET = FindingType(
     "service-in-other-subnet",
     "service",
-    BROKEN,
     "the service {service} has no {missing} in the client's subnet ({subnets}), and subnets are isolated",
     remedy="attach the client to the subnet of the backends, or add backends and a service IP (`--address "
     "net:SUBNET`) in the client's subnet",
@@ -162,7 +142,6 @@ SERVICE_IN_OTHER_SUBNET = FindingType(
 SERVICE_EMPTY = FindingType(
     "service-empty",
     "service",
-    WARNING,
     "the service {service} has no backends, so it refuses connections",
     remedy="start containers {selector} in the subnet of {addresses}, or remove the service: "
     "`weave service rm {service}`",
@@ -170,7 +149,6 @@ SERVICE_EMPTY = FindingType(
 SERVICE_DRAINING = FindingType(
     "service-draining",
     "service",
-    WARNING,
     "all healthy backends of the service {service} are draining, so it refuses new connections",
     remedy="start another backend, or run `weave service drain --undo {service} {backend}`; on a drained host, run "
     "`weave drain --undo`",
@@ -178,7 +156,6 @@ SERVICE_DRAINING = FindingType(
 SERVICE_DOWN = FindingType(
     "service-down",
     "service",
-    BROKEN,
     "the service {service} has no healthy backend, so it refuses connections",
     remedy="check the backends that `weave service ls` lists; if they work, correct the ports or --check in this "
     "command, and run it: `{command}`",
@@ -187,7 +164,6 @@ SERVICE_DOWN = FindingType(
 IMPORTED_SERVICE_DOWN = FindingType(
     "imported-service-down",
     "service",
-    BROKEN,
     "the imported service {service} has no ready backend that this host can use",
     remedy="check the backends in the exporting clusters ({clusters}), and the state of those clusters",
     fix_command="weave cluster ls",
@@ -195,14 +171,12 @@ IMPORTED_SERVICE_DOWN = FindingType(
 VIP_OWNERLESS = FindingType(
     "vip-ownerless",
     "vip",
-    BROKEN,
     "no host owns the VIP {address} ({reasons})",
     remedy="remove that cause, or choose another address",
 )
 RETURN_ROUTE_BYPASSES_WEAVE = FindingType(
     "return-route-bypasses-weave",
     "route",
-    BROKEN,
     "{backend} routes its replies to {client} via another interface than weave's, so the VIP's owner cannot "
     "translate them",
     remedy="remove the conflicting route in {backend}",
@@ -213,7 +187,6 @@ RETURN_ROUTE_BYPASSES_WEAVE = FindingType(
 RETURN_PATH_FULL = FindingType(
     "return-path-full",
     "router",
-    BROKEN,
     "the return path of external IPs is full (limit: {limit} connections), so new connections to this host's backends "
     "fail",
     remedy="run backends on more hosts, or add the service with --near",
@@ -221,7 +194,6 @@ RETURN_PATH_FULL = FindingType(
 EGRESS_IP_BYPASSED = FindingType(
     "egress-ip-bypassed",
     "egress",
-    BROKEN,
     "the egress IP {address} is not used: {host} SNATs the connections of {source} to {actual}",
     remedy="check for a firewall rule that overwrites the packet mark (weave needs the bit {mark:#x}), and for "
     "another SNAT rule",
@@ -230,7 +202,6 @@ EGRESS_IP_BYPASSED = FindingType(
 EGRESS_FAMILY_MISSING = FindingType(
     "egress-family-missing",
     "forward",
-    BROKEN,
     "{container} has only the egress IP {egress_ip}, so weave drops its IPv{version} packets to external addresses",
     remedy="add an IPv{version} egress IP for {container} with `weave egress add`",
     basis=Basis.INFERRED,
@@ -238,7 +209,6 @@ EGRESS_FAMILY_MISSING = FindingType(
 EGRESS_IP_NOT_ROUTED = FindingType(
     "egress-ip-not-routed",
     "egress",
-    WARNING,
     "the egress IP {egress_ip} is not used: {container} routes {address} via {device}, outside the weave network",
     remedy="unless that is intended, remove that route, or run `weave attach --default-route CONTAINER`",
     basis=Basis.INFERRED,
@@ -246,7 +216,6 @@ EGRESS_IP_NOT_ROUTED = FindingType(
 EGRESS_IP_NOT_SEEN = FindingType(
     "egress-ip-not-seen",
     "egress",
-    WARNING,
     "the egress IP {address} may not be used: the probes of {source} were answered, but not seen with that source "
     "on {owner}",
     remedy="check which source a server sees; if it is another, check for a firewall rule that overwrites the packet "
@@ -256,7 +225,6 @@ EGRESS_IP_NOT_SEEN = FindingType(
 VIP_WITHOUT_BACKENDS = FindingType(
     "vip-without-backends",
     "service",
-    WARNING,
     "the external IP {address} of {service} refuses connections, because no backend is healthy over IPv{version}",
     remedy="make the backends listen on IPv{version}, or remove that external IP",
 )

@@ -1,82 +1,70 @@
 """The codes for sites. No message has the value of a label, which may be a secret."""
 
 from weave.api.findings import FindingType
-from weave.api.severity import BROKEN, NOTE, WARNING
 
 SITE_LABEL_INVALID = FindingType(
     "site-label-invalid",
     "sites",
-    WARNING,
     "the proxies ignore container {container}: {error}",
     remedy="correct the labels, and create the container again",
 )
 SITE_NOT_ALLOWED = FindingType(
     "site-not-allowed",
     "sites",
-    WARNING,
     "the {name} of container {container} is ignored, because it {reason}",
     remedy="if you trust the container, run `weave sites allow {workload}`",
 )
 SITE_NAME_TAKEN = FindingType(
     "site-name-taken",
     "sites",
-    WARNING,
     "container {container} does not get {name}, which belongs to the project {owner}",
     remedy="use another name, or stop that project's containers and run `weave sites release {owner}`",
 )
 SITE_OBJECT_RENAMED = FindingType(
     "site-object-renamed",
     "sites",
-    NOTE,
     "the {name} belongs to the project {owner}, so that of container {container} has the suffix .{project}",
 )
 SITE_DEFINITIONS_DIFFER = FindingType(
     "site-definitions-differ",
     "sites",
-    WARNING,
     "the containers {container} and {other} define the {name} differently, and the labels of {other} apply",
     remedy="give both containers the same labels, or use another name",
 )
 SITE_REFERENCE_MISSING = FindingType(
     "site-reference-missing",
     "sites",
-    WARNING,
     "the {name} of container {container} uses the {reference}, which no container defines",
     remedy="start the container that defines it, or append its provider, as in NAME@file",
 )
 SITE_NO_SHARED_NETWORK = FindingType(
     "site-no-shared-network",
     "sites",
-    WARNING,
     "container {container} shares no weave network with a proxy",
     remedy="add the container to the proxy's network",
 )
 SITE_PROXY_MISSING = FindingType(
     "site-proxy-missing",
     "sites",
-    WARNING,
     "no container of the proxy {workload} runs in a weave network",
     remedy="start the proxy in a weave network, or run `weave sites proxy rm {workload}`",
 )
 SITE_PROXY_SILENT = FindingType(
     "site-proxy-silent",
     "sites",
-    WARNING,
     "the proxy {container} has never requested its configuration",
     remedy="start Traefik with --providers.http.endpoint={url}",
 )
 SITE_DOWN = FindingType(
     "site-down",
     "sites",
-    BROKEN,
     "no container serves {name}: {states}",
     remedy="start a healthy container, or fix the other findings",
 )
-SITE_BACKEND_DOWN = FindingType("site-backend-down", "sites", WARNING, "container {container} of {name} is {state}")
+SITE_BACKEND_DOWN = FindingType("site-backend-down", "sites", "container {container} of {name} is {state}")
 SITE_WITHOUT_PROXY = FindingType(
     "site-without-proxy",
     "sites",
-    BROKEN,
     "no running proxy serves {name}",
     remedy="start a proxy; Caddy serves only the label weave.site",
 )

@@ -12,6 +12,7 @@ from weave.api.codes import advised_router_option
 from weave.api.findings import Finding
 from weave.api.presence import HostState, state_of
 from weave.api.report import MODE_NONE, ConnectionReport, LinkReport, Report
+from weave.api.severity import is_broken, severity_of
 from weave.api.text.formatting import format_rtt
 from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_link_encrypted, link_rtt_and_loss
 from weave.api.text.ids import short_id
@@ -38,7 +39,7 @@ def render_page(report: Report, page_name: str | None, screen: Terminal) -> str:
 def _render_overview(report: Report, screen: Terminal) -> Iterable[str]:
     status = parse_status(report)
     findings = [finding for finding in merge_host_findings(mesh_findings(status)) if not finding.explained_by]
-    broken = sum(finding.is_broken for finding in findings)
+    broken = sum(is_broken(finding) for finding in findings)
     others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != report["Router"]["Name"]]
     reached = sum(peer["Reachable"] for peer in others)
     verdict = screen.colourise("ok", "ok")
@@ -86,11 +87,11 @@ def render_hosts_table(report: Report, screen: Terminal) -> list[str]:
 
 def finding_lines(finding: Finding, screen: Terminal) -> list[str]:
     """Return the wrapped lines of a finding, with its label in colour."""
-    label = LABELS[finding.severity]
+    label = LABELS[severity_of(finding)]
     first, *others = screen.wrap_paragraph(
         f"{label} {finding.subject}" + (f" on {finding.host}" if finding.host else "") + f": {finding.text}", "  "
     )
-    return [screen.colourise(label, _SEVERITY_COLOURS[finding.severity]) + first[len(label) :], *others]
+    return [screen.colourise(label, _SEVERITY_COLOURS[severity_of(finding)]) + first[len(label) :], *others]
 
 
 def _host_table_row(row: HostRow) -> Sequence[Value]:

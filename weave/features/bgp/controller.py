@@ -16,10 +16,9 @@ import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_network, join_host_port, mac_bytes
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.report import BgpReport
 from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.severity import Qualifier
 from weave.config.bgp import BgpPeerConfig
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError

@@ -11,9 +11,8 @@ from itertools import product
 from weave.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
 from weave.api import codes
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, ClusterReport, summarise_clusters
-from weave.api.findings import THIS_HOST, Finding
+from weave.api.findings import THIS_HOST, Finding, Qualifier
 from weave.api.report import EndpointReport
-from weave.api.severity import Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.clusters import Cluster
 from weave.features.clusters.state import ClusterState

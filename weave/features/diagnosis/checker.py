@@ -26,10 +26,9 @@ import trio
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.errors import NotFound
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
-from weave.api.severity import NOTE, Qualifier
 from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
@@ -80,7 +79,6 @@ from weave.features.diagnosis.path_check import (
     PathChecker,
     find_cluster_ip,
     flows_for_service_ports,
-    is_denied_by_policy,
     recently_used_flows,
 )
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
@@ -316,7 +314,7 @@ class NetworkChecker:
             return resolved
         if not is_external_name or find_source_per_ip_version(status, source)[0].is_host:
             raise NotFound(message)
-        errors = [cause for cause in resolved.causes if cause.is_broken]
+        errors = [cause for cause in resolved.causes if Qualifier.BLOCKS_PATH in cause.qualifiers]
         if "." not in destination and errors:  # more likely the mistyped name of a container
             raise NotFound(f"{message}. As a DNS name: {errors[0].cause}")
         return resolved
@@ -432,7 +430,7 @@ class NetworkChecker:
         if dst.kind is EndpointKind.EXTERNAL and (cluster_ip := find_cluster_ip(path)) is not None:
             dst = replace(dst, virtual_server=cluster_ip)
             return await self._check_path_to_address(src, dst, flow, is_fallback=is_fallback, is_thorough=is_thorough)
-        if is_fallback and not listening_flows and is_denied_by_policy(path.trace):
+        if is_fallback and not listening_flows and path.trace.policy_denials:
             return []  # no client uses the guessed port
         untested = [
             warning for warning in untested if warning.has_code(codes.OTHER_PORTS_ALLOWED) != is_path_working(path)
@@ -607,7 +605,7 @@ class NetworkChecker:
         remote_settings = {name: response.settings for name, response in responses.items()}
         all_settings = {**settings, **remote_settings}
         remote = [finding for response in responses.values() for finding in response.findings]
-        reported = [finding for finding in (*local, *remote) if finding.severity != "repaired"]  # of older routers
+        reported = [*local, *remote]
         failing = {*unresponsive, *unreachable_hosts(status), *_hosts_with_link_faults(reported)}
         findings = [
             *reported,
@@ -717,5 +715,9 @@ def _domain_mismatches(network: Sequence[Finding]) -> list[Finding]:
 
 
 def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[str]:
-    faults = [finding for finding in findings if finding.subject == LINK and finding.severity != NOTE]
+    faults = [
+        finding
+        for finding in findings
+        if finding.subject == LINK and not finding.has_code(codes.LINK_BEHIND_NAT, codes.LINK_NOT_DIRECT)
+    ]
     return {host for fault in faults for host in (fault.host, fault.other_host)}

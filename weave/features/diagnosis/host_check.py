@@ -46,6 +46,7 @@ from weave.features.diagnosis.gather.underlay import (
     read_tc_and_xfrm_state,
     resolve_gateway_macs,
 )
+from weave.features.diagnosis.judge.evidence import hosts_with_failed_links
 from weave.features.diagnosis.link_quality import LinkQualityMeter
 from weave.features.diagnosis.status import DnsStatus, RouterStatus
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
@@ -142,7 +143,7 @@ class HostChecker:
         )
         link_findings = list(link_quality_findings(host, measured))
         # The router's own finding about a lossy link confirms the loss, so that link does not count as alive.
-        lossy = {finding.other_host for finding in link_findings if finding.is_broken}
+        lossy = hosts_with_failed_links(link_findings)
         alive = [name for name, quality in measured.items() if quality.has_replies and name not in lossy]
         reported = [
             finding for finding in mesh_findings(status, alive) if is_initiator or finding.subject in LOCAL_SUBJECTS

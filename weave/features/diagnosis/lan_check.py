@@ -14,12 +14,19 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import BROKEN, Qualifier
+from weave.api.findings import Qualifier
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
+from weave.features.diagnosis.judge.external_clients import (
+    broken_return_route_steps,
+    find_blocking_steps,
+    infer_verdict_for_lan_client,
+    reassess_loss_before_owner,
+    unevaluated_policy_warnings,
+)
 from weave.features.diagnosis.judge.path_findings import untested_request_warnings
-from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace, is_denied_by_policy
+from weave.features.diagnosis.judge.path_verdict import HOST_STEPS
+from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.features.diagnosis.status import RouterStatus
@@ -32,7 +39,7 @@ from weave.features.diagnosis.trace.endpoints import (
     named_endpoint_at,
 )
 from weave.features.diagnosis.trace.path import TracedFlow
-from weave.features.diagnosis.trace.tracer import HOST_STEPS, Tracer
+from weave.features.diagnosis.trace.tracer import Tracer
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.system.concurrency import gather
@@ -45,7 +52,6 @@ BACKEND_STEPS = frozenset({"container", "admission", "policy", "firewall", "limi
 """The trace steps that apply to a backend, whichever host forwards the connection."""
 ROUTED_DROPS = (codes.FIREWALL_DROPS_ROUTED, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_NOTRACK)
 """The firewall rules that affect a connection only on the host at which it enters the weave network."""
-Blocks = Mapping[tuple[str, str], Finding]  # by host and step name
 
 
 class LanPathChecker:
@@ -147,8 +153,8 @@ class LanPathChecker:
             traced = await trace(
                 replace(flow, all_probes_succeeded=True)
             )  # policy first: a slow firewall must not hide a denial
-            warnings += unevaluated_policy_warnings(traced, flow, client.display_name)
-            if is_denied_by_policy(traced):
+            warnings += unevaluated_policy_warnings(traced, flow.display_name, client.display_name)
+            if traced.policy_denials:
                 verdict = codes.CLIENT_DENIED.finding(flow=flow.display_name, client=client.display_name)
             elif (blocked := find_blocking_steps(await trace(flow))) or not result.is_answered:
                 sender_blocks = find_blocking_steps(await trace(flow, sender))
@@ -252,60 +258,3 @@ class LanPathChecker:
             ):
                 return {**messages.encode_probe_results(probed[:1]), "f": probed[1].packed}
         return {}
-
-
-def broken_return_route_steps(steps: Sequence[Finding], backend: str, client: IPAddress) -> list[Finding]:
-    """Return a failed step if a backend that sees its clients' addresses does not route its replies through weave."""
-    if any(step.has_code(codes.ROUTE_OUTSIDE_WEAVE) for step in steps):
-        return [codes.RETURN_ROUTE_BYPASSES_WEAVE.finding(backend=backend, client=client)]
-    return [result for result in steps if (result.subject, result.severity) == ("route", BROKEN)]
-
-
-def find_blocking_steps(trace: TwoWayTrace) -> Blocks:
-    """Return the policy denials, firewall rules and routes that may block a packet."""
-    return {
-        # A rule that stops only the probes must not be hidden by a rule that may stop any source.
-        (direction.host, step.code if step.has_code(codes.FIREWALL_MATCHES_CLIENT) else step.subject): step
-        for direction in reversed(trace.directions)
-        for step in direction.steps
-        if (step.subject in (*HOST_STEPS, "route") and step.severity != "ok") or step.has_code(codes.POLICY_DENIES)
-        if not step.has_code(codes.FIREWALL_FILTERS_MAC)  # reported for every address, so it would hide other rules
-    }
-
-
-def infer_verdict_for_lan_client(
-    probes: ProbeResult, client: str, sender: str, client_blocks: Blocks, sender_blocks: Blocks
-) -> Finding:
-    """Return the verdict for a client: that of the sender's probes, unless something blocks only one of the two."""
-    only_client = sorted(
-        client_blocks.keys() - sender_blocks.keys(), key=lambda key: (client_blocks[key].severity != BROKEN, key)
-    )
-    if not probes.verdict.is_broken and only_client:
-        host, _ = only_client[0]
-        block = client_blocks[only_client[0]]
-        return codes.CLIENT_BLOCKED.finding(
-            flow=probes.flow_name, sender=sender, client=client, host=host, text=block.text
-        ).qualified_if(not block.is_broken, Qualifier.UNCONFIRMED)
-    if probes.verdict.is_broken and sender_blocks.keys() > client_blocks.keys():
-        host, _ = min(sender_blocks.keys() - client_blocks.keys())
-        return codes.ONLY_PROBES_BLOCKED.finding(flow=probes.flow_name, sender=sender, client=client, host=host)
-    return probes.verdict
-
-
-def reassess_loss_before_owner(probes: ProbeResult) -> Finding:
-    """Return the verdict for an external client, as a warning if the probes of a host never reached the VIP's owner.
-
-    A switch ACL, a private VLAN or a security group may separate the hosts, but admit that client.
-    """
-    is_lost = probes.verdict.has_code(codes.PROBES_LOST_ON_LAN) and not any(hop.probe_count for hop in probes.hops[1:])
-    return probes.verdict.qualified_if(is_lost, Qualifier.SENT_FROM_HOST)
-
-
-def unevaluated_policy_warnings(trace: TwoWayTrace, flow: TracedFlow, client: str) -> list[Finding]:
-    """Return a warning for each host that gave no policy verdict. Probes from another address cannot replace one."""
-    return [
-        codes.CLIENT_POLICY_NOT_EVALUATED.finding(flow=flow.display_name, client=client, peer=direction.host)
-        for direction in trace.directions
-        if not is_denied_by_policy(trace)
-        and any(step.subject in ("router", "policy") and step.severity != "ok" for step in direction.steps)
-    ]

@@ -20,9 +20,8 @@ import trio
 
 from weave.addresses import IPAddress, ip_address, is_address
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.flows import FlowReport
-from weave.api.severity import Qualifier
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
@@ -44,7 +43,13 @@ from weave.features.diagnosis.firewall.required_flows import client_specific_rul
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.host_check import add_upstream_firewall_cause
 from weave.features.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
-from weave.features.diagnosis.judge.path_verdict import FIREWALL_DENIALS, QUALITY, SILENT_UDP, is_path_working
+from weave.features.diagnosis.judge.path_verdict import (
+    FIREWALL_DENIALS,
+    QUALITY,
+    SILENT_UDP,
+    is_path_working,
+    list_faults,
+)
 from weave.features.diagnosis.judge.reassessment import reassess_indirect_probes, reassess_ping_findings
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
@@ -202,9 +207,9 @@ class PathChecker:
         traces: dict[str, TwoWayTrace] = {}
         for flow in failed or [replace(flows[0], all_probes_succeeded=is_healthy)]:
             traces[flow.display_name] = await trace(flow)
-            if not is_denied_by_policy(traces[flow.display_name]):
+            if not traces[flow.display_name].policy_denials:
                 break
-        display_name = min(traces, key=lambda display_name: is_denied_by_policy(traces[display_name]))
+        display_name = min(traces, key=lambda display_name: bool(traces[display_name].policy_denials))
         traced_first = sorted(path.probe_results, key=lambda probes: probes.flow_name != display_name)
         return replace(path, trace=traces[display_name], probe_results=traced_first)
 
@@ -231,16 +236,15 @@ class PathChecker:
         if allowed := [
             flow.display_name
             for flow, trace in zip(unprobed, traces, strict=True)
-            if not any(step.is_broken or step.subject == "router" for step in trace.all_steps())
+            if not (list_faults(trace.all_steps()) or any(step.subject == "router" for step in trace.all_steps()))
         ]:
             warnings.append(codes.OTHER_PORTS_ALLOWED.finding(destination=dst.display_name, flows=", ".join(allowed)))
         denials = [
             replace(step, host=direction.host).qualified(Qualifier.UNCONFIRMED)
             for trace in traces
             for direction in trace.directions
-            for step in direction.steps
-            if step.has_code(codes.POLICY_DENIES)
-            or (step.is_broken and step.has_code(*FIREWALL_DENIALS) and not dst.is_host)
+            for step in list_faults(direction.steps)
+            if step.has_code(codes.POLICY_DENIES) or (step.has_code(*FIREWALL_DENIALS) and not dst.is_host)
         ]
         return flows, [*warnings, *denials]
 
@@ -314,7 +318,7 @@ class PathChecker:
                 return [explain_send_error(src.display_name, flow.display_name, exc, self._reader.nsenter_prefix(src))]
             sent = await self.traffic_checker.reassess_lost_probes(src, dst, flow, sent)
             packets.append(sent)
-            if sent.verdict.is_broken and flow.port:  # such as the errors of failing reconcilers
+            if sent.has_failed and flow.port:  # such as the errors of failing reconcilers
                 steps += [warning.qualified(Qualifier.UNCONFIRMED) for warning in status.warnings]
             if sent.is_answered or sent.verdict.has_code(*SILENT_UDP):
                 steps += await self.traffic_checker.check_path(status, src, dst, flow)
@@ -495,11 +499,6 @@ async def _find_tcp_blocked_dns_servers(servers: Sequence[str], name: str, versi
 def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TwoWayTrace:
     """Return a trace that has no steps yet. `host` sends the probes."""
     return TwoWayTrace(src, dst, [OneWayTrace(src.peer, host)])
-
-
-def is_denied_by_policy(trace: TwoWayTrace) -> bool:
-    """Return whether network policy denies the traced packet."""
-    return any(step.has_code(codes.POLICY_DENIES) for step in trace.all_steps())
 
 
 def _port_not_forwarded_steps(dst: TraceEndpoint, flow: TracedFlow) -> list[Finding]:

@@ -11,8 +11,7 @@ import trio
 from weave.addresses import IPAddress, ip_network, is_address
 from weave.api import codes
 from weave.api.check import PACKETS, HopKind
-from weave.api.findings import Finding
-from weave.api.severity import OK, Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import RpcChannel
@@ -153,7 +152,7 @@ class ContainerProber:
         if result.answered_count and not dst.is_service and not result.is_answered_by_http_proxy:
             dnat = await self._detect_third_party_dnat(status, src, dst, flow, sent)
             if dnat is not None:  # a target that accepts the connections may be a working proxy
-                is_failing = result.verdict.is_broken and flow.is_explicit_port
+                is_failing = result.has_failed and flow.is_explicit_port
                 failure = replace(dnat, evidence=result.verdict.cause).qualified(Qualifier.BLOCKS_PATH)
                 result = replace(result, verdict=failure if is_failing else dnat)
         if not result.answered_count and not dst.is_service:
@@ -237,7 +236,7 @@ class ContainerProber:
             if entry is not None and entry.server_address == dst.address:
                 is_host_address = kernel.find_route(entry.snat_address).device == "lo"
                 return explain_loss_by_snat(probes, src, entry.snat_address, is_host_address=is_host_address)
-        if verdict.is_broken and not src.is_host and dst.overlay_endpoint and dst.address in (src.subnet or ()):
+        if probes.has_failed and not src.is_host and dst.overlay_endpoint and dst.address in (src.subnet or ()):
             entry = _find_conntrack_entry(sent.outcomes)
             if entry is not None and entry.server_address == dst.address and entry.snat_address != entry.client_address:
                 return codes.SNAT_BETWEEN_CONTAINERS.finding(
@@ -425,7 +424,7 @@ class ContainerProber:
                 probe_large_segments, route.source, dst.address, flow.port, size, LAN_PROBE
             )
             fault = _segment_test_finding(test, flow, (host, dst.display_name), size)
-            if fault and (fault.is_broken or packets.verdict.severity == OK):
+            if fault and (test is SegmentTest.LOST or packets.has_passed):
                 packets = replace(packets, verdict=fault)
         return packets, route.source
 

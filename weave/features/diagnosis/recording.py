@@ -1,8 +1,7 @@
 """Convert the observations of a check to JSON and back, for support bundles and replays. No I/O.
 
 The JSON mirrors the dataclasses. Fields that have their default are omitted and unknown keys are ignored, so a
-recording stays readable when a field is added or removed. A finding is stored without its severity, unless a router
-has reported another severity than the finding's type declares.
+recording stays readable when a field is added or removed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,17 +10,13 @@ from enum import Enum
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from types import NoneType, UnionType
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 from weave.addresses import IPAddress, ip_address
-from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import WARNING, Severity
 from weave.errors import LocalError
 from weave.features.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations
 
 _KINDS: Mapping[str, type[Observations]] = {"connection": ConnectionObservations, "network": NetworkObservations}
-_DECLARED = "declared_severity"
 
 
 def observations_to_json(observations: Observations) -> dict[str, object]:
@@ -57,19 +52,11 @@ def _encode(value: Any) -> Any:
 
 
 def _encode_dataclass(value: Any) -> dict[str, Any]:
-    document = {
+    return {
         field.name: _encode(getattr(value, field.name))
         for field in fields(value)
         if getattr(value, field.name) != field.default
     }
-    if isinstance(value, Finding) and value.declared_severity == _declared_by_type(value.code):
-        del document[_DECLARED]
-    return document
-
-
-def _declared_by_type(code: str) -> Severity:
-    finding_type = codes.finding_types_by_code().get(code)
-    return WARNING if finding_type is None else finding_type.severity
 
 
 def _decode(hint: Any, value: Any) -> Any:
@@ -78,8 +65,6 @@ def _decode(hint: Any, value: Any) -> Any:
         return ip_address(_decode(str, value))
     if origin is UnionType and NoneType in arguments:
         return None if value is None else _decode(arguments[0], value)
-    if origin is Literal:
-        return arguments[arguments.index(value)]
     if origin is not None:
         return _decode_collection(origin, arguments, _decode(list, value))
     if is_dataclass(hint):
@@ -102,8 +87,6 @@ def _decode_collection(origin: type, arguments: tuple[Any, ...], entries: list[A
 
 
 def _decode_dataclass(kind: Any, document: Mapping[str, Any]) -> Any:
-    if kind is Finding:
-        document = {_DECLARED: _declared_by_type(document["code"]), **document}
     hints = _field_types(kind)
     return kind(**{name: _decode(hints[name], value) for name, value in document.items() if name in hints})
 

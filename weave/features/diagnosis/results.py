@@ -16,7 +16,7 @@ from weave.api.check import (
     finding_to_json,
 )
 from weave.api.findings import Finding
-from weave.api.severity import OK, deciding_rule
+from weave.api.severity import OK, deciding_rule, is_broken, severity_of
 from weave.api.trace import DIRECTIONS, TraceReport, step_to_json
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 
@@ -79,9 +79,19 @@ class ProbeResult:
         return self.flow_name.partition("/")[0]
 
     @property
+    def has_passed(self) -> bool:
+        """Return whether the probes passed. Probes that neither passed nor failed are inconclusive."""
+        return severity_of(self.verdict) == OK
+
+    @property
+    def has_failed(self) -> bool:
+        """Return whether the probes failed."""
+        return is_broken(self.verdict)
+
+    @property
     def is_answered(self) -> bool:
         """Return whether the probes were answered and passed. SCTP is probed only with ICMP, so it never counts."""
-        return bool(self.answered_count) and self.verdict.severity == OK and self.protocol != "sctp"
+        return bool(self.answered_count) and self.has_passed and self.protocol != "sctp"
 
     @property
     def is_answered_by_http_proxy(self) -> bool:
@@ -109,6 +119,11 @@ class TwoWayTrace:
     def all_steps(self) -> Iterator[Finding]:
         """Yield the steps of all directions."""
         return (step for direction in self.directions for step in direction.steps)
+
+    @property
+    def policy_denials(self) -> list[Finding]:
+        """Return the steps in which network policy denies the traced packet."""
+        return [step for step in self.all_steps() if step.has_code(codes.POLICY_DENIES)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +153,7 @@ class CheckResult:
     @property
     def errors(self) -> list[Finding]:
         """Return the findings with the severity `broken`."""
-        return [finding for finding in self.findings if finding.is_broken]
+        return [finding for finding in self.findings if is_broken(finding)]
 
 
 def trace_to_json(trace: TwoWayTrace) -> TraceReport:
@@ -166,7 +181,7 @@ def check_result_to_json(result: CheckResult) -> CheckReport:
 
 
 def _judged_finding_to_json(finding: Finding) -> FindingReport:
-    rule = deciding_rule(finding.qualifiers)
+    rule = deciding_rule(finding)
     return {
         **finding_to_json(finding),
         "Basis": codes.basis_of(finding),
@@ -176,7 +191,7 @@ def _judged_finding_to_json(finding: Finding) -> FindingReport:
 
 
 def _verdict_to_json(result: CheckResult) -> VerdictReport:
-    severities = [finding.severity for finding in result.findings if not finding.explained_by]
+    severities = [severity_of(finding) for finding in result.findings if not finding.explained_by]
     verdict = build_verdict(severities, result.checked_hosts, result.unresponsive_hosts, result.summary)
     if result.errors and result.path_results:
         verdict["Text"] = result.summary if result.has_failed_path else f"{result.summary}, with {verdict['Text']}"

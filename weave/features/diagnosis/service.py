@@ -136,13 +136,12 @@ class DiagnosisService:
     ) -> CheckReport:
         """Check all hosts, or the path between two endpoints. With `record`, include the observations."""
         observations = await self._observe(source, destination, port, repair=repair)
-        result = judge(observations)
+        report = check_result_to_json(judge(observations))
         # The codes of newer routers must not add labels without a limit.
         known = {*codes.finding_types_by_code(), *codes.RETIRED_CODES}
         self._finding_counts.update(
-            (finding.code if finding.code in known else UNCLASSIFIED, finding.severity) for finding in result.findings
+            (row["Code"] if row["Code"] in known else UNCLASSIFIED, row["State"]) for row in report["Findings"]
         )
-        report = check_result_to_json(result)
         return {**report, "Observations": observations_to_json(observations)} if record else report
 
     def metrics(self) -> list[Sample]:

@@ -109,7 +109,7 @@ class TrafficChecker:
 
         Only a new connection counts: established connections survive most faults.
         """
-        if flow.protocol != "tcp" or probes.answered_count or not probes.verdict.is_broken:
+        if flow.protocol != "tcp" or probes.answered_count or not probes.has_failed:
             return probes
         if probes.verdict.has_code(codes.HANDSHAKE_INCOMPLETE):  # other connections would open and stall too
             return probes

@@ -15,6 +15,7 @@ from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.judge.addresses import address_findings
 from weave.features.diagnosis.judge.check_result import build_check_result
+from weave.features.diagnosis.judge.path_verdict import list_faults
 from weave.features.diagnosis.observations import AddressObservations
 from weave.features.diagnosis.results import PathCheckResult
 from weave.features.diagnosis.status import RouterStatus
@@ -53,7 +54,7 @@ async def probe_vips_and_egress_ips(
         probed = await probe_once(*job)
         if isinstance(probed, Finding) or not src.is_host:
             return probed
-        if not any(finding.is_broken for finding in address_findings(probed)):
+        if not list_faults(address_findings(probed)):
             return probed
         return replace(probed, served_clients=await _find_served_clients(status, dst, check))
 

@@ -20,11 +20,10 @@ from weave.api import codes
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ANY, ServiceReport, ServiceSpec, duplicate_service_warnings
-from weave.api.severity import Qualifier
 from weave.api.text.ids import short_id
 from weave.config.settings import Settings
 from weave.controllers.component import Component

@@ -5,10 +5,9 @@ from collections.abc import Collection, Iterable, Iterator
 
 from weave.addresses import IPAddress, ip_address, ip_interface
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.report import EndpointReport
 from weave.api.services import BackendReport, ServiceReport, parse_port, parse_selector_labels, service_add_command
-from weave.api.severity import Qualifier
 from weave.api.text.hosts import EXPOSE
 from weave.api.virtual_servers import VirtualServer
 from weave.features.services.port_conflicts import PortConflict

@@ -19,7 +19,6 @@ from weave.api.check import finding_to_json
 from weave.api.errors import Conflict, NotFound
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import ServiceReport
-from weave.api.severity import NOTE
 from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
 from weave.controllers.component import Component
 from weave.controllers.replicated import COMPACT_INTERVAL_S
@@ -105,7 +104,7 @@ class SiteController:
             report_rows=lambda: {"Sites": self.view().sites.rows},
             warnings=self._list_warnings,
             check_only_findings=lambda: [
-                finding for finding in self._list_local_findings() if finding.severity == NOTE
+                finding for finding in self._list_local_findings() if finding.has_code(codes.SITE_OBJECT_RENAMED)
             ],
         )
         return (component,)
@@ -305,7 +304,7 @@ class SiteController:
         dns_errors = [] if self._lan_dns is None else self._lan_dns.problems
         return [
             *self._list_proxy_findings(),
-            *(finding for finding in self._list_local_findings() if finding.severity != NOTE),
+            *(finding for finding in self._list_local_findings() if not finding.has_code(codes.SITE_OBJECT_RENAMED)),
             *(codes.DNS_NOT_LISTENING.finding(message=message) for message in dns_errors),
         ]
 

@@ -14,6 +14,7 @@ from trio.testing import MockClock
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from weave.addresses import IPAddress
+from weave.api.severity import is_broken
 from weave.config.bgp import BgpPeerConfig
 from weave.errors import EnvironmentFailure
 from weave.features.bgp.anycast import ADVERTISED, AnycastAddressTracker, ConntrackExchange
@@ -358,4 +359,4 @@ async def test_a_failed_session_is_an_error_only_without_another_session(
         speaker._neighbours = [*speaker._neighbours, *other._neighbours]
     speaker._neighbours[0].state_changed_at -= WARNING_DELAY_S
     [finding] = speaker._warnings()
-    assert finding.is_broken != has_other_session
+    assert is_broken(finding) != has_other_session

@@ -17,6 +17,7 @@ from tests.unit.controllers.presence.fakes import FakeProber
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
 from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
+from weave.api.severity import severity_of
 from weave.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION
 from weave.config.settings import parse_settings
 from weave.controllers.component import ComponentRegistry
@@ -275,7 +276,9 @@ async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster
     )
 
     def findings() -> list[str]:
-        return [item.severity for item in e1.clusters.component.check_only_findings() if "--cluster-peer" in item.cause]
+        return [
+            severity_of(item) for item in e1.clusters.component.check_only_findings() if "--cluster-peer" in item.cause
+        ]
 
     async with started(e1, e2):
         e1.mesh.connect([address_of(e2.mesh)])

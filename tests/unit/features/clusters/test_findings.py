@@ -8,6 +8,7 @@ import pytest
 from tests.unit.api.fake import report
 from weave.api import codes
 from weave.api.findings import Finding
+from weave.api.severity import severity_of
 from weave.controllers.lww import VersionedValue
 from weave.features.clusters.findings import ClusterHealth, explain_isolated_client_subnet
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster
@@ -28,12 +29,12 @@ def healthy() -> ClusterHealth:
 
 
 def faults(health: ClusterHealth) -> list[tuple[str, str]]:
-    return [(item.severity, item.cause) for item in health.findings() if item.severity != "note"]
+    return [(severity_of(item), item.cause) for item in health.findings() if severity_of(item) != "note"]
 
 
 def test_a_note_lists_the_working_clusters() -> None:
     [note] = healthy().findings()
-    assert (note.severity, note.cause) == ("note", "west (local), east (connected)")
+    assert (severity_of(note), note.cause) == ("note", "west (local), east (connected)")
 
 
 def test_a_cluster_that_has_joined_no_other_cluster_has_no_finding() -> None:
@@ -87,9 +88,7 @@ def test_the_command_for_an_unreachable_cluster_changes_nothing() -> None:
         (
             replace(
                 healthy(),
-                route_conflicts={
-                    EAST.ranges[0]: Finding("cluster-unrouted", "broken", "router", "no route", "move it")
-                },
+                route_conflicts={EAST.ranges[0]: Finding("cluster-unrouted", "router", "no route", "move it")},
             ),
             "10.40.0.1",
             E1,

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from weave.api.check import CheckReport, PathCheckReport
 from weave.api.findings import UNCLASSIFIED, Finding
-from weave.api.severity import Severity
+from weave.api.severity import Severity, as_reported
 from weave.features.diagnosis.results import CheckResult, check_result_to_json
 
 
@@ -21,7 +21,7 @@ def finding(
     safe: bool = False,
     code: str = UNCLASSIFIED,
 ) -> Finding:
-    return Finding(code, severity, subject, cause, remedy, command, seen, host, other, safe)
+    return as_reported(Finding(code, subject, cause, remedy, command, seen, host, other, safe), severity)
 
 
 def step(subject: str, severity: Severity, *texts: str, seen: str = "", code: str = UNCLASSIFIED) -> Finding:

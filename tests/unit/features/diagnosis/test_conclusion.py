@@ -13,8 +13,8 @@ from tests.unit.features.diagnosis.builders import step
 from weave.addresses import ip_address
 from weave.api import codes
 from weave.api.check import HopKind
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
+from weave.api.severity import is_broken, severity_of
 from weave.api.text.check import format_probe_results
 from weave.api.virtual_servers import VirtualServer
 from weave.features.diagnosis.facts import GatewayArpReplies
@@ -22,6 +22,7 @@ from weave.features.diagnosis.findings.packets import SIZE, explain_partial_exte
 from weave.features.diagnosis.findings.underlay import add_gateway_fault
 from weave.features.diagnosis.judge.addresses import DROPS_INSIDE_WEAVE, first_unintended_path_fault
 from weave.features.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
+from weave.features.diagnosis.judge.external_clients import reassess_loss_before_owner, unevaluated_policy_warnings
 from weave.features.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
 from weave.features.diagnosis.judge.path_verdict import are_only_refused
 from weave.features.diagnosis.judge.reassessment import (
@@ -31,7 +32,6 @@ from weave.features.diagnosis.judge.reassessment import (
     reassess_indirect_probes,
     reassess_ping_findings,
 )
-from weave.features.diagnosis.lan_check import reassess_loss_before_owner, unevaluated_policy_warnings
 from weave.features.diagnosis.results import (
     HTTP_PROXY_PORT,
     CapturePoint,
@@ -45,7 +45,6 @@ from weave.features.diagnosis.results import (
 )
 from weave.features.diagnosis.status import Endpoint
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
-from weave.features.diagnosis.trace.path import TracedFlow
 
 C1 = TraceEndpoint("c1", ip_address("10.32.0.9"), Endpoint("c0ffee", "ethwe", "", (), ME, "h1", True, {}))
 C3 = TraceEndpoint("c3", ip_address("10.40.0.1"), Endpoint("beef", "eth0", "", (), YOU, "h2", False, {}))
@@ -87,7 +86,9 @@ def verdict_of(result: CheckResult) -> tuple[str, str]:
 
 def outcome(checked: PathCheckResult) -> tuple[str, str, list[Any]]:
     result = build_check_result([checked])
-    return *verdict_of(result), [(finding.severity, finding.subject, finding.evidence) for finding in result.findings]
+    return *verdict_of(result), [
+        (severity_of(finding), finding.subject, finding.evidence) for finding in result.findings
+    ]
 
 
 def shown_probes(checked: PathCheckResult) -> list[str]:
@@ -137,7 +138,7 @@ def test_only_denials_by_policy_can_be_tolerated() -> None:
 
 def test_an_answered_probe_is_not_ok_for_an_external_client_whose_policy_was_not_evaluated() -> None:
     def state(cause: Finding | None) -> str:
-        warnings = unevaluated_policy_warnings(path(cause=cause).trace, TracedFlow("tcp", 5432), "203.0.113.7")
+        warnings = unevaluated_policy_warnings(path(cause=cause).trace, "tcp/5432", "203.0.113.7")
         return outcome(path(OPEN, names=tuple(warnings)))[0]
 
     unresponsive = (step("router", "doubt", "no response"), step("policy", "broken", "weave-npc is not running"))
@@ -171,7 +172,7 @@ def test_a_loss_behind_an_egress_ip_names_that_address() -> None:
 def test_the_probe_of_a_vip_reports_faults_but_no_denials() -> None:
     unresponsive = path(SHUT, cause=step("router", "doubt", "the router of h2 does not respond"))
     assert [
-        [item.severity for item in first_unintended_path_fault(build_check_result(paths), "the VIP")]
+        [severity_of(item) for item in first_unintended_path_fault(build_check_result(paths), "the VIP")]
         for paths in ([path(SHUT, cause=DENIAL)], [path(SHUT, cause=DENIAL), path(SHUT, cause=DROP)], [unresponsive])
     ] == [[], ["broken"], ["doubt"]]
 
@@ -311,7 +312,7 @@ def test_lost_large_pings_are_a_fault_unless_tcp_refutes_them(
         destination=C3 if peer else replace(C3, overlay_endpoint=None),
     )
     report = build_check_result([replace(checked, dns_and_quality_findings=reassess_ping_findings(checked))])
-    assert [(finding.code, finding.severity) for finding in report.findings] == expected
+    assert [(finding.code, severity_of(finding)) for finding in report.findings] == expected
 
 
 @pytest.mark.parametrize(("size", "expected"), [(LARGE_PASS, ["large-replies-fragmented"]), (CLAMPED, [])])
@@ -326,7 +327,7 @@ def test_a_stuck_accept_queue_is_the_cause_of_unanswered_probes() -> None:
     stuck = codes.SERVER_NOT_ACCEPTING.finding(port=5432, container="c3", waiting=6).qualified(Qualifier.DEGRADED)
     unanswered = replace(SHUT, verdict=replace(SHUT.verdict, code=codes.PROBES_UNANSWERED.code))
     findings = build_check_result([path(unanswered, cause=stuck)]).findings
-    assert [(finding.code, finding.severity) for finding in findings] == [("server-not-accepting", "broken")]
+    assert [(finding.code, severity_of(finding)) for finding in findings] == [("server-not-accepting", "broken")]
     assert build_check_result([path(SHUT, cause=stuck)]).errors[0].subject == "packets"
 
 
@@ -348,7 +349,7 @@ def test_a_tripped_connection_limit_is_no_fault_and_hides_none() -> None:
 
 def codes_of(*paths: PathCheckResult) -> list[tuple[str, str]]:
     compared = [replace(checked, dns_and_quality_findings=reassess_ping_findings(checked)) for checked in paths]
-    return [(finding.code, finding.severity) for finding in build_check_result(compared).findings]
+    return [(finding.code, severity_of(finding)) for finding in build_check_result(compared).findings]
 
 
 NO_LISTENER = codes.LISTENER_MISSING.finding(flow="tcp/5432", container="c3", open_ports="")
@@ -424,7 +425,7 @@ def test_a_silent_external_server_is_broken_only_at_a_known_port(services: tuple
     lost = replace(SHUT, verdict=step("packets", "broken", "no reply", code="probes-lost-outside"))
     result = build_check_result([path(lost, services=services, destination=EXTERNAL)])
     assert verdict_of(reassess_check_without_port(result))[0] == state
-    assert [fault.severity for fault in first_unintended_path_fault(result, "the egress IP")] == ["doubt"]
+    assert [severity_of(fault) for fault in first_unintended_path_fault(result, "the egress IP")] == ["doubt"]
 
 
 @pytest.mark.parametrize(
@@ -434,7 +435,7 @@ def test_a_silent_external_server_is_broken_only_at_a_known_port(services: tuple
 def test_probes_to_the_gateway_are_an_error_only_if_dropped_inside_weave(code: str) -> None:
     lost = replace(SHUT, verdict=step(codes.finding_types_by_code()[code].subject, "broken", "", code=code))
     faults = first_unintended_path_fault(build_check_result([path(lost, destination=EXTERNAL)]), "the egress IP")
-    assert not any(fault.is_broken for fault in faults) or lost.verdict.has_code(*DROPS_INSIDE_WEAVE)
+    assert not any(is_broken(fault) for fault in faults) or lost.verdict.has_code(*DROPS_INSIDE_WEAVE)
 
 
 def test_a_router_that_sends_no_probes_leaves_the_path_untested() -> None:
@@ -461,13 +462,17 @@ def test_probes_that_never_arrive_at_the_owner_prove_nothing_about_a_vip(arrived
     lost = replace(
         sent("tcp/5432", 0, arrived=arrived), verdict=step("packets", "broken", "", code="probes-lost-on-lan")
     )
-    assert [fault.severity for fault in first_unintended_path_fault(build_check_result([path(lost)]), "")] == [severity]
-    assert reassess_loss_before_owner(lost).severity == severity
+    assert [severity_of(fault) for fault in first_unintended_path_fault(build_check_result([path(lost)]), "")] == [
+        severity
+    ]
+    assert severity_of(reassess_loss_before_owner(lost)) == severity
 
 
 def test_a_vip_that_loses_one_probe_is_not_ok() -> None:
     lossy = replace(OPEN, answered_count=2, verdict=step("packets", "doubt", "", code="probes-partly-lost"))
-    assert [fault.severity for fault in first_unintended_path_fault(build_check_result([path(lossy)]), "")] == ["doubt"]
+    assert [severity_of(fault) for fault in first_unintended_path_fault(build_check_result([path(lossy)]), "")] == [
+        "doubt"
+    ]
 
 
 def test_a_destination_above_a_limit_is_only_partly_tested() -> None:
@@ -600,7 +605,7 @@ def test_connections_that_need_the_long_timeout_are_not_ok() -> None:
 @pytest.mark.parametrize(("services", "severity"), [((), "doubt"), (("tcp/80",), "broken")])
 def test_a_guessed_port_that_is_closed_does_not_confirm_lost_pings(services: tuple[str, ...], severity: str) -> None:
     checked = path(sent("tcp/80", 0), sent("icmp", 3), names=(LARGE_PINGS,), services=services, destination=EXTERNAL)
-    assert [finding.severity for finding in reassess_ping_findings(checked)] == [severity]
+    assert [severity_of(finding) for finding in reassess_ping_findings(checked)] == [severity]
 
 
 @pytest.mark.parametrize(("has_link_changed", "state"), [(True, "ok"), (False, "doubt")])
@@ -643,7 +648,11 @@ def test_a_faulty_gateway_is_named(mac_count: int, is_unresolved: bool, is_named
     loss = failed("tcp/80", "probes-lost-outside").verdict
     macs = ("02:00:00:00:00:01", "02:00:00:00:00:02")[:mac_count]
     finding = add_gateway_fault(loss, GatewayArpReplies(ip_address("192.0.2.254"), macs, is_unresolved))
-    assert (finding.code, finding.severity, "192.0.2.254" in finding.cause) == (loss.code, loss.severity, is_named)
+    assert (finding.code, severity_of(finding), "192.0.2.254" in finding.cause) == (
+        loss.code,
+        severity_of(loss),
+        is_named,
+    )
 
 
 def test_a_bgp_outage_is_reported_if_the_lan_was_not_tested() -> None:

@@ -6,6 +6,7 @@ from ipaddress import ip_address, ip_interface
 import pytest
 
 from tests.unit.api.fake import report
+from weave.api.severity import is_broken, severity_of
 from weave.features.diagnosis.facts import ContainerFacts, InterfaceState, ListeningSocket, SpoofedSource
 from weave.features.diagnosis.findings.containers import (
     container_findings,
@@ -26,7 +27,7 @@ ENTER = "nsenter --net=/run/netns/web"
 def found(facts: ContainerFacts, *, is_guarded: bool = True) -> list[tuple[str, str, str]]:
     owners = {"10.32.0.7": "db on h2"}
     return [
-        (item.severity, item.cause, item.fix_command)
+        (severity_of(item), item.cause, item.fix_command)
         for item in container_findings("h1", [facts], owners, mtu=1450, is_guarded=is_guarded)
     ]
 
@@ -106,7 +107,7 @@ def test_a_misconfigured_container_is_reported(facts: ContainerFacts, state: str
 
 def test_without_probes_only_a_dead_interface_is_an_error() -> None:
     findings = container_findings("h1", [case[0] for case in CASES], {}, mtu=1450, is_guarded=True)
-    errors = [finding.code for finding in downgrade_unprobed_errors(findings) if finding.is_broken]
+    errors = [finding.code for finding in downgrade_unprobed_errors(findings) if is_broken(finding)]
     assert errors == ["interface-down", "mac-changed"]
 
 
@@ -117,7 +118,7 @@ def test_without_the_source_guard_any_address_is_allowed() -> None:
 def test_the_source_address_must_be_assigned_to_the_container() -> None:
     conflicting = inside("10.32.0.8/32")
     [found] = container_findings("h1", [conflicting], {}, mtu=1450, is_guarded=True, source=ip_address("10.32.0.8"))
-    assert (found.severity, found.fix_command) == ("broken", "weave attach 10.32.0.8/12 c0ffee")
+    assert (severity_of(found), found.fix_command) == ("broken", "weave attach 10.32.0.8/12 c0ffee")
 
 
 def frame(mac: str, kind: int, header: bytes) -> bytes:

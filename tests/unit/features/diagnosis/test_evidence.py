@@ -10,8 +10,8 @@ import trio
 
 from tests.unit.api.fake import report
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
+from weave.api.severity import severity_of
 from weave.api.virtual_servers import VirtualServer
 from weave.features.diagnosis import host_check
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
@@ -37,7 +37,7 @@ def severity(*findings: Finding, status: RouterStatus = STATUS, servers: Sequenc
     """Return the severity of the first finding."""
     evaluated = downgrade_unconfirmed_errors(findings, observe_usage(status, servers), ["h1", "h2"])
     assert [finding.code for finding in evaluated] == [finding.code for finding in findings]
-    return evaluated[0].severity
+    return severity_of(evaluated[0])
 
 
 def dead_link(host: str, peer: str) -> Finding:
@@ -100,7 +100,7 @@ def test_a_host_whose_command_times_out_is_reported_as_not_tested() -> None:
         patch("weave.features.diagnosis.link_quality.LinkQualityMeter.measure", AsyncMock(return_value=(STATUS, {}))),
     ):
         findings = trio.run(lambda: checker.check_host(replace(STATUS, dns=None), is_initiator=False))
-    assert [(finding.code, finding.severity, finding.host) for finding in findings] == [
+    assert [(finding.code, severity_of(finding), finding.host) for finding in findings] == [
         ("host-check-timed-out", "doubt", "h1")
     ]
     assert "`nft` did not finish" in findings[0].cause

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from weave.api.severity import is_broken, severity_of
 from weave.features.diagnosis.firewall.evaluator import (
     FirewallDrop,
     HookPoint,
@@ -208,7 +209,7 @@ UFW_LIMIT = """*filter
 )
 def test_a_limit_on_new_connections_is_only_a_warning(rules: FirewallRuleset) -> None:
     findings = firewall_findings(rules, [RequiredFlow(SSH, (INPUT,), "SSH")])
-    assert [(finding.code, finding.severity) for finding in findings] == [("connection-limit", "doubt")]
+    assert [(finding.code, severity_of(finding)) for finding in findings] == [("connection-limit", "doubt")]
 
 
 @pytest.mark.parametrize(
@@ -335,11 +336,11 @@ def test_the_listener_of_a_queue_may_drop_only_the_probes(bound: frozenset[int],
     assert bool(find_client_specific_rule(replace(rules, bound_queues=bound), VXLAN, [INPUT])) == is_specific
 
 
-@pytest.mark.parametrize(("earlier", "is_broken"), [(port(8080, "tcp"), False), (arriving("lo"), True)])
-def test_an_allow_list_of_destinations_may_spare_the_traffic_of_an_egress_ip(earlier: Any, is_broken: bool) -> None:
+@pytest.mark.parametrize(("earlier", "breaks"), [(port(8080, "tcp"), False), (arriving("lo"), True)])
+def test_an_allow_list_of_destinations_may_spare_the_traffic_of_an_egress_ip(earlier: Any, breaks: bool) -> None:
     flow = RequiredFlow(VXLAN, (INPUT,), "a sample", second_sample=VXLAN, egress_subnet=ip_network("10.32.0.0/12"))
     findings = firewall_findings(table([earlier, ACCEPT], [DROP]), [flow])
-    assert [finding.is_broken for finding in findings] == [is_broken]
+    assert [is_broken(finding) for finding in findings] == [breaks]
 
 
 SYN = replace(VXLAN, protocol="tcp", server_port=80)

@@ -10,6 +10,7 @@ import pytest
 from tests.unit.api.fake import report
 from weave.addresses import ip_interface
 from weave.api.report import VXLAN_FAILED
+from weave.api.severity import is_broken, severity_of
 from weave.features.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
 from weave.features.diagnosis.findings.host import host_findings, idle_timeout_findings, peer_nicknames_by_underlay_ip
 from weave.features.diagnosis.findings.offline import (
@@ -48,7 +49,7 @@ FINE = HostFacts(
 
 def found(facts: HostFacts) -> list[str]:
     return [
-        f"{item.severity} {item.subject}: {item.text}"
+        f"{severity_of(item)} {item.subject}: {item.text}"
         for item in host_findings(parse_status(report()), facts, vxlan_port=6784, is_gateway=True)
     ]
 
@@ -260,7 +261,8 @@ def test_a_route_through_a_vpn_is_an_error_only_if_the_link_fails() -> None:
         seen["Links"][0]["Reason"] = reason
         facts = replace(FINE, routes_by_destination={H2: RouteLookup("tun0", connected_subnet_device="eth0")})
         return [
-            finding.severity for finding in host_findings(parse_status(seen), facts, vxlan_port=6784, is_gateway=True)
+            severity_of(finding)
+            for finding in host_findings(parse_status(seen), facts, vxlan_port=6784, is_gateway=True)
         ]
 
     assert (severities(""), severities(VXLAN_FAILED)) == (["note"], ["broken"])
@@ -282,7 +284,7 @@ def test_a_stateful_firewall_passes_a_sleeve_that_this_host_has_opened(rtt_ms: f
 
 @pytest.mark.parametrize(("timeout_s", "severities"), [(10, ["doubt"]), (120, ["doubt"]), (600, []), (0, [])])
 def test_a_short_conntrack_timeout_is_a_warning(timeout_s: int, severities: list[str]) -> None:
-    assert [finding.severity for finding in idle_timeout_findings(timeout_s, "h1")] == severities
+    assert [severity_of(finding) for finding in idle_timeout_findings(timeout_s, "h1")] == severities
 
 
 def test_a_stopped_sleeve_is_an_error_if_a_link_uses_it() -> None:
@@ -290,7 +292,7 @@ def test_a_stopped_sleeve_is_an_error_if_a_link_uses_it() -> None:
     seen["Links"][0]["Mode"] = "sleeve"
     facts = replace(FINE, sleeve_process=ProcessFacts(8, "T"))
     [stopped] = host_findings(parse_status(seen), facts, vxlan_port=6784, is_gateway=True)
-    assert stopped.is_broken
+    assert is_broken(stopped)
 
 
 @pytest.mark.parametrize(
@@ -303,7 +305,7 @@ def test_a_dropped_subnet_is_an_error_only_if_a_local_container_depends_on_it(ci
     seen["Bridge"]["Addresses"] = ["fd00::1/64"]
     seen["Endpoints"] = [{**seen["Endpoints"][1], "Addresses": cidrs}] if cidrs else []
     [drop] = host_findings(parse_status(seen), dropping("forward", "bridge"), vxlan_port=6784, is_gateway=False)
-    assert drop.severity == severity
+    assert severity_of(drop) == severity
 
 
 @pytest.mark.parametrize(("family", "hook"), [("inet", "input"), ("inet", "output"), ("bridge", "input")])

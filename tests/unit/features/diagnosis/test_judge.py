@@ -9,8 +9,8 @@ from tests.unit.features.diagnosis.test_conclusion import EXTERNAL, OPEN, SHUT, 
 from tests.unit.features.diagnosis.test_wording import english
 from weave.addresses import ip_address
 from weave.api import codes
-from weave.api.findings import Finding, FindingType
-from weave.api.severity import OK, Qualifier
+from weave.api.findings import Finding, FindingType, Qualifier
+from weave.api.severity import OK, default_severity, severity_of
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
 from weave.features.diagnosis.judge.verdict import judge
@@ -27,7 +27,7 @@ from weave.features.diagnosis.recording import observations_to_json, parse_obser
 from weave.features.diagnosis.results import PathCheckResult
 from weave.features.diagnosis.trace import messages
 
-PROBLEMS = [known for known in codes.finding_types_by_code().values() if known.severity != OK]
+PROBLEMS = [known for known in codes.finding_types_by_code().values() if default_severity(known.code) != OK]
 NO_DNS = codes.DNS_SERVER_DOWN.finding(container="c1", name="c3", server="10.32.0.1", failure="timed out")
 VPN_ROUTE = codes.CONTAINERS_MISROUTED.finding("h1", address="10.40.0.1", device="tun0", bridge="weave", rule="")
 HOST_GONE = codes.TRACE_HOST_UNREACHABLE.finding(nickname="h2")
@@ -37,7 +37,7 @@ UNREACHABLE = [known.finding("h1", other_host="h2", peer="h2") for known in (cod
 def replayed(observations: Observations) -> list[tuple[str, str, str]]:
     recording = json.loads(json.dumps(observations_to_json(observations)))
     findings = judge(parse_observations(recording)).findings
-    return [(finding.code, finding.severity, finding.explained_by) for finding in findings]
+    return [(finding.code, severity_of(finding), finding.explained_by) for finding in findings]
 
 
 def connection(checked: PathCheckResult, *suspects: Finding) -> ConnectionObservations:
@@ -46,8 +46,8 @@ def connection(checked: PathCheckResult, *suspects: Finding) -> ConnectionObserv
 
 def test_the_order_of_the_qualifiers_does_not_matter() -> None:
     first, second = Qualifier.PROBES_PASSED, Qualifier.EXPLAINS_FAILURE
-    assert VPN_ROUTE.qualified(first).qualified(second).severity == "broken"
-    assert VPN_ROUTE.qualified(second).qualified(first).severity == "broken"
+    assert severity_of(VPN_ROUTE.qualified(first).qualified(second)) == "broken"
+    assert severity_of(VPN_ROUTE.qualified(second).qualified(first)) == "broken"
 
 
 def test_a_setting_of_the_host_is_the_root_cause_of_a_failed_lookup() -> None:
@@ -98,15 +98,14 @@ def test_an_address_that_another_host_dnats_to_pods_is_a_service() -> None:
 def test_the_qualifiers_of_a_finding_reach_the_host_that_judges() -> None:
     sent = VPN_ROUTE.qualified(Qualifier.EXPLAINS_FAILURE)
     [received] = messages.decode_findings(messages.encode_findings([sent], structured=True), "h1")
-    assert (received.qualifiers, received.severity) == (sent.qualifiers, "broken")
+    assert (received.qualifiers, severity_of(received)) == (sent.qualifiers, "broken")
 
 
 @pytest.mark.parametrize("known", PROBLEMS, ids=lambda known: known.code)
 def test_each_code_is_replayed_with_the_severity_in_the_reference(known: FindingType) -> None:
-    finding = Finding(known.code, known.severity, known.subject, *english(known, {}))
+    finding = Finding(known.code, known.subject, *english(known, {}))
     observed = ConnectionObservations("c1", "c3", "h1", findings=[finding])
-    assert "declared_severity" not in json.dumps(observations_to_json(observed))
-    assert replayed(observed) == [(known.code, known.severity, "")]
+    assert replayed(observed) == [(known.code, default_severity(known.code), "")]
 
 
 def test_a_recording_may_have_unknown_keys() -> None:
@@ -121,3 +120,17 @@ def test_a_recording_may_have_unknown_keys() -> None:
 def test_a_damaged_recording_is_refused(recording: object) -> None:
     with pytest.raises(LocalError, match="damaged"):
         parse_observations(recording)
+
+
+@pytest.mark.parametrize("code", [codes.POLICY_DENIES.code, codes.QDISC.code, "of-a-newer-router", ""])
+@pytest.mark.parametrize("state", ["broken", "doubt"])
+def test_a_finding_of_a_released_router_keeps_its_severity(code: str, state: str) -> None:
+    body = {"g": [[state, "policy", "a cause", "", "", "", ""]], "k": [code]}
+    [(_, severity, _)] = replayed(
+        ConnectionObservations("c1", "c3", "h1", findings=messages.decode_findings(body, "h2"))
+    )
+    assert severity == state
+
+
+def test_a_fault_that_an_older_router_has_repaired_is_omitted() -> None:
+    assert messages.decode_findings({"f": [["repaired", "firewall", "h2", "a rule was missing"]]}, "h2") == []

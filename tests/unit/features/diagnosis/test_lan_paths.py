@@ -19,13 +19,14 @@ from tests.unit.features.diagnosis.test_firewall import ACCEPT, DROP, match, por
 from tests.unit.features.diagnosis.test_trace_steps import KERNEL, found, network
 from weave.api import codes
 from weave.api.findings import FindingType
+from weave.api.severity import severity_of
 from weave.api.virtual_servers import VirtualServer
 from weave.features.diagnosis.facts import HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
 from weave.features.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.features.diagnosis.judge.check_result import build_check_result
+from weave.features.diagnosis.judge.external_clients import find_blocking_steps, infer_verdict_for_lan_client
 from weave.features.diagnosis.judge.reassessment import reassess_loss_beyond_gateway
-from weave.features.diagnosis.lan_check import find_blocking_steps, infer_verdict_for_lan_client
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import PathCheckResult, ProbeResult
 from weave.features.diagnosis.status import parse_status
@@ -139,13 +140,13 @@ def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(
     client_blocks, sender_blocks = (
         find_blocking_steps(path(cause=step("firewall", item, "a rule")).trace) for item in (client, sender)
     )
-    assert infer_verdict_for_lan_client(probes, CLIENT, "192.0.2.3", client_blocks, sender_blocks).severity == state
+    assert severity_of(infer_verdict_for_lan_client(probes, CLIENT, "192.0.2.3", client_blocks, sender_blocks)) == state
 
 
 def test_a_vip_behind_an_allowlist_is_untested_rather_than_broken() -> None:
     blocked = path(SHUT, cause=step("firewall", "broken", "a rule drops tcp/80", code="firewall-drops-source"))
     [item] = first_unintended_path_fault(build_check_result([blocked]), "the VIP")
-    assert (item.severity, item.cause.partition(":")[0]) == ("doubt", "the VIP was not tested")
+    assert (severity_of(item), item.cause.partition(":")[0]) == ("doubt", "the VIP was not tested")
 
 
 @pytest.mark.parametrize(
@@ -155,7 +156,7 @@ def test_a_route_of_the_probing_host_says_nothing_about_real_clients(verdict: Fi
     probes = replace(SHUT, verdict=replace(SHUT.verdict, code=verdict.code))
     blocked = path(probes, at_source=step("route", "broken", "a VPN route covers the address"))
     [finding] = first_unintended_path_fault(build_check_result([blocked]), "the service IP")
-    assert finding.severity == severity
+    assert severity_of(finding) == severity
 
 
 def from_client(checked: PathCheckResult) -> PathCheckResult:
@@ -263,9 +264,9 @@ def test_a_router_need_not_hairpin_the_probes_to_a_routed_vip(verdict: FindingTy
     vip = TraceEndpoint("pub", address, None, VirtualServer("pub", address, is_external_ip=True))
     lost = replace(SHUT, hops=SHUT.hops[:1], verdict=replace(SHUT.verdict, code=verdict.code))
     result = build_check_result([from_client(path(lost, destination=vip))])
-    assert [finding.severity for finding in first_unintended_path_fault(result, "the VIP")] == ["doubt"]
+    assert [severity_of(finding) for finding in first_unintended_path_fault(result, "the VIP")] == ["doubt"]
     targeted = reassess_loss_beyond_gateway(result, [])
-    assert ([finding.severity for finding in targeted.findings], targeted.has_failed_path) == (["doubt"], False)
+    assert ([severity_of(finding) for finding in targeted.findings], targeted.has_failed_path) == (["doubt"], False)
 
     assert reassess_loss_beyond_gateway(result, [codes.BGP_SESSION_DOWN.finding(neighbour="", error="")]).errors
     for confirmed in (

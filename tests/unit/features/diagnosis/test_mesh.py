@@ -7,6 +7,7 @@ import pytest
 from tests.unit.api.fake import ME, YOU, report
 from weave.api import codes
 from weave.api.report import BEHIND_NAT, MODE_SLEEVE, NOT_DIRECT, SLEEVE_STARTS, VXLAN_FAILED, ConnectionReport, Report
+from weave.api.severity import severity_of
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.judge.causes import merge_host_findings
 from weave.features.diagnosis.status import parse_status
@@ -26,12 +27,12 @@ def healthy() -> Report:
 
 def found(reported: Report) -> list[str]:
     findings = [finding for finding in mesh_findings(parse_status(reported)) if not finding.has_code(codes.PEER_DOWN)]
-    return [f"{finding.severity} {finding.subject}: {finding.text}" for finding in findings]
+    return [f"{severity_of(finding)} {finding.subject}: {finding.text}" for finding in findings]
 
 
 def root_causes(reported: Report) -> list[tuple[str, str]]:
     findings = merge_host_findings(mesh_findings(parse_status(reported)))
-    return [(finding.code, finding.severity) for finding in findings if not finding.explained_by]
+    return [(finding.code, severity_of(finding)) for finding in findings if not finding.explained_by]
 
 
 def test_a_healthy_mesh_has_no_findings() -> None:
@@ -76,13 +77,13 @@ def test_a_single_host_is_isolated_only_if_it_needs_a_peer(owners: tuple[str, ..
     rows = [{"Peer": peer, "Nickname": peer, "IPs": 64, "Reachable": peer == ME} for peer in owners]
     ipam(Owners=rows)(reported)
     [isolated] = mesh_findings(parse_status(reported))
-    assert (isolated.code, isolated.severity) == ("mesh-isolated", severity)
+    assert (isolated.code, severity_of(isolated)) == ("mesh-isolated", severity)
 
 
 def test_unreachable_owners_of_the_free_addresses_are_a_warning_while_no_container_waits() -> None:
     reported = healthy()
     ipam(Code="owners-unreachable")(reported)
-    assert [finding.severity for finding in mesh_findings(parse_status(reported))] == ["doubt"]
+    assert [severity_of(finding) for finding in mesh_findings(parse_status(reported))] == ["doubt"]
 
 
 def failure(address: str, info: str) -> ConnectionReport:
@@ -159,7 +160,7 @@ def test_a_forgotten_host_whose_containers_are_still_known_is_an_error() -> None
     reported = healthy()
     forgotten(reported)
     reported["Endpoints"].append({**reported["Endpoints"][0], "Peer": "x"})
-    assert [finding.severity for finding in mesh_findings(parse_status(reported))] == ["broken"]
+    assert [severity_of(finding) for finding in mesh_findings(parse_status(reported))] == ["broken"]
 
 
 def revoked_owner(reported: Report) -> None:
@@ -373,7 +374,7 @@ def test_a_single_host_is_not_isolated_by_refusing_another_host(
     router = reported["Router"]
     reported["Links"], router["Peers"] = [], [peer for peer in router["Peers"] if peer["Name"] != YOU]
     router["Connections"] = [{**failure("10.0.0.9:6783", reason.message), "Outbound": outbound}]
-    assert [item.severity for item in mesh_findings(parse_status(reported))] == [state]
+    assert [severity_of(item) for item in mesh_findings(parse_status(reported))] == [state]
 
 
 def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:

@@ -16,7 +16,8 @@ from tests.unit.features.diagnosis.builders import finding
 from tests.unit.features.diagnosis.test_trace_steps import network
 from weave.addresses import ip_address
 from weave.api import codes
-from weave.api.severity import Qualifier
+from weave.api.findings import Qualifier
+from weave.api.severity import severity_of
 from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis import host_check
@@ -114,7 +115,7 @@ def test_what_a_container_gets_for_a_name(
     conf: ResolvConf, responses: list[DnsResponse], state: str, text: str
 ) -> None:
     step = dns_resolution_findings("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)[-1]
-    assert step.severity == state
+    assert severity_of(step) == state
     assert text in step.text
 
 
@@ -122,13 +123,13 @@ def test_a_dead_first_server_is_a_warning() -> None:
     late, fine = dns_resolution_findings(
         "web", "db", CONF, [SILENT, FOUND], ["10.40.0.1"], [WEAVE_DNS], is_requested=True
     )
-    assert (late.severity, fine.severity) == ("doubt", "ok")
+    assert (severity_of(late), severity_of(fine)) == ("doubt", "ok")
     assert "192.0.2.53, fails (nothing within 0.9 s)" in late.text
 
 
 def test_a_dead_server_after_the_one_that_answers_is_never_queried() -> None:
     [step] = dns_resolution_findings("web", "db", CONF, [FOUND, SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
-    assert step.severity == "ok"
+    assert severity_of(step) == "ok"
 
 
 @pytest.mark.parametrize(("tcp_blocked", "code"), [((), "dns-upstream-failed"), (("192.0.2.53",), "dns-tcp-blocked")])
@@ -142,7 +143,7 @@ def test_a_truncated_answer_needs_tcp(tcp_blocked: tuple[str, ...], code: str) -
 
 def test_a_dns_failure_is_a_warning_unless_the_user_specified_the_name() -> None:
     [step] = dns_resolution_findings("web", "db", FOREIGN, [SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=False)
-    assert step.severity == "doubt"
+    assert severity_of(step) == "doubt"
 
 
 @pytest.mark.parametrize(("second", "addresses", "fails"), [("NOERROR", ("10.48.0.1",), False), ("NXDOMAIN", (), True)])
@@ -170,7 +171,7 @@ def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
     [step] = dns_resolution_findings(
         "web", "db", CONF, [unknown], ["10.40.0.1"], [WEAVE_DNS], is_requested=True, lost="h2"
     )
-    assert step.severity == "broken"
+    assert severity_of(step) == "broken"
     assert "web cannot resolve db: its host h2 is unreachable" in step.text
 
 
@@ -272,7 +273,7 @@ def test_weave_dns_is_broken_if_it_responds_to_none_of_several_containers(
         Qualifier.UNUSED
     )
     faults = escalate_if_dns_down_for_all([[timeout]] * failing + [[]] * working)
-    assert [fault.severity for fault in faults] == [severity] * failing
+    assert [severity_of(fault) for fault in faults] == [severity] * failing
 
 
 @pytest.mark.parametrize("rcode", ["REFUSED", "SERVFAIL"])
@@ -280,7 +281,7 @@ def test_weave_dns_is_broken_if_it_responds_to_none_of_several_containers(
 def test_an_error_code_is_a_response(rcode: str, weave_dns: list[str]) -> None:
     responses = [DnsResponse(WEAVE_DNS, "db.", lookup_error=rcode)]
     [step] = dns_resolution_findings("web", "db", CONF, responses, [], weave_dns, is_requested=True)
-    assert (step.code, step.severity) == ("dns-query-rejected", "broken")
+    assert (step.code, severity_of(step)) == ("dns-query-rejected", "broken")
 
 
 @pytest.mark.parametrize(("absolute", "is_shadowed"), [(("192.0.2.1",), True), (("192.0.2.9",), False), ((), False)])
@@ -296,7 +297,7 @@ def test_an_external_name_that_the_upstream_server_filters_is_broken(addresses: 
     [step] = dns_resolution_findings(
         "web", "ads.example.org", CONF, [response], [], [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
     )
-    assert (step.code, step.severity) == (code, "broken")
+    assert (step.code, severity_of(step)) == (code, "broken")
 
 
 @pytest.mark.parametrize(
@@ -322,7 +323,7 @@ async def test_an_ignored_test_query_is_an_error_only_if_clients_fail_too(
     counters = {"upstream_address_queries": 2, "upstream_answered": answered, "upstream_failed": failed}
     reported["DNS"] |= {"Upstream": ["192.0.2.53"], "Counters": counters}
     [down] = await host_check.check_upstream_servers("h1", parse_status(reported).dns, last_answered_name)
-    assert down.severity == severity
+    assert severity_of(down) == severity
 
 
 @pytest.mark.parametrize(("ignored_types", "is_reported"), [({12}, True), ({1, 12}, False), (set(), False)])
@@ -388,7 +389,7 @@ def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expect
         resolv_conf=resolv_conf, netns_path_of=netns_path_of, is_attached=lambda _: is_attached, virtual_servers=list
     )
     findings = trio.run(PathChecker(host, host, host, host, lambda: status, host).check_local_resolvers, status)
-    assert [(fault.code, fault.severity) for fault in findings] == [(code, "doubt") for code in expected]
+    assert [(fault.code, severity_of(fault)) for fault in findings] == [(code, "doubt") for code in expected]
 
 
 def test_a_local_resolver_needs_no_nameserver_line() -> None:
@@ -414,5 +415,5 @@ def test_the_firewall_of_the_host_explains_a_failing_upstream_server(
     routes = {ip_address(server): RouteLookup(device) for server, device in devices.items()}
     [failure] = upstream_dns_findings("h1", [DnsResponse("192.0.2.53", "example.com.", lookup_error="timed out")])
     cause = explain_upstream_failure(failure, rules, routes)
-    assert (cause.code, cause.severity) == ("dns-upstream-blocked" if fix else failure.code, failure.severity)
+    assert (cause.code, severity_of(cause)) == ("dns-upstream-blocked" if fix else failure.code, severity_of(failure))
     assert fix in cause.fix_command

@@ -11,6 +11,7 @@ import pytest
 from tests.unit.features.diagnosis.builders import step
 from weave.api import codes
 from weave.api.check import HopKind
+from weave.api.severity import severity_of
 from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.packets import (
@@ -60,7 +61,7 @@ LOST = [
 @pytest.mark.parametrize(("there", "back", "error"), LOST, ids=[error for *_, error in LOST])
 def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str) -> None:
     verdict = verdict_from_probe_outcomes("tcp/80", ENDS, ["", "", ""], None, hops(there, back), "h2")
-    assert verdict.severity == "broken"
+    assert severity_of(verdict) == "broken"
     assert f"tcp/80: {error} (3 probes, no reply)" in verdict.text
 
 
@@ -76,12 +77,12 @@ def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str)
 def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(
     seen: list[HopPacketCounts], remote_host: str, state: str
 ) -> None:
-    assert verdict_from_probe_outcomes("udp/53", ENDS, ["", "", ""], None, seen, remote_host).severity == state
+    assert severity_of(verdict_from_probe_outcomes("udp/53", ENDS, ["", "", ""], None, seen, remote_host)) == state
 
 
 def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
     verdict = verdict_from_probe_outcomes("udp/53", ENDS, ["", "", ""], None, hops(4, 2), "h2")
-    assert (verdict.severity, verdict.cause) == (
+    assert (severity_of(verdict), verdict.cause) == (
         "broken",
         "udp/53: the replies were lost between the hosts h2 and h1 (3 probes, no reply)",
     )
@@ -89,7 +90,9 @@ def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
 
 def test_a_service_of_which_some_connections_fail_is_broken() -> None:
     assert (
-        verdict_from_probe_outcomes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", expects_server=True).severity
+        severity_of(
+            verdict_from_probe_outcomes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", expects_server=True)
+        )
         == "broken"
     )
 
@@ -156,7 +159,7 @@ def test_a_reply_from_the_http_proxy_is_no_reply_from_the_server(
     verdict = verdict_from_probe_outcomes(
         "tcp/80", ENDS, ["answered"] * 3, 0.25, seen, remote_host, expects_server=True
     )
-    assert verdict.severity == state
+    assert severity_of(verdict) == state
     assert text in verdict.text
 
 
@@ -176,7 +179,7 @@ def test_missing_remote_counters_are_reported() -> None:
 )
 def test_answers_and_errors_count(outcomes: list[str], state: str, error: str) -> None:
     verdict = verdict_from_probe_outcomes("tcp/80", ENDS, outcomes, 0.25, hops(4, 4), "h2")
-    assert verdict.severity == state
+    assert severity_of(verdict) == state
     assert error in verdict.text
 
 
@@ -192,9 +195,9 @@ def test_a_sender_without_a_route_is_distinguished_from_a_router_without_one(the
 
 def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> None:
     refused = ["refused"] * 3
-    assert verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2").severity == "ok"
+    assert severity_of(verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2")) == "ok"
     listening_flows = verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", expects_server=True)
-    assert (listening_flows.severity, listening_flows.cause) == ("broken", "tcp/80: db refuses the connections")
+    assert (severity_of(listening_flows), listening_flows.cause) == ("broken", "tcp/80: db refuses the connections")
     at_home = verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(0, 0), "h2")
     assert "the packets are rejected before they leave web" in at_home.text
 
@@ -213,7 +216,7 @@ def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
     verdict = verdict_from_probe_outcomes(
         flow.display_name, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", expects_server=flow.is_explicit_port
     )
-    assert (verdict.severity, verdict.cause) == ("broken", "tcp/5432: db refuses the connections")
+    assert (severity_of(verdict), verdict.cause) == ("broken", "tcp/5432: db refuses the connections")
 
 
 A, B = ip_address("10.32.0.1"), ip_address("10.40.0.1")
@@ -295,7 +298,7 @@ def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:
 def test_a_syn_ack_alone_is_no_working_connection(stalled: int, severity: str) -> None:
     outcomes = ["stalled"] * stalled + ["answered"] * (3 - stalled)
     verdict = verdict_from_probe_outcomes("tcp/80", ENDS, outcomes, None, hops(4, 4), "h2")
-    assert (verdict.code, verdict.severity) == ("handshake-incomplete", severity)
+    assert (verdict.code, severity_of(verdict)) == ("handshake-incomplete", severity)
 
 
 @pytest.mark.parametrize(

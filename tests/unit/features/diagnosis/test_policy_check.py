@@ -13,6 +13,7 @@ from tests.unit.npc.test_npc_service import controller, endpoint
 from tests.unit.npc.test_npc_source import upsert
 from weave.addresses import ip_address, ip_interface
 from weave.api.control import ContainerAttachment
+from weave.api.severity import is_broken, severity_of
 from weave.controllers.component import Component, ComponentRegistry
 from weave.features.diagnosis.judge.verdict import judge
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
@@ -80,8 +81,11 @@ async def test_check_reports_an_ungoverned_container_and_a_closed_port(tmp_path:
     async with serve_policy(tmp_path) as client:
         checker = PolicyCoverageChecker(client, COMPONENTS, lambda: ATTACHMENTS, lambda: FOREIGN)
         ungoverned, closed = await checker.check(parse_status(report()))
-    assert (ungoverned.code, ungoverned.is_broken, "native" in ungoverned.cause) == ("policy-not-enforced", True, True)
-    assert (closed.severity, closed.remedy.endswith('{"ports": [{"port": 80, "protocol": "TCP"}]}')) == ("note", True)
+    assert (ungoverned.code, is_broken(ungoverned), "native" in ungoverned.cause) == ("policy-not-enforced", True, True)
+    assert (severity_of(closed), closed.remedy.endswith('{"ports": [{"port": 80, "protocol": "TCP"}]}')) == (
+        "note",
+        True,
+    )
 
 
 @pytest.mark.parametrize(

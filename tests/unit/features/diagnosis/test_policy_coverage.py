@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.features.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
+from weave.api.severity import is_broken, severity_of
 from weave.features.diagnosis.findings.policy_coverage import (
     closed_port_finding,
     list_containers_outside_weave,
@@ -39,7 +40,7 @@ def test_only_an_interface_that_leaves_the_namespace_bypasses_policy(link: Netwo
 
 def test_an_interface_is_broken_only_if_a_policy_selects_its_container() -> None:
     [finding] = ungoverned_link_findings("h1", "db", [VETH], ["default/db"])
-    assert (finding.is_broken, "db" in finding.cause, "eth1" in finding.cause) == (True, True, True)
+    assert (is_broken(finding), "db" in finding.cause, "eth1" in finding.cause) == (True, True, True)
     assert list(ungoverned_link_findings("h1", "db", [VETH], [])) == []
 
 
@@ -70,7 +71,7 @@ def test_a_closed_port_is_a_note(rule: str, code: str) -> None:
     container = docker_container("db", "shop", *ports, {"PrivatePort": 81, "Type": "tcp"})
     closed = {"ports": ["tcp/80"], "policies": ["default/db"], "kind": "NetworkPolicy", "rule": rule}
     finding = closed_port_finding("h1", container, closed)
-    assert (finding.code, finding.severity, "port 8080:80/tcp of db" in finding.cause) == (code, "note", True)
+    assert (finding.code, severity_of(finding), "port 8080:80/tcp of db" in finding.cause) == (code, "note", True)
 
 
 def test_podman_lists_the_containers_that_have_a_conmon_on_this_host(tmp_path: Path) -> None:

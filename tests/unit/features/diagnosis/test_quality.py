@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from weave.api.severity import severity_of
 from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.findings.quality import format_milliseconds, link_quality_findings, path_quality_findings
 from weave.features.diagnosis.gather.bursts import SMALL, _has_consecutive_loss
@@ -37,7 +38,7 @@ DEFECTS = [
 @pytest.mark.parametrize(("quality", "state", "text"), DEFECTS, ids=[text or "fine" for *_, text in DEFECTS])
 def test_a_degraded_path_is_reported_with_a_fix_and_evidence(quality: ProbeBurstResult, state: str, text: str) -> None:
     found = list(path_quality_findings(quality, "h1 and h2"))
-    assert [item.severity for item in found] == ([state] if state else [])
+    assert [severity_of(item) for item in found] == ([state] if state else [])
     assert all(text in item.cause and item.remedy and item.evidence for item in found)
 
 

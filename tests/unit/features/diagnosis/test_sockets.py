@@ -4,6 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from weave.api.severity import severity_of
 from weave.features.diagnosis.facts import ListeningSocket
 from weave.features.diagnosis.findings.containers import stuck_recv_queue_finding
 from weave.features.diagnosis.gather import kernel
@@ -136,4 +137,6 @@ def test_a_server_that_accepts_but_never_reads_is_a_warning(
     monkeypatch.setattr(kernel, "_read_proc_sockets", read_sockets)
     monkeypatch.setattr(kernel, "QUEUE_POLL_S", 0)
     findings = [stuck_recv_queue_finding("h1", "db", server) for server in kernel.read_listeners() if server.is_stuck]
-    assert [(finding.code, finding.severity) for finding in findings] == [("requests-unread", "doubt")] * is_reported
+    assert [(finding.code, severity_of(finding)) for finding in findings] == [
+        ("requests-unread", "doubt")
+    ] * is_reported

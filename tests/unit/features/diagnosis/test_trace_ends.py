@@ -9,6 +9,7 @@ from tests.unit.api.fake import ME, YOU, report
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport, Report
+from weave.api.severity import severity_of
 from weave.api.text.completion import reject_secondary_ips
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
@@ -286,7 +287,7 @@ def test_a_port_range_is_reported_as_sampled() -> None:
     [found] = VirtualServer(
         "shop", ip_address("10.32.0.9"), port_ranges=(("tcp", range(8080, 8091)),)
     ).untested_port_range_warnings()
-    assert (found.severity, found.cause) == ("doubt", "only the first port of tcp/8080-8090 was tested")
+    assert (severity_of(found), found.cause) == ("doubt", "only the first port of tcp/8080-8090 was tested")
 
 
 @pytest.mark.parametrize(("source", "count"), [("shop/web", 1), ("10.40.0.7", 0), ("host", 0), ("lan", 0)])

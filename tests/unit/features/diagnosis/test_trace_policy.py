@@ -2,6 +2,7 @@
 
 import pytest
 
+from weave.api.severity import is_broken
 from weave.features.diagnosis.trace.path import TracedFlow
 from weave.features.diagnosis.trace.policy import _verdict_to_step, npc_status_findings
 
@@ -18,5 +19,5 @@ def test_a_failed_http_proxy_is_reported(error: str, expected: list[str]) -> Non
 def test_a_denial_names_a_failed_http_proxy(proxy: dict[str, str], command: str) -> None:
     verdict = {"egress": {"allowed": False, "refused_by": ["default/p"], **proxy}}
     denial = _verdict_to_step(verdict, "egress", TracedFlow("tcp", 80), "web db tcp/80")
-    assert (denial.code, denial.is_broken, "no haproxy" in denial.cause) == ("policy-denies", True, bool(proxy))
+    assert (denial.code, is_broken(denial), "no haproxy" in denial.cause) == ("policy-denies", True, bool(proxy))
     assert denial.fix_command.startswith(command)

@@ -15,6 +15,7 @@ from tests.unit.api.fake import ME, report
 from weave.api.errors import NotFound
 from weave.api.findings import Finding
 from weave.api.report import LinkQualityReport, Report
+from weave.api.severity import severity_of
 from weave.features.diagnosis.facts import (
     BridgePort,
     ContainerFacts,
@@ -88,7 +89,7 @@ def found(
     """Return state and text of each step."""
     reported = reported or network()
     return {
-        step.subject: (step.severity, step.text)
+        step.subject: (severity_of(step), step.text)
         for step in trace_steps(
             TraceContext(
                 parse_status(reported), kernel, *find_endpoints(parse_status(reported), source, destination), flow
@@ -727,7 +728,7 @@ def test_an_ip_rule_may_route_real_clients_unlike_the_probes(
     status, flow = parse_status(network()), TracedFlow(all_probes_succeeded=has_passed)
     ends = find_endpoints(status, "10.32.0.9", "c2")
     steps = trace_steps(TraceContext(status, replace(KERNEL, sender_netns_facts=netns), *ends, flow))
-    assert [step.code for step in steps if step.severity != "ok"] == expected
+    assert [step.code for step in steps if severity_of(step) != "ok"] == expected
 
 
 @pytest.mark.parametrize(
@@ -745,5 +746,5 @@ def test_an_egress_ip_of_only_the_other_family_explains_lost_probes(
         status, egress_route(RouteLookup("eth0")), *endpoints, TracedFlow(all_probes_succeeded=has_passed)
     )
     assert (
-        ("egress-family-missing", "broken") in [(step.code, step.severity) for step in trace_steps(path)]
+        ("egress-family-missing", "broken") in [(step.code, severity_of(step)) for step in trace_steps(path)]
     ) == is_reported

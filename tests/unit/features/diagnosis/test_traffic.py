@@ -8,6 +8,7 @@ import pytest
 
 from weave.addresses import ip_address
 from weave.api import codes
+from weave.api.severity import severity_of
 from weave.features.diagnosis.findings.names import host_resolver_findings
 from weave.features.diagnosis.findings.quality import dead_flow_findings
 from weave.features.diagnosis.findings.traffic import (
@@ -76,7 +77,7 @@ def test_the_sockets_of_the_router_are_skipped(monkeypatch: pytest.MonkeyPatch) 
 def test_a_host_gets_its_own_fix_for_a_name_that_it_cannot_resolve() -> None:
     failure = codes.DNS_NO_NAMESERVER.finding(container="h1")
     [finding] = host_resolver_findings("h1", "db.weave.local", SERVER, [failure], is_resolved=False)
-    assert (finding.code, finding.severity) == ("dns-host-resolver", "doubt")
+    assert (finding.code, severity_of(finding)) == ("dns-host-resolver", "doubt")
     assert host_resolver_findings("h1", "db.weave.local", SERVER, [], is_resolved=True) == []
 
 

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from ipaddress import ip_address
 
+from weave.api.severity import is_broken, severity_of
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
 from weave.features.diagnosis.findings.underlay import (
     default_route_findings,
@@ -133,13 +134,13 @@ def test_the_owner_of_a_vip_needs_a_default_route_only_if_another_host_has_one()
 def test_a_second_reply_from_a_proxy_for_arp_is_an_error_only_if_the_link_fails() -> None:
     def severities(failing: list[str]) -> list[str]:
         findings = duplicate_address_findings("h1", {"h2": ArpReplies(H2, (B, C), (C,))}, {"h2": settings(B)}, failing)
-        return [finding.severity for finding in findings]
+        return [severity_of(finding) for finding in findings]
 
     assert (severities([]), severities(["h2"])) == (["doubt"], ["broken"])
 
 
 def test_an_address_conflict_is_an_error_only_if_the_links_of_the_host_fail() -> None:
     replies, hosts = {"h2": ArpReplies(H2, (B, C))}, {"h2": settings(B)}
-    for failing, is_broken in (([], False), (["h2"], True)):
+    for failing, is_error in (([], False), (["h2"], True)):
         [conflict] = duplicate_address_findings("h1", replies, hosts, failing)
-        assert conflict.is_broken == is_broken
+        assert is_broken(conflict) == is_error

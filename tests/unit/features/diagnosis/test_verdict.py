@@ -6,9 +6,9 @@ from typing import Any
 from tests.unit.features.diagnosis.builders import check_report, finding
 from weave.api import codes
 from weave.api.check import finding_to_json, is_healthy
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.legacy_text import parse_legacy_finding, upgrade_legacy_check_report
-from weave.api.severity import Qualifier
+from weave.api.severity import severity_of
 from weave.api.text.check import render_check
 from weave.features.diagnosis.judge.causes import merge_findings
 
@@ -71,7 +71,7 @@ def test_a_stopped_sleeve_and_an_uncertain_rule_explain_a_lossy_link() -> None:
     )
     for cause in (sleeve, rule):
         [merged] = merge_findings([lossy, cause])
-        assert (merged.cause, merged.severity, merged.evidence) == (cause.cause, cause.severity, "20% are lost")
+        assert (merged.cause, severity_of(merged), merged.evidence) == (cause.cause, severity_of(cause), "20% are lost")
 
 
 def test_identical_findings_are_merged_and_not_fixed_automatically() -> None:

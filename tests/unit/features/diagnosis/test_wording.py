@@ -12,6 +12,7 @@ from tests.unit.features.diagnosis.test_conclusion import OPEN, SHUT, path, sent
 from weave.addresses import ip_address
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
+from weave.api.severity import default_severity, severity_of
 from weave.api.vip import unowned_vip_warnings
 from weave.features.diagnosis import results
 from weave.features.diagnosis.findings.host import host_findings
@@ -20,17 +21,17 @@ from weave.features.diagnosis.findings.packets import verdict_from_probe_outcome
 from weave.features.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.features.diagnosis.judge.causes import merge_findings
 from weave.features.diagnosis.judge.check_result import build_check_result
-from weave.features.diagnosis.judge.reassessment import reassess_check_without_port
-from weave.features.diagnosis.lan_check import (
+from weave.features.diagnosis.judge.external_clients import (
     find_blocking_steps,
     infer_verdict_for_lan_client,
     unevaluated_policy_warnings,
 )
+from weave.features.diagnosis.judge.reassessment import reassess_check_without_port
 from weave.features.diagnosis.results import CheckResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import find_endpoints
-from weave.features.diagnosis.trace.path import ANY_FLOW, TraceContext
+from weave.features.diagnosis.trace.path import TraceContext
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.features.vip import reasons
 from weave.features.vip.election import VipClaim, decide_election_action, rank_candidates
@@ -58,7 +59,7 @@ def nonsense(finding_type: FindingType, fields: Mapping[str, object]) -> list[st
 
 
 def verdicts(findings: list[Finding]) -> list[tuple[str, ...]]:
-    return [(finding.code, finding.severity, finding.subject, finding.host) for finding in findings]
+    return [(finding.code, severity_of(finding), finding.subject, finding.host) for finding in findings]
 
 
 def outcome(report: CheckResult) -> object:
@@ -69,7 +70,7 @@ def problems() -> list[Finding]:
     return [
         known.finding("h2", other_host="h1")
         for known in codes.finding_types_by_code().values()
-        if known.severity in ("broken", "doubt")
+        if default_severity(known.code) in ("broken", "doubt")
     ]
 
 
@@ -80,10 +81,12 @@ def paths_with(cause: Finding) -> Iterator[object]:
             outcome(build_check_result([checked])),
             outcome(reassess_check_without_port(build_check_result([checked]))),
         )
-        yield infer_verdict_for_lan_client(
-            checked.probe_results[0], "client", "h3", find_blocking_steps(checked.trace), {}
-        ).severity
-        yield len(unevaluated_policy_warnings(checked.trace, ANY_FLOW, "client"))
+        yield severity_of(
+            infer_verdict_for_lan_client(
+                checked.probe_results[0], "client", "h3", find_blocking_steps(checked.trace), {}
+            )
+        )
+        yield len(unevaluated_policy_warnings(checked.trace, "tcp/80", "client"))
 
 
 def each_step_on_a_path() -> Iterator[object]:
@@ -114,7 +117,7 @@ def faults_of_containers() -> Iterator[object]:
         for step in trace_steps(
             TraceContext(parse_status(report), kernel, *find_endpoints(parse_status(report), "10.32.0.9", "c2"))
         ):
-            yield step.code, step.severity
+            yield step.code, severity_of(step)
 
 
 def failing_mesh_connections() -> Iterator[object]:

@@ -4,6 +4,7 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 from tests.unit.features.diagnosis.test_trace_steps import network
+from weave.api.severity import severity_of
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.vip_check import _virtual_server_paths_to_probe
@@ -27,7 +28,7 @@ def test_weave_check_without_arguments_probes_no_imported_service() -> None:
 
 def test_a_service_without_backends_is_broken() -> None:
     [step] = explain_missing_backends("shop/web", ["east"], {HTTP: Pool(())})
-    assert (step.severity, step.cause) == (
+    assert (severity_of(step), step.cause) == (
         "broken",
         "the imported service shop/web has no ready backend that this host can use",
     )

@@ -8,6 +8,7 @@ import pytest
 from tests.unit.api.fake import SERVICE
 from weave.api.report import EndpointReport
 from weave.api.services import BackendReport, ServiceReport
+from weave.api.severity import severity_of
 from weave.api.vip import VipReport
 from weave.cli.service import add
 from weave.features.services.findings import START_S, explain_failure, service_findings, virtual_servers
@@ -35,7 +36,7 @@ def test_a_service_needs_a_container_that_is_up(
     backends: list[BackendReport], seconds: float, state: str | None
 ) -> None:
     found = list(service_findings([{**SERVICE, "Backends": backends, "SecondsDown": seconds}]))
-    assert [item.severity for item in found] == ([] if state is None else [state])
+    assert [severity_of(item) for item in found] == ([] if state is None else [state])
 
 
 def test_the_finding_names_what_to_start() -> None:

@@ -5,8 +5,7 @@ from shlex import quote
 
 from weave.addresses import IPAddress, IPInterface
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.features.diagnosis.facts import ContainerFacts, ListeningSocket, SpoofedSource
 from weave.features.diagnosis.status import DnsRecord, RouterStatus

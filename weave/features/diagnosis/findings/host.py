@@ -6,9 +6,8 @@ from dataclasses import replace
 
 from weave.addresses import IPAddress, IPNetwork, int_to_address, ip_address
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.report import MODE_SLEEVE, PLAIN, LinkCondition
-from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import (
     ICMP_RATE_MASK,
     TCP_IDLE_TIMEOUT,

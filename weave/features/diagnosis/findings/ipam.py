@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.features.diagnosis.status import IpamStatus
 
 

@@ -5,10 +5,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.presence import HostState
 from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
-from weave.api.severity import Qualifier
 from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.features.diagnosis.findings.ipam import ipam_findings
 from weave.features.diagnosis.status import MeshConnection, Peer, PeerLink, RangeOwner, RouterStatus

@@ -10,8 +10,7 @@ from shlex import quote
 
 from weave.addresses import IPAddress, int_to_address, ip_address, is_address
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.resolv_conf import parse_name_servers
 from weave.features.diagnosis.facts import RouteLookup
@@ -196,7 +195,10 @@ def dns_resolution_findings(
         findings = [_explain_weave_dns_failure(display_name, name, failed[0], upstream, denial)]
     else:
         findings = [_explain_missing_record(display_name, name, conf, upstream)]
-    return [finding.qualified_if(finding.is_broken and not is_requested, Qualifier.UNUSED) for finding in findings]
+    return [
+        finding.qualified_if(not (is_requested or finding.has_code(codes.DNS_OK)), Qualifier.UNUSED)
+        for finding in findings
+    ]
 
 
 def _answered_lookup_findings(

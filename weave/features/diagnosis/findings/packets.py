@@ -12,8 +12,7 @@ from dataclasses import replace
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.check import HopKind
-from weave.api.findings import Finding
-from weave.api.severity import WARNING, Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.findings.quality import format_milliseconds
@@ -104,11 +103,11 @@ def explain_lan_probe_loss(packets: ProbeResult, address: IPAddress, owner: str,
     If `address` is a VIP, `owner` is the host that owns the VIP.
     """
     (local, *remote), flow = packets.hops, packets.flow_name
-    if any(hop.probe_count for hop in remote) or packets.verdict.severity == WARNING:
+    if any(hop.probe_count for hop in remote) or not (packets.has_passed or packets.has_failed):
         return None
     if owner and not local.probe_count:
         return codes.VIP_NO_ARP_REPLY.finding(flow=flow, host=local.host, address=address, owner=owner)
-    if owner and remote and packets.verdict.severity == "ok":
+    if owner and remote and packets.has_passed:
         return codes.VIP_ANSWERED_BY_OTHER.finding(flow=flow, address=address, owner=owner, host=local.host)
     if is_overlay and not packets.answered_count and not packets.verdict.has_code(codes.HANDSHAKE_INCOMPLETE):
         return codes.NOT_AN_EXTERNAL_IP.finding(flow=flow, address=address)

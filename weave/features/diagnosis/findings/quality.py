@@ -4,8 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.features.diagnosis.facts import ProbeBurstResult
 
 MIN_LOST = 2

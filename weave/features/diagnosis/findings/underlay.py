@@ -6,8 +6,7 @@ from itertools import combinations
 
 from weave.addresses import IPAddress
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, GatewayArpReplies, TcAndXfrmState
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"

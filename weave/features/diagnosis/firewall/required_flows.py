@@ -6,9 +6,8 @@ from itertools import takewhile
 
 from weave.addresses import IPAddress, IPNetwork, int_to_address
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, LinkCondition
-from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import RouteLookup
 from weave.features.diagnosis.firewall import explanation
 from weave.features.diagnosis.firewall.evaluator import (

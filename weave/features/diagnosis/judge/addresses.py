@@ -8,8 +8,7 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.check import PACKETS
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.features.diagnosis.findings.packets import SIZE
 from weave.features.diagnosis.judge.check_result import build_check_result

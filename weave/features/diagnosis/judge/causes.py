@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.check import LABELS, PACKETS
-from weave.api.findings import Basis, Finding
-from weave.api.severity import NOTE, Qualifier
+from weave.api.findings import Basis, Finding, Qualifier
+from weave.api.severity import NOTE, is_broken, severity_of
 from weave.features.diagnosis.findings.underlay import FILTER, MTU, QUEUE
 from weave.features.diagnosis.firewall.required_flows import LIMIT
 
@@ -66,14 +66,14 @@ def link_path_causes(findings: Sequence[Finding], suspects: Sequence[Finding]) -
     ]
     roots = [suspect for suspect in _link_causes(relevant, is_related) if not suspect.explained_by]
     linked = _link_causes([*roots, *findings], is_related)
-    return sorted(linked, key=lambda finding: (_ORDER.index(finding.severity), bool(finding.explained_by)))
+    return sorted(linked, key=lambda finding: (_ORDER.index(severity_of(finding)), bool(finding.explained_by)))
 
 
 def as_cause_of(cause: Finding, symptom: Finding) -> Finding:
     """Return a root cause that is at least as severe as its symptom."""
-    if symptom.is_broken:
+    if is_broken(symptom):
         return cause.qualified(Qualifier.EXPLAINS_FAILURE)
-    return cause.qualified_if(not cause.is_broken, Qualifier.EXPLAINS_WARNING)
+    return cause.qualified_if(not is_broken(cause), Qualifier.EXPLAINS_WARNING)
 
 
 def _explains_symptom(cause: Finding) -> bool:
@@ -109,7 +109,7 @@ def _drop_link_symptoms(findings: Iterable[Finding]) -> list[Finding]:
 def _merge_identical_findings(findings: Iterable[Finding]) -> list[Finding]:
     groups: dict[tuple[str, ...], list[Finding]] = {}
     for finding in findings:
-        key = finding.severity, finding.subject, finding.text, finding.other_host, finding.explained_by
+        key = severity_of(finding), finding.subject, finding.text, finding.other_host, finding.explained_by
         groups.setdefault(key, []).append(finding)
     return sort_by_severity(map(_merge_across_hosts, groups.values()))
 
@@ -118,7 +118,11 @@ def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
     """Sort findings: the most severe first, and root causes before symptoms."""
     return sorted(
         findings,
-        key=lambda finding: (_ORDER.index(finding.severity), bool(finding.explained_by), finding.subject == PACKETS),
+        key=lambda finding: (
+            _ORDER.index(severity_of(finding)),
+            bool(finding.explained_by),
+            finding.subject == PACKETS,
+        ),
     )
 
 
@@ -133,7 +137,10 @@ def _is_symptom_of_other_finding(finding: Finding, findings: Sequence[Finding]) 
         _RANKS.get(finding.subject, 9) < _RANKS.get(cause.subject, -1)
         and cause.host in pair
         and (cause.other_host in pair or (cause.other_host and cause.subject == "firewall"))  # reported only once
-        and (cause.is_broken or (cause.severity == finding.severity and codes.basis_of(finding) is not Basis.MEASURED))
+        and (
+            is_broken(cause)
+            or (severity_of(cause) == severity_of(finding) and codes.basis_of(finding) is not Basis.MEASURED)
+        )
         for cause in findings
     )
 
@@ -150,7 +157,7 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
             if finding.subject in _RANKS
             and finding.other_host
             and finding is not cause
-            and finding.severity != NOTE
+            and severity_of(finding) != NOTE
             and codes.basis_of(finding) in _explainable_link_problems(cause)
             and cause.host in (finding.host, finding.other_host)
         ]
@@ -168,7 +175,7 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
 
 def _explainable_link_problems(cause: Finding) -> frozenset[Basis]:
     """Return the bases of the link problems that `cause` can explain."""
-    if cause.subject == "sleeve" and cause.is_broken:
+    if cause.subject == "sleeve" and is_broken(cause):
         return _MEASURED | _REPORTED
     if cause.has_code(codes.FIREWALL_MAY_DROP):
         return _MEASURED
@@ -181,7 +188,7 @@ def _deduplicate_link_findings(findings: Sequence[Finding]) -> Iterable[Finding]
     for finding in findings:
         if finding.subject == LINK and finding.other_host:
             pair = frozenset((finding.host, finding.other_host))
-            if pair not in worst or _ORDER.index(finding.severity) < _ORDER.index(worst[pair].severity):
+            if pair not in worst or _ORDER.index(severity_of(finding)) < _ORDER.index(severity_of(worst[pair])):
                 worst[pair] = finding
     yield from (
         finding

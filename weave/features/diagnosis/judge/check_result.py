@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.check import PACKETS
-from weave.api.findings import Finding
-from weave.api.severity import OK, Qualifier
+from weave.api.findings import Finding, Qualifier
+from weave.api.severity import is_broken
 from weave.features.diagnosis.judge.causes import merge_findings
 from weave.features.diagnosis.judge.path_findings import path_findings
 from weave.features.diagnosis.judge.path_verdict import (
@@ -48,7 +48,7 @@ def build_check_result(paths: Sequence[PathCheckResult]) -> CheckResult:
     if not unreachable:
         findings += _untested_client_path_warnings(paths[0])
         return CheckResult(findings, hosts, _summarise_working_paths(paths, findings), path_results=paths)
-    if not any(finding.is_broken for finding in findings):
+    if not any(is_broken(finding) for finding in findings):
         findings.insert(0, codes.CAUSE_UNKNOWN.finding(paths[0].trace.directions[0].host))
     summary = f"{source.user_argument} does not reach {', '.join(unreachable)}"
     return CheckResult(findings, hosts, summary, path_results=paths, has_failed_path=True)
@@ -66,7 +66,7 @@ def combine_ip_versions(over_ipv4: CheckResult, over_ipv6: CheckResult) -> Check
         path
         for path in over_ipv6.path_results
         if not (is_route_missing_in_source(path) or is_ipv6_disabled_in_source(path))
-        and any(finding.is_broken for finding in path_findings(path))
+        and any(is_broken(finding) for finding in path_findings(path))
     ]
     if working is None or not failing or not over_ipv6.errors:
         return over_ipv4
@@ -74,7 +74,7 @@ def combine_ip_versions(over_ipv4: CheckResult, over_ipv6: CheckResult) -> Check
     causes = [
         replace(finding, cause=f"over IPv6 to {address}: {finding.cause}").qualified(Qualifier.OTHER_ADDRESS_WORKS)
         for finding in path_findings(failing[0])
-        if finding.is_broken
+        if is_broken(finding)
     ]
     fallback = codes.ADDRESS_NEEDS_FALLBACK.finding(
         name=name, failing=address, working=working.trace.destination.address
@@ -89,7 +89,7 @@ def _merge_path_findings(paths: Sequence[PathCheckResult]) -> list[Finding]:
         for path in paths
         for finding in path_findings(path)
     ]
-    has_cause = any(is_endpoint and finding.is_broken for is_endpoint, finding in findings)
+    has_cause = any(is_endpoint and is_broken(finding) for is_endpoint, finding in findings)
     return merge_findings(
         finding for is_endpoint, finding in findings if is_endpoint or finding.subject != PACKETS or not has_cause
     )
@@ -98,7 +98,7 @@ def _merge_path_findings(paths: Sequence[PathCheckResult]) -> list[Finding]:
 def _compare_with_other_addresses(finding: Finding, path: PathCheckResult, paths: Sequence[PathCheckResult]) -> Finding:
     """Prefix an error with its address if another address of the name works. With a fallback, return a warning."""
     failing, working = path.trace.destination.address, _working_paths_of_same_name(path, paths)
-    if not finding.is_broken or finding.subject == "names" or not working or is_path_working(path):
+    if not is_broken(finding) or finding.subject == "names" or not working or is_path_working(path):
         return finding
     versions = {other.trace.destination.address.version for other in working}
     family = "" if failing.version in versions else f"over IPv{failing.version} "
@@ -177,7 +177,7 @@ def _summarise_working_paths(paths: Sequence[PathCheckResult], findings: Sequenc
     is_evaluated = source.is_on_overlay or not any(
         finding.subject == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
-    is_certain = is_evaluated and any(probes.verdict.severity == OK for probes in probes_that_decide_verdict(paths[0]))
+    is_certain = is_evaluated and any(probes.has_passed for probes in probes_that_decide_verdict(paths[0]))
     return f"{source.user_argument} {'reaches' if is_certain else 'may reach'} {', '.join(reached)}"
 
 

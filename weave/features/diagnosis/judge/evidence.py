@@ -7,8 +7,8 @@ failure was observed where the setting would cause one, or if nothing uses what 
 from collections.abc import Collection, Sequence
 
 from weave.api import codes
-from weave.api.findings import Basis, Finding
-from weave.api.severity import NOTE, Qualifier
+from weave.api.findings import Basis, Finding, Qualifier
+from weave.api.severity import NOTE, is_broken, severity_of
 from weave.features.diagnosis.findings.underlay import MTU, QUEUE
 from weave.features.diagnosis.firewall.required_flows import LIMIT
 from weave.features.diagnosis.judge.causes import LINK
@@ -35,7 +35,7 @@ def downgrade_unconfirmed_errors(
         for host in (finding.host, finding.other_host)
     } - {""}
     without_bgp = {
-        finding.host for finding in findings if finding.has_code(codes.BGP_SESSION_DOWN) and finding.is_broken
+        finding.host for finding in findings if finding.has_code(codes.BGP_SESSION_DOWN) and is_broken(finding)
     }
 
     def qualify(error: Finding) -> Finding:
@@ -44,7 +44,7 @@ def downgrade_unconfirmed_errors(
         is_unconfirmed = _is_underlay_setting(error) and failing.isdisjoint((error.host, error.other_host))
         return error.qualified_if(is_unconfirmed, Qualifier.UNCONFIRMED)
 
-    return [qualify(finding) if finding.is_broken else finding for finding in findings]
+    return [qualify(finding) if is_broken(finding) else finding for finding in findings]
 
 
 def _is_seen_only_by_ping(loss: Finding, findings: Sequence[Finding]) -> bool:
@@ -61,19 +61,19 @@ def _is_seen_only_by_ping(loss: Finding, findings: Sequence[Finding]) -> bool:
         )
         return {finding.host, finding.other_host} == pair or (affects_all_links and finding.host in pair)
 
-    return not any(confirms(finding) for finding in findings if finding.severity != NOTE)
+    return not any(confirms(finding) for finding in findings if severity_of(finding) != NOTE)
 
 
 def _is_unused_error(finding: Finding, usage: NetworkUsage) -> bool:
     if finding.has_code(codes.VIP_FAULT):
         return not usage.is_ownerless_vip_in_use
-    is_failed_link = finding.is_broken and finding.subject == LINK and bool(finding.other_host)
+    is_failed_link = is_broken(finding) and finding.subject == LINK and bool(finding.other_host)
     return is_failed_link and not usage.idle_hosts.isdisjoint((finding.host, finding.other_host))
 
 
 def _is_failure_between_hosts(finding: Finding) -> bool:
     """Return whether a router or the probes have observed that two hosts cannot communicate."""
-    return (finding.is_broken and finding.subject in (LINK, "mesh")) or finding.has_code(codes.ROUTER_UNRESPONSIVE)
+    return (is_broken(finding) and finding.subject in (LINK, "mesh")) or finding.has_code(codes.ROUTER_UNRESPONSIVE)
 
 
 def _is_underlay_setting(finding: Finding) -> bool:
@@ -87,3 +87,8 @@ def _is_underlay_setting(finding: Finding) -> bool:
         or (finding.subject == "firewall" and bool(finding.other_host))
         or (finding.subject == "forwarding" and finding.has_code(codes.BRIDGE_PORT_DOWN, codes.BRIDGE_PORT_BLOCKED))
     )
+
+
+def hosts_with_failed_links(findings: Sequence[Finding]) -> set[str]:
+    """Return the hosts to which the findings of one host show a failed link."""
+    return {finding.other_host for finding in findings if is_broken(finding)}

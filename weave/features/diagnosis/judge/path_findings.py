@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Basis, Finding
-from weave.api.severity import OK, Qualifier
+from weave.api.findings import Basis, Finding, Qualifier
+from weave.api.severity import OK, is_broken, severity_of
 from weave.features.diagnosis.findings.packets import SIZE
 from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
 from weave.features.diagnosis.firewall.required_flows import LIMIT
@@ -41,7 +41,7 @@ def untested_request_warnings(path: PathCheckResult) -> Iterator[Finding]:
     for probes in path.probe_results:
         if probes.verdict.has_code(codes.UDP_ARRIVED):
             yield codes.UDP_REPLIES_NOT_TESTED.finding(flow=probes.flow_name)
-        elif probes.is_answered_by_http_proxy and probes.verdict.severity == OK:
+        elif probes.is_answered_by_http_proxy and probes.has_passed:
             yield codes.HTTP_REQUESTS_NOT_TESTED.finding(flow=probes.flow_name, source=source, destination=destination)
 
 
@@ -90,7 +90,7 @@ def path_findings(path: PathCheckResult) -> list[Finding]:
 def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Finding]:
     """Return the verdict on the first flow that did not pass. For an external destination, add the egress path."""
     forward = path.trace.directions[0]
-    egress_path = "".join(step.text for step in forward.steps if (step.subject, step.severity) == ("forward", OK))
+    egress_path = "".join(step.text for step in forward.steps if (step.subject, severity_of(step)) == ("forward", OK))
     return [
         replace(
             probes.verdict,
@@ -98,7 +98,7 @@ def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Fin
             evidence="; ".join(filter(None, (probes.verdict.evidence, egress_path))),
         ).qualified_if(has_passed, Qualifier.PROBES_PASSED)
         for probes in probes_that_decide_verdict(path)
-        if probes.verdict.severity != OK
+        if not probes.has_passed
     ][:1]
 
 
@@ -108,7 +108,7 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
     is_isolated = any(
         cause.subject in ("router", "isolation") or (cause.subject == "container" and cause.host == source_host)
         for cause in causes
-        if cause.is_broken
+        if is_broken(cause)
     )
     has_foreign_snat = any(cause.has_code(codes.EGRESS_FOREIGN_SNAT) for cause in causes)
     is_bypass_proven = any(step.has_code(codes.EGRESS_IP_BYPASSED) for step in path.dns_and_quality_findings)
@@ -116,16 +116,16 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
     for step in path.dns_and_quality_findings:
         if has_listener_fault and step.has_code(codes.UDP_REPLIES_NOT_TESTED):
             continue
-        if step.subject == "egress" and (has_foreign_snat or (is_bypass_proven and not step.is_broken)):
+        if step.subject == "egress" and (has_foreign_snat or (is_bypass_proven and not is_broken(step))):
             continue
-        if step.severity != OK and not (is_isolated and step.subject == "names"):
+        if severity_of(step) != OK and not (is_isolated and step.subject == "names"):
             is_disproved = step.subject == "router" and is_path_working(path)
             yield replace(step, host=step.host or source_host).qualified_if(is_disproved, Qualifier.PROBES_PASSED)
 
 
 def _likeliest_cause(causes: Sequence[Finding], symptom: Finding) -> Finding | None:
     """Return the first error, or else the first warning about a link, a suspect or a full accept queue."""
-    errors = [cause for cause in causes if cause.is_broken]
+    errors = [cause for cause in causes if is_broken(cause)]
     suspects = [cause for cause in causes if cause.subject == LINK or _may_drop_packets(cause)]
     if symptom.has_code(codes.PROBES_UNANSWERED):
         suspects += [cause for cause in causes if cause.has_code(codes.SERVER_NOT_ACCEPTING)]
@@ -173,15 +173,15 @@ def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator
             is_disproved = has_passed and _would_probes_detect_fault(step, path)
             is_suspect = is_lossy and _may_drop_packets(step)
             may_drop_replies = not has_reply and step.has_code(*PORT_RULES)
-            if step.severity == OK or step.subject == "names":  # real queries have tested DNS
+            if severity_of(step) == OK or step.subject == "names":  # real queries have tested DNS
                 continue
             if is_disproved and step.has_code(*LISTENER_FAULTS) and path.trace.destination.is_on_overlay:
                 continue  # a REDIRECT or TPROXY rule in the destination serves the port
             is_refuted = is_disproved and step.subject in DISPROVED_BY_REPLY
-            if step.is_broken or is_suspect or may_drop_replies or not is_refuted:
+            if is_broken(step) or is_suspect or may_drop_replies or not is_refuted:
                 yield replace(
                     step, host=direction.host, other_host=opposite.host if step.subject == LINK else ""
-                ).qualified_if(step.is_broken and is_disproved, Qualifier.PROBES_PASSED)
+                ).qualified_if(is_broken(step) and is_disproved, Qualifier.PROBES_PASSED)
 
 
 def _would_probes_detect_fault(step: Finding, path: PathCheckResult) -> bool:

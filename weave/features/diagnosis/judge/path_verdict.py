@@ -3,10 +3,11 @@
 A path works only if every port that the destination serves works.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from weave.api import codes
 from weave.api.findings import Finding
+from weave.api.severity import OK, is_broken, severity_of
 from weave.features.diagnosis.results import PathCheckResult, ProbeResult
 
 QUALITY = "quality"
@@ -16,13 +17,15 @@ FIREWALL_DENIALS = (codes.FIREWALL_DROPS, codes.FIREWALL_DROPS_SOURCE)
 PORT_RULES = (codes.POLICY_DENIES, *FIREWALL_DENIALS, codes.FIREWALL_DROPS_ROUTED, codes.FIREWALL_MAY_DROP)
 """The rules that may close one port on purpose."""
 REFUSALS = (codes.CONNECTION_REFUSED, codes.PROBES_REJECTED_IN_SENDER)
+HOST_STEPS = frozenset({"firewall", "forward", "limit"})
+"""The steps that apply to a host which forwards or receives a connection on the LAN."""
 SILENT_UDP = (codes.UDP_ARRIVED, codes.UDP_UNCONFIRMED)
 
 
 def are_only_refused(paths: Sequence[PathCheckResult]) -> bool:
     """Return whether some probes failed, and all of them were refused, as by a server of the other IP version."""
     verdicts = [probes.verdict for path in paths for probes in probes_that_decide_verdict(path)]
-    failed = [verdict for verdict in verdicts if verdict.is_broken]
+    failed = [verdict for verdict in verdicts if is_broken(verdict)]
     return bool(failed) and all(verdict.has_code(*REFUSALS) for verdict in failed)
 
 
@@ -38,7 +41,7 @@ def describe_destination(path: PathCheckResult) -> str:
 
 def failed_flow_names(path: PathCheckResult) -> list[str]:
     """Return the probed protocols and ports that failed. ICMP counts only if no port is served."""
-    return [probes.flow_name for probes in probes_that_decide_verdict(path) if probes.verdict.is_broken]
+    return [probes.flow_name for probes in probes_that_decide_verdict(path) if probes.has_failed]
 
 
 def probes_that_decide_verdict(path: PathCheckResult) -> list[ProbeResult]:
@@ -81,7 +84,7 @@ def is_path_working(path: PathCheckResult) -> bool:
     if answered and answered.issuperset(path.flows_expected_to_connect):
         return True
     steps = (step for step in path.trace.all_steps() if not _may_affect_only_udp_replies(step, path))
-    has_fault = any(step.is_broken or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in steps)
+    has_fault = any(is_broken(step) or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in steps)
     return (
         len(deciding) >= max(1, len(path.flows_expected_to_connect)) and not failed_flow_names(path) and not has_fault
     )
@@ -97,4 +100,14 @@ def _may_affect_only_udp_replies(step: Finding, path: PathCheckResult) -> bool:
 
 def _is_answered_by_nat_target(probes: ProbeResult) -> bool:
     """Return whether the target of another program's NAT rule answered. The direct path may be closed on purpose."""
-    return probes.verdict.has_code(*THIRD_PARTY_DNAT) and not probes.verdict.is_broken
+    return probes.verdict.has_code(*THIRD_PARTY_DNAT) and not probes.has_failed
+
+
+def list_problems(steps: Iterable[Finding]) -> list[Finding]:
+    """Return the trace steps that did not pass."""
+    return [step for step in steps if severity_of(step) != OK]
+
+
+def list_faults(steps: Iterable[Finding]) -> list[Finding]:
+    """Return the trace steps that stop the packet."""
+    return [step for step in steps if is_broken(step)]

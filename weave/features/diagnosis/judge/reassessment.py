@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.check import PACKETS
-from weave.api.findings import Finding, FindingType
-from weave.api.severity import OK, Qualifier
+from weave.api.findings import Finding, FindingType, Qualifier
+from weave.api.severity import OK, is_broken, severity_of
 from weave.features.diagnosis.findings.packets import SIZE
 from weave.features.diagnosis.judge.causes import merge_findings
 from weave.features.diagnosis.judge.path_verdict import (
@@ -41,7 +41,7 @@ LOSSES_BEYOND_GATEWAY = (codes.PROBES_LOST_OUTSIDE, codes.REJECTED_UPSTREAM)
 
 def filtered_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
     """Return all findings as warnings if rules that treat the probes unlike clients can explain all errors."""
-    errors = [finding for finding in findings if finding.is_broken]
+    errors = [finding for finding in findings if is_broken(finding)]
     is_explained = all(
         error.has_code(*UNCERTAIN_DROPS, codes.LARGE_SEGMENTS_LOST)
         or (error.subject == PACKETS and not error.has_code(*LOSSES_BELOW_FIREWALL))
@@ -65,7 +65,7 @@ def filtered_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence
 
 def _as_unconfirmed(finding: Finding, qualifier: Qualifier = Qualifier.UNCONFIRMED) -> Finding:
     """Return an error as a warning whose fix is conditional. Return any other finding unchanged."""
-    if not finding.is_broken:
+    if not is_broken(finding):
         return finding
     remedy = finding.remedy and f"only if the real client fails too, {finding.remedy}"
     return replace(finding, remedy=remedy).qualified(qualifier)
@@ -73,7 +73,7 @@ def _as_unconfirmed(finding: Finding, qualifier: Qualifier = Qualifier.UNCONFIRM
 
 def _has_probe_filter(path: PathCheckResult) -> bool:
     """Return whether the path has a rule that may have stopped the probes, but not real clients."""
-    failed = [probes for probes in probes_that_decide_verdict(path) if probes.verdict.is_broken]
+    failed = [probes for probes in probes_that_decide_verdict(path) if probes.has_failed]
     has_left_sender = any(hop.probe_count for probes in failed for hop in probes.hops)
     return any(
         step.has_code(*PROBE_FILTERS) or (step.has_code(codes.FIREWALL_MATCHES_USER) and not has_left_sender)
@@ -83,10 +83,10 @@ def _has_probe_filter(path: PathCheckResult) -> bool:
 
 def unsent_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
     """Return all findings as warnings if the only error is that a router sent no probes. Its host may still forward."""
-    errors = [finding for finding in findings if finding.is_broken]
+    errors = [finding for finding in findings if is_broken(finding)]
     if not errors or any(map(failed_flow_names, paths)) or not all(error.has_code(*UNSENT_PROBES) for error in errors):
         return []
-    return [finding.qualified_if(finding.is_broken, Qualifier.ROUTER_SILENT) for finding in findings]
+    return [finding.qualified_if(is_broken(finding), Qualifier.ROUTER_SILENT) for finding in findings]
 
 
 def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
@@ -100,16 +100,16 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
         [probes for probes in probes_that_decide_verdict(path) if probes.protocol != "icmp"],
     )
     size_steps = [step for step in steps if step.subject == SIZE]
-    if lost := [step for step in size_steps if step.severity != OK]:
+    if lost := [step for step in size_steps if severity_of(step) != OK]:
         return [*(step for step in steps if step.subject not in (SIZE, QUALITY)), replace(lost[0], subject=QUALITY)]
-    if not path.flows_expected_to_connect and any(probes.verdict.is_broken for probes in ports):  # a guessed port
+    if not path.flows_expected_to_connect and any(probes.has_failed for probes in ports):  # a guessed port
         return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
     if not ports or any(map(_has_failed_probe, ports)):
         may_limit_rate = not path.trace.destination.is_on_overlay and _answers_ping(path)
         return [
             step.qualified_if(may_limit_rate and step.has_code(*BURST_LOSSES), Qualifier.UNCONFIRMED) for step in steps
         ]
-    if any(probes.verdict.severity != OK or probes.protocol == "sctp" for probes in ports):
+    if any(not probes.has_passed or probes.protocol == "sctp" for probes in ports):
         return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
     flows, target = ", ".join(probes.flow_name for probes in ports), path.trace.destination.user_argument
     if any(probes.protocol == "icmp" and not probes.answered_count for probes in path.probe_results):
@@ -128,14 +128,14 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
         steps = [*others, codes.LARGE_REPLIES_NOT_TESTED.finding(target=target, evidence=large_pings.evidence)]
     return [
         codes.PINGS_LOST.finding(flows=flows, target=target, evidence=step.evidence)
-        if step.subject == QUALITY and step.is_broken
+        if step.subject == QUALITY and is_broken(step)
         else step
         for step in steps
     ]
 
 
 def _has_failed_probe(probes: ProbeResult) -> bool:
-    return probes.verdict.is_broken or probes.verdict.has_code(codes.PROBES_PARTLY_LOST, codes.HANDSHAKE_INCOMPLETE)
+    return probes.has_failed or probes.verdict.has_code(codes.PROBES_PARTLY_LOST, codes.HANDSHAKE_INCOMPLETE)
 
 
 def reassess_indirect_probes(path: PathCheckResult) -> Iterator[ProbeResult]:
@@ -145,7 +145,7 @@ def reassess_indirect_probes(path: PathCheckResult) -> Iterator[ProbeResult]:
     """
     for probes in path.probe_results:
         flow, verdict = probes.flow_name, probes.verdict
-        if probes.protocol == "sctp" and verdict.is_broken and verdict.subject == PACKETS:
+        if probes.protocol == "sctp" and is_broken(verdict) and verdict.subject == PACKETS:
             verdict = _as_unconfirmed(verdict)
         elif probes.protocol == "udp" and verdict.has_code(codes.PROBES_LOST_IN_SENDER) and _answers_ping(path):
             destination = path.trace.destination.display_name
@@ -178,7 +178,7 @@ def reassess_check_without_port(result: CheckResult) -> CheckResult:
     if not all(error.has_code(*closing) for error in result.errors):
         relevant = [finding for finding in result.findings if not finding.has_code(codes.OTHER_PORTS_ALLOWED)]
         return replace(result, findings=relevant)
-    findings = [finding.qualified_if(finding.is_broken, Qualifier.PORT_NOT_SPECIFIED) for finding in result.findings]
+    findings = [finding.qualified_if(is_broken(finding), Qualifier.PORT_NOT_SPECIFIED) for finding in result.findings]
     if not unknown_port:
         return replace(result, findings=findings)
     return replace(
@@ -203,7 +203,7 @@ def reassess_loss_beyond_gateway(
         losses += (codes.PROBES_LOST_ON_LAN, codes.NOT_AN_EXTERNAL_IP)
     if not result.errors or not all(error.has_code(*losses) for error in result.errors):
         return result
-    if any(warning.is_broken and warning.has_code(codes.BGP_SESSION_DOWN) for warning in router_warnings):
+    if any(is_broken(warning) and warning.has_code(codes.BGP_SESSION_DOWN) for warning in router_warnings):
         return result
     failing = [path for path in result.path_results if not is_path_working(path)]
     if not failing or not all(map(_may_lack_hairpinning, failing)):
@@ -218,7 +218,9 @@ def reassess_loss_beyond_gateway(
 
 def add_bgp_outage(result: CheckResult, router_warnings: Sequence[Finding], host: str) -> CheckResult:
     """Add a warning if the LAN was not tested, and `host` has lost all its BGP sessions."""
-    outages = [warning for warning in router_warnings if warning.is_broken and warning.has_code(codes.BGP_SESSION_DOWN)]
+    outages = [
+        warning for warning in router_warnings if is_broken(warning) and warning.has_code(codes.BGP_SESSION_DOWN)
+    ]
     if result.errors or not outages or not any(finding.has_code(codes.LAN_NOT_TESTED) for finding in result.findings):
         return result
     return replace(

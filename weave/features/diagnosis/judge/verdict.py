@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
+from weave.api.severity import is_broken
 from weave.features.diagnosis.judge.addresses import address_findings, untested_address_notes
 from weave.features.diagnosis.judge.causes import link_path_causes, merge_host_findings
 from weave.features.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
@@ -58,7 +58,7 @@ def _judge_paths(observed: ConnectionObservations) -> CheckResult:
 
 
 def _judge_without_probes(observed: ConnectionObservations) -> CheckResult:
-    has_failed = any(finding.is_broken for finding in observed.findings)
+    has_failed = any(is_broken(finding) for finding in observed.findings)
     summary = f"{observed.source} {'does not' if has_failed else 'may'} reach {observed.destination}"
     return CheckResult(observed.findings, [observed.host], summary, has_failed_path=has_failed)
 

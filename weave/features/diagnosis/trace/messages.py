@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from weave.addresses import IPAddress, ip_address
 from weave.api.check import LABELS
-from weave.api.findings import ContainerRef, Finding
+from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.legacy_text import (
     HOP_LABELS,
     parse_hop_label,
@@ -27,7 +27,7 @@ from weave.api.legacy_text import (
     parse_legacy_trace_step,
     upgrade_legacy_finding,
 )
-from weave.api.severity import OK, Qualifier
+from weave.api.severity import NOTE, OK, as_reported, severity_of
 from weave.api.trace import SYMBOLS
 from weave.defaults import MAX_PORT
 from weave.features.diagnosis.facts import ComparedHostSettings
@@ -115,7 +115,7 @@ def encode_steps(steps: Sequence[Finding]) -> Mapping[str, Plain]:
 
 
 def _encode_step(step: Finding) -> Plain:
-    return [step.subject, step.severity, step.text[:MAX_TEXT]]
+    return [step.subject, severity_of(step), step.text[:MAX_TEXT]]
 
 
 def _encode_step_fix(step: Finding) -> Plain:
@@ -175,13 +175,15 @@ def encode_findings(findings: Sequence[Finding], *, structured: bool) -> Mapping
 
     If `structured` is false (an older router sent the request), each finding's text is one string.
     """
-    known = [finding for finding in findings if finding.severity != "note"][:MAX_FINDINGS]
+    known = [finding for finding in findings if severity_of(finding) != NOTE][:MAX_FINDINGS]
     if not structured:
-        return {"f": [[finding.severity, finding.subject, finding.host, finding.text[:MAX_TEXT]] for finding in known]}
+        return {
+            "f": [[severity_of(finding), finding.subject, finding.host, finding.text[:MAX_TEXT]] for finding in known]
+        }
     rows: list[list[str]] = []
     for finding in known:
         texts = (finding.cause, finding.remedy, finding.fix_command, finding.evidence, finding.other_host)
-        rows.append([finding.severity, finding.subject, *(text[:MAX_TEXT] for text in texts)])
+        rows.append([severity_of(finding), finding.subject, *(text[:MAX_TEXT] for text in texts)])
         if sum(len(text) for row in rows for text in row) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
             break
@@ -198,19 +200,24 @@ def encode_findings(findings: Sequence[Finding], *, structured: bool) -> Mapping
 
 
 def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
-    """Decode the findings of another host; raise `WireError` if they are invalid."""
-    if "g" not in body:
-        return [
-            _decode_legacy_finding(row, host) for row in expect_list(body.get("f"), "findings", max_len=MAX_FINDINGS)
-        ]
+    """Decode the findings of another host; raise `WireError` if they are invalid.
+
+    Omit the faults that an older router has repaired, which count as notes. Current routers send no notes.
+    """
+    if "g" in body:
+        findings = _decode_structured_findings(body, host)
+    else:
+        rows = expect_list(body.get("f"), "findings", max_len=MAX_FINDINGS)
+        findings = [_decode_legacy_finding(row, host) for row in rows]
+    return [finding for finding in findings if severity_of(finding) != NOTE]
+
+
+def _decode_structured_findings(body: Mapping[str, object], host: str) -> list[Finding]:
     rows = expect_list(body["g"], "findings", max_len=MAX_FINDINGS)
-    findings = [
-        _decode_finding(row, host, code) for row, code in zip(rows, _decode_finding_codes(body, len(rows)), strict=True)
-    ]
     qualifiers = expect_list(body.get("u", [[]] * len(rows)), "qualifiers of findings", size=len(rows))
     findings = [
-        replace(finding, qualifiers=_decode_qualifiers(names))
-        for finding, names in zip(findings, qualifiers, strict=True)
+        _decode_finding(host, *columns)
+        for columns in zip(rows, _decode_finding_codes(body, len(rows)), qualifiers, strict=True)
     ]
     for row in expect_list(body.get("c", []), "containers", max_len=len(findings)):
         number, container_id, name = expect_list(row, "a container", size=3)
@@ -228,14 +235,16 @@ def _decode_qualifiers(value: object) -> frozenset[Qualifier]:
     return frozenset(qualifier for qualifier in Qualifier if qualifier in names)
 
 
-def _decode_finding(value: object, host: str, code: str) -> Finding:
+def _decode_finding(host: str, value: object, code: str, qualifiers: object) -> Finding:
     raw, raw_subject, *texts = expect_list(value, "a finding", size=7)
     cause, remedy, command, seen, other = (
         expect_str(text, "the text of a finding", max_len=MAX_TEXT) for text in texts
     )
     subject = expect_str(raw_subject, "a subject", max_len=MAX_NAME)
-    severity = _expect_choice(_FINDING_SEVERITIES, raw, "finding severity")
-    return upgrade_legacy_finding(Finding(code, severity, subject, cause, remedy, command, seen, host, other))
+    finding = Finding(
+        code, subject, cause, remedy, command, seen, host, other, qualifiers=_decode_qualifiers(qualifiers)
+    )
+    return as_reported(upgrade_legacy_finding(finding), _expect_choice(_FINDING_SEVERITIES, raw, "finding severity"))
 
 
 def _decode_legacy_finding(value: object, host: str) -> Finding:
@@ -343,9 +352,10 @@ def _decode_step(value: object, fields: object, code: str) -> Finding:
     subject = expect_str(raw_subject, "the name of a step", max_len=MAX_NAME)
     text = expect_str(raw_text, "the text of a step", max_len=MAX_TEXT)
     if fields == []:
-        return Finding(code, severity, subject, text) if code else parse_legacy_trace_step(severity, subject, text)
+        step = Finding(code, subject, text)
+        return as_reported(step, severity) if code else parse_legacy_trace_step(severity, subject, text)
     cause, remedy, command, evidence = (
         expect_str(part, "a part of a step", max_len=MAX_TEXT)
         for part in expect_list(fields, "the parts of a step", size=4)
     )
-    return upgrade_legacy_finding(Finding(code, severity, subject, cause, remedy, command, evidence))
+    return as_reported(upgrade_legacy_finding(Finding(code, subject, cause, remedy, command, evidence)), severity)

@@ -12,12 +12,12 @@ from weave.addresses import IPAddress, IPInterface, is_address, join_host_port, 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
-from weave.api.severity import OK
 from weave.api.trace import TraceReport
 from weave.controllers.component import ComponentRegistry
 from weave.errors import LocalError
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.gather.interfaces import read_host_addresses
+from weave.features.diagnosis.judge.path_verdict import list_problems
 from weave.features.diagnosis.observations import ConnectionObservations
 from weave.features.diagnosis.results import OneWayTrace, TwoWayTrace, trace_to_json
 from weave.features.diagnosis.status import RouterStatus
@@ -65,8 +65,8 @@ def observe_without_probes(published: PublishedTrace) -> ConnectionObservations 
     findings = [
         replace(step, host=direction.host)
         for direction in trace.directions
-        for step in direction.steps
-        if step.subject == "policy" and step.severity != OK
+        for step in list_problems(direction.steps)
+        if step.subject == "policy"
     ]
     if any(finding.has_code(codes.POLICY_DENIES) for finding in findings):
         return ConnectionObservations(source, published.frontend, host, findings=findings)

@@ -7,8 +7,7 @@ from dataclasses import replace
 from weave.addresses import ip_interface
 from weave.api import codes
 from weave.api.clusters import joined_cluster_trace_step
-from weave.api.findings import Finding
-from weave.api.severity import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.features.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.features.diagnosis.findings.host import forwarding_findings, hosts_by_underlay_ip, peer_route_findings
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
@@ -32,7 +31,9 @@ def route_steps(path: TraceContext) -> Iterator[Finding]:
         yield from _egress_bypass_steps(path, lookup)
     if host is not None and host.peer_route is not None and underlay_ip is not None:
         yield from (
-            replace(finding, subject="underlay").qualified_if(not finding.is_broken, Qualifier.UNCONFIRMED)
+            replace(finding, subject="underlay").qualified_if(
+                Qualifier.HARMLESS in finding.qualifiers, Qualifier.UNCONFIRMED
+            )
             for finding in peer_route_findings(path.status, underlay_ip, host.peer_route, path.dst.host)
         )
     if (

@@ -12,9 +12,8 @@ from shlex import quote
 
 from weave.addresses import ip_network
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCondition
-from weave.api.severity import Qualifier
 from weave.features.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsFactsForDestination
 from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_recv_queue_finding
 from weave.features.diagnosis.findings.host import idle_timeout_findings, process_and_disk_findings

@@ -11,9 +11,9 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding
-from weave.api.severity import OK
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
+from weave.features.diagnosis.judge.path_verdict import HOST_STEPS, list_faults, list_problems
 from weave.features.diagnosis.results import OneWayTrace, TwoWayTrace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, egress_ip_of, endpoint_at
@@ -36,8 +36,6 @@ from weave.wire import Plain
 
 REPAIRABLE = frozenset({"host", "container", "neighbour", "forwarding"})
 """The steps that the router can repair."""
-HOST_STEPS = frozenset({"firewall", "forward", "limit"})
-"""The steps that apply to a host which forwards or receives a connection on the LAN."""
 TIMEOUT_S = 5.0
 """The timeout for the remote router, which may need a second while it programs the kernel."""
 
@@ -68,7 +66,7 @@ class Tracer:
         )
         directions = await gather(lambda side: self.trace_direction(status, *side), [*sides, *extra])
         if extra:  # show that host only if it blocks the packet
-            blocks = [step for step in directions[1].steps if step.subject in HOST_STEPS and step.severity != OK]
+            blocks = [step for step in list_problems(directions[1].steps) if step.subject in HOST_STEPS]
             if flow.all_probes_succeeded:
                 blocks = [step for step in blocks if step.has_code(codes.EGRESS_FOREIGN_SNAT)]
             directions[1] = replace(directions[1], steps=blocks)
@@ -93,7 +91,7 @@ class Tracer:
     ) -> list[Finding]:
         """Return the trace steps for a local sender. With `flow.should_repair_datapath`, repair faults first."""
         steps = await self._build_local_steps(status, src, dst, flow)
-        if flow.should_repair_datapath and any(map(_is_repairable_by_reconcile, steps)):
+        if flow.should_repair_datapath and any(map(_is_repairable_by_reconcile, list_faults(steps))):
             await self._reader.repair_datapath()
             steps = await self._build_local_steps(self._cached_status(), src, dst, flow)
         return [*steps, *self._reader.recent_drift_repair_findings()]
@@ -140,4 +138,4 @@ def _is_repairable_by_reconcile(step: Finding) -> bool:
     Faults inside a running container do not qualify, because the router changes no settings there.
     """
     is_inside = step.subject == "container" and step.is_safe_to_fix
-    return step.is_broken and step.subject in REPAIRABLE and not is_inside
+    return step.subject in REPAIRABLE and not is_inside
