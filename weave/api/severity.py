@@ -34,8 +34,8 @@ RULES: Final = (
     Rule(
         Qualifier.PROBES_FILTERED,
         WARNING,
-        "A connection limit, or a rule that matches a user, a mark or a source port, may have stopped only the "
-        "probes, and no other fault was found.",
+        "The probes may have tripped a connection limit, or their own host's reverse path filter, and no other fault "
+        "was found.",
     ),
     Rule(Qualifier.ROUTER_SILENT, WARNING, "A router did not send the probes, or did not evaluate its policies."),
     Rule(

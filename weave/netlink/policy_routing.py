@@ -1,7 +1,6 @@
 """Build the rtnetlink requests for policy routing. No I/O. Source: linux/fib_rules.h."""
 
 import struct
-from collections.abc import Iterator
 from typing import NamedTuple
 
 from weave.addresses import IPAddress, IPNetwork, ip_address, ip_network
@@ -19,7 +18,6 @@ _FRA_SUPPRESS_PREFIXLEN = 14
 _FRA_TABLE = 15
 _FRA_FWMASK = 16
 _FRA_OIFNAME = 17
-_FRA_L3MDEV = 19
 _FRA_UID_RANGE = 20
 _FRA_PROTOCOL = 21
 _FRA_IP_PROTO = 22
@@ -44,7 +42,6 @@ _IPPROTO_UDP = 17
 _RTA_PREFSRC = 7
 _RTA_MARK = 16
 _RTA_UID = 25
-_RTA_SPORT = 28
 _MAX_UID = 0xFFFFFFFE
 _RTN_LOCAL = 2
 _RT_SCOPE_HOST = 254
@@ -96,41 +93,12 @@ def read_rule(body: bytes) -> Rule:
     )
 
 
-def get_routes_of_other_sockets(
-    rule: bytes, lookup: Message, source: IPAddress, device: int
-) -> Iterator[tuple[str, str, Message]]:
-    """Yield variants of a route lookup, for the sockets that an ip rule may route unlike a plain socket of root.
-
-    `rule` is a reply to `dump_rules`, and `source` is a local address on the interface `device`. Each variant comes
-    with its selector and value, in the syntax of `ip route get`.
-    """
-    header = codec.read_fixed_header(ROUTE, lookup.body)
-    _, _, source_bits, tos, _, _, _, _, flags = codec.read_fixed_header(ROUTE, rule)
-    attributes = codec.read_attributes(rule, ROUTE.size)
-
-    def vary(attribute: bytes, *, source_bits: int = 0, tos: int = 0) -> Message:
-        fixed = ROUTE.pack(*header[:2], source_bits, tos, *header[4:])
-        return Message(nl.RTM_GETROUTE, 0, fixed + lookup.body[ROUTE.size :] + attribute)
-
-    if codec.read_text(attributes.get(_FRA_IIFNAME)) not in ("", "lo"):  # the rule matches only forwarded packets
-        return
-    if _FRA_UID_RANGE in attributes:
-        first, last = struct.unpack("=II", attributes[_FRA_UID_RANGE])
-        uid = first or min(last + 1, _MAX_UID)
-        yield "uid", str(uid), vary(codec.u32(_RTA_UID, uid))
-    if flags & _FIB_RULE_INVERT:  # as in wg-quick, where only the tunnel's own socket has the mark
-        return
-    if mark := codec.read_u32(attributes.get(_FRA_FWMARK)):
-        yield "mark", hex(mark), vary(codec.u32(_RTA_MARK, mark))
-    if _FRA_SPORT_RANGE in attributes:
-        port, _ = struct.unpack("=HH", attributes[_FRA_SPORT_RANGE])
-        yield "sport", str(port), vary(codec.attribute(_RTA_SPORT, port.to_bytes(2)))
-    if _FRA_L3MDEV in attributes and device:  # a VRF
-        yield "oif", str(device), vary(codec.u32(nl.RTA_OIF, device))
-    if tos:
-        yield "tos", hex(tos), vary(b"", tos=tos)
-    if source in (_read_prefix(attributes.get(_FRA_SRC), source_bits) or ()):
-        yield "from", str(source), vary(codec.attribute(nl.RTA_SRC, source.packed), source_bits=source.max_prefixlen)
+def read_uid_unlike_root(rule: bytes) -> int:
+    """Return a user that a reply to `dump_rules` treats unlike root; 0 if the rule does not match the user."""
+    if (uid_range := codec.read_attributes(rule, ROUTE.size).get(_FRA_UID_RANGE)) is None:
+        return 0
+    first, last = struct.unpack("=II", uid_range)
+    return int(first or min(last + 1, _MAX_UID))
 
 
 def _read_prefix(address: bytes | None, length: int) -> IPNetwork | None:
@@ -229,6 +197,11 @@ def delete_default_route(version: int, table: int) -> Message:
 def with_mark(lookup: Message, mark: int) -> Message:
     """Return a request of `get_route` for a packet with this mark."""
     return lookup._replace(body=lookup.body + codec.u32(_RTA_MARK, mark))
+
+
+def with_uid(lookup: Message, uid: int) -> Message:
+    """Return a route lookup for the sockets of a user."""
+    return lookup._replace(body=lookup.body + codec.u32(_RTA_UID, uid))
 
 
 def set_src_valid_mark(device: int) -> Message:

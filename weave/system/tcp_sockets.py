@@ -9,7 +9,6 @@ from weave.errors import EnvironmentFailure
 from weave.system.proc_net import parse_socket_address
 
 TCP_ESTABLISHED = 1
-TCP_SYN_SENT = 2
 TCP_TIME_WAIT = 6
 TCP_LISTEN = 10
 _TABLES = (Path("/proc/thread-self/net/tcp"), Path("/proc/thread-self/net/tcp6"))

@@ -157,23 +157,6 @@ def test_failing_connections_of_the_application_are_found_although_the_probes_pa
     assert network.problems("web", SERVER, "tcp/80") == []
 
 
-def test_lost_probes_are_not_broken_while_the_application_connects(network: Network) -> None:
-    client = f"""if True:
-        import socket, time
-        while True:
-            with socket.socket() as sock:
-                sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, 0x20)
-                sock.connect(("{SERVER}", 80))
-            time.sleep(0.1)
-    """
-    with (
-        network.changed("h2", rule("input", "tcp dport 80 tcp flags syn ip dscp != cs1 drop"), NO_TABLE),
-        run_in_background(network.net.lab, "web", sys.executable, "-ISc", client),
-    ):
-        expected = [("only-probes-fail", "doubt")]
-        network.net.until(lambda: network.problems("web", SERVER, "tcp/80"), expected.__eq__, "the check fails")
-
-
 def test_a_transparent_proxy_is_not_taken_for_the_server(network: Network) -> None:
     proxy = """if True:
         import socket
@@ -305,30 +288,17 @@ def test_a_short_name_with_only_an_aaaa_record_is_resolved_with_the_search_list(
         conf.write_text(original)
 
 
-@pytest.mark.parametrize("match", ["meta skuid 1000", "meta mark & 4 == 4", "th sport 1-1023", "@th,64,8 7"])
-def test_an_allow_list_for_other_clients_is_not_broken(network: Network, match: str) -> None:
-    with network.changed(
-        "web", rule("output", f"{match} accept; add rule inet fw c meta nfproto ipv4 reject"), NO_TABLE
-    ):
-        problems = network.problems("web", "db", "tcp/80")
-    assert ("firewall-matches-client", "doubt") in problems
-    assert {state for _, state in problems} == {"doubt"}
+@pytest.mark.parametrize(
+    "rules", ["meta skuid 1000 accept; add rule inet fw c tcp dport 80 reject", "tcp sport 1024-65535 drop"]
+)
+def test_a_rule_that_stops_only_some_clients_is_the_cause_of_lost_probes(network: Network, rules: str) -> None:
+    with network.changed("web", rule("output", rules), NO_TABLE):
+        assert network.problems("web", "db", "tcp/80")[0] == ("firewall-may-drop", "broken")
 
 
-@pytest.mark.parametrize("selector", ["uidrange 1000-1000", "fwmark 7", "tos 0x10", "sport 600-700", "from <web>"])
-def test_a_route_for_other_sockets_is_named_beside_the_rejected_probes(network: Network, selector: str) -> None:
-    rules = f"ip rule add {selector} lookup main pref 50; ip rule add to <db> prohibit pref 51"
-    with network.changed("web", rules, "ip rule del pref 50; ip rule del pref 51"):
-        problems = network.problems("web", "db", "tcp/80")
-    assert {("route-rejects", "broken"), ("firewall-matches-client", "doubt")} <= {*problems}
-
-
-def test_a_server_that_accepts_only_ipv6_is_not_broken(network: Network) -> None:
-    with network.changed("db", rule("input", "meta nfproto ipv4 tcp dport 80 reject with tcp reset"), NO_TABLE):
-        assert set(network.problems("web", "db", "tcp/80")) == {
-            ("firewall-drops", "doubt"),
-            ("address-needs-fallback", "doubt"),
-        }
+def test_a_route_for_another_user_is_a_warning(network: Network) -> None:
+    with network.changed("web", "ip rule add uidrange 1000-1000 to <db> prohibit pref 50", "ip rule del pref 50"):
+        assert network.problems("web", "db", "tcp/80") == [("firewall-matches-user", "doubt")]
 
 
 def test_a_filter_for_oversized_syns_is_not_broken(network: Network) -> None:
@@ -401,16 +371,6 @@ def test_a_small_path_mtu_is_a_fault_only_without_icmp_errors(network: Network) 
             assert network.problems("web", SERVER, "tcp/80") == []
 
 
-def test_a_service_that_ignores_only_hosts_is_not_broken(network: Network) -> None:
-    network.net.weave("h1", "service", "add", "picky", "80", "--of=db", "--check=none")
-    try:
-        with network.changed("db", "ip route add blackhole <h1>", "ip route del <h1>"):
-            expected = [("service-ignores-host", "doubt")]
-            network.net.until(network.problems, expected.__eq__, "the service counts as broken")
-    finally:
-        network.net.weave("h1", "service", "rm", "picky")
-
-
 @pytest.fixture(scope="module")
 def shop(network: Network) -> Network:
     network.addresses["shop"] = network.net.weave(
@@ -428,15 +388,13 @@ def test_backends_that_filter_the_probes_are_untested_rather_than_broken(shop: N
             assert shop.connects("db")
 
 
-def test_a_missing_arp_reply_is_a_fault_only_if_the_probing_host_can_resolve_the_owner(shop: Network) -> None:
+def test_a_missing_arp_reply_for_a_vip_is_a_fault(shop: Network) -> None:
     drop_requests = rule("input", f"arp operation request arp daddr ip {VIP} drop", "arp")
     with shop.changed("h1", drop_requests, "nft delete table arp fw"):
         # The repeated gratuitous ARP of a new VIP resolves the VIP without a reply, and the probes then pass.
         shop.net.until(
             lambda: shop.problems("lan", "shop"), [("vip-no-arp-reply", "broken")].__eq__, "no fault is found"
         )
-    with shop.changed("h2", rule("input", f"arp saddr ip {VIP} drop", "arp"), "nft delete table arp fw"):
-        assert shop.problems() == [("vip-arp-not-tested", "doubt")]
 
 
 def test_a_backend_needs_a_return_route_to_an_external_client(shop: Network) -> None:

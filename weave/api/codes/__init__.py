@@ -23,7 +23,14 @@ from weave.api.codes.services import *  # noqa: F403
 from weave.api.codes.sites import *  # noqa: F403
 from weave.api.findings import Basis, Finding, FindingType
 
-RETIRED_CODES = ("bgp-probes-ignored",)
+RETIRED_CODES = (
+    "bgp-probes-ignored",
+    "only-probes-fail",
+    "other-ports-allowed",
+    "service-ignores-host",
+    "vip-arp-not-tested",
+    "vip-probes-not-seen",
+)
 """The released codes that only older routers report."""
 
 

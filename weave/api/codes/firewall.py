@@ -19,7 +19,7 @@ FIREWALL_MAY_DROP = FindingType(
     remedy="allow this traffic",
     fix_command="{command}",
     basis=Basis.INFERRED,
-    meaning="a firewall rule drops the traffic, unless an earlier rule that weave cannot evaluate accepts it",
+    meaning="a firewall rule may drop the traffic, but weave cannot evaluate that rule or an earlier rule",
 )
 FIREWALL_NOTRACK = FindingType(
     "firewall-notrack",

@@ -360,21 +360,6 @@ HANDSHAKE_INCOMPLETE = FindingType(
     evidence="{stalled} of {sent} probes got a SYN-ACK, but no acknowledgement of their next segment",
     basis=Basis.MEASURED,
 )
-VIP_ARP_NOT_TESTED = FindingType(
-    "vip-arp-not-tested",
-    "packets",
-    "{flow}: ARP or NDP for {address} was not tested, because {host} does not get or accept the replies of the "
-    "owner {owner} on {device}",
-    remedy="test from an external machine; if that fails, check the LAN, and the ARP and NDP filters of {owner}",
-    basis=Basis.NOT_TESTED,
-)
-VIP_PROBES_NOT_SEEN = FindingType(
-    "vip-probes-not-seen",
-    "packets",
-    "{flow}: the backends of {address} were not tested: the probes were answered, but not seen on {owner}",
-    remedy="test from an external machine, and check the NAT rules of {owner}",
-    basis=Basis.MEASURED,
-)
 PORT_UNKNOWN = FindingType(
     "port-unknown",
     "probe",
@@ -419,13 +404,6 @@ ADDRESS_NEEDS_FALLBACK = FindingType(
     remedy="repair that address, or remove it from the name",
     basis=Basis.MEASURED,
 )
-OTHER_PORTS_ALLOWED = FindingType(
-    "other-ports-allowed",
-    "probe",
-    "{destination} also listens on {flows}, which no rule blocks, and which was not probed",
-    remedy="specify the port that the client uses",
-    basis=Basis.INFERRED,
-)
 PADDED_SYNS_DROPPED = FindingType(
     "padded-syns-dropped",
     "size",
@@ -463,15 +441,6 @@ PASSED_ON_RETRY = FindingType(
     "probe",
     "only a repeated check passed. In the first attempt: {symptom}",
     remedy="if that recurs, check for a dead LAG member or ECMP path",
-    basis=Basis.MEASURED,
-)
-ONLY_PROBES_FAIL = FindingType(
-    "only-probes-fail",
-    "packets",
-    "{flow}: the probes fail, but a process in {source} has just opened a connection to {destination}, so a filter "
-    "treats the probes differently, or the loss is intermittent",
-    remedy="test with the real client",
-    evidence="{symptom}",
     basis=Basis.MEASURED,
 )
 SOME_FLOWS_LOST = FindingType(

@@ -90,13 +90,6 @@ PROBES_NOT_ALLOWED = FindingType(
     basis=Basis.NOT_TESTED,
     meaning="a VIP or service IP was not tested, because a firewall allows only certain clients or limits connections",
 )
-SERVICE_IGNORES_HOST = FindingType(
-    "service-ignores-host",
-    "service",
-    "{target} works for the container {client}, but not for the host {host}",
-    remedy="if processes on the host need the service, check the source filters of its backends",
-    basis=Basis.MEASURED,
-)
 PORT_RANGE_NOT_TESTED = FindingType(
     "port-range-not-tested",
     "probe",

@@ -57,12 +57,7 @@ from weave.features.diagnosis.judge.addresses import address_findings
 from weave.features.diagnosis.judge.causes import LINK, merge_host_findings, sort_by_severity
 from weave.features.diagnosis.judge.check_result import build_check_result
 from weave.features.diagnosis.judge.path_findings import partly_tested_warnings
-from weave.features.diagnosis.judge.path_verdict import (
-    are_only_refused,
-    failed_flow_names,
-    is_ipv6_disabled_in_source,
-    is_path_working,
-)
+from weave.features.diagnosis.judge.path_verdict import failed_flow_names, is_ipv6_disabled_in_source, is_path_working
 from weave.features.diagnosis.judge.reassessment import has_unexplained_loss
 from weave.features.diagnosis.judge.verdict import judge, may_have_cause_on_host
 from weave.features.diagnosis.lan_check import LanPathChecker
@@ -349,8 +344,8 @@ class NetworkChecker:
         """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
         errors: list[LocalError] = []
 
-        async def check(pair: tuple[TraceEndpoint, TraceEndpoint], *, is_needed: bool = False) -> list[PathCheckResult]:
-            is_fallback = pair[1].address.version != pairs[0][1].address.version and not is_needed
+        async def check(pair: tuple[TraceEndpoint, TraceEndpoint]) -> list[PathCheckResult]:
+            is_fallback = pair[1].address.version != pairs[0][1].address.version
             is_deep = is_thorough and not is_fallback
             try:
                 return await self._check_path_to_address(*pair, flow, is_fallback=is_fallback, is_thorough=is_deep)
@@ -368,11 +363,6 @@ class NetworkChecker:
                 for path in paths
                 if dst.address.version == pairs[0][1].address.version
             ]  # IPv6 would only repeat a fault of IPv4
-            others = [pair for pair in pairs if pair[1].address.version != pairs[0][1].address.version]
-            if others and are_only_refused(first):  # the server may listen only on IPv6
-                second = [path for paths in await gather(partial(check, is_needed=True), others) for path in paths]
-                if all(map(is_path_working, second)):
-                    return [*first, *second]
             all_paths = [path for paths in path_groups for path in paths]
             uses_fallback = all(map(is_path_working, first)) and not any(map(is_ipv6_disabled_in_source, all_paths))
             return all_paths if uses_fallback else first
@@ -432,9 +422,7 @@ class NetworkChecker:
             return await self._check_path_to_address(src, dst, flow, is_fallback=is_fallback, is_thorough=is_thorough)
         if is_fallback and not listening_flows and path.trace.policy_denials:
             return []  # no client uses the guessed port
-        untested = [
-            warning for warning in untested if warning.has_code(codes.OTHER_PORTS_ALLOWED) != is_path_working(path)
-        ]
+        untested = untested if is_path_working(path) else []
         if src.is_on_overlay and server is not None and not flow.is_explicit_port:
             untested += server.untested_port_range_warnings()
         conflicts = [
@@ -444,10 +432,6 @@ class NetworkChecker:
         ]
         path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *conflicts, *untested])
         if not src.is_on_overlay or server is None or path.trace.directions[0].steps:
-            return [path]
-        if is_path_working(path) and any(
-            probes.verdict.has_code(codes.ONLY_PROBES_FAIL) for probes in path.probe_results
-        ):
             return [path]
         if all(probes.is_answered for probes in path.probe_results) and (server.has_client_affinity or not is_thorough):
             return [path]

@@ -138,16 +138,6 @@ class PermanentNeighbour:
 
 
 @dataclass(frozen=True, slots=True)
-class PolicyRoute:
-    """The route of the sockets that an ip rule selects."""
-
-    selector: str
-    """`uid`, `mark`, `sport`, `tos`, `from`, or `oif` for a VRF."""
-    value: str
-    route: RouteLookup
-
-
-@dataclass(frozen=True, slots=True)
 class NetnsFactsForDestination:
     """The state of a network namespace that affects packets to one address."""
 
@@ -159,7 +149,8 @@ class NetnsFactsForDestination:
     """The default TTL of IPv4 packets; 0 if unknown."""
     tcp_idle_timeout_s: int = 0
     """The conntrack timeout of established TCP connections; 0 if unknown."""
-    policy_routes: tuple[PolicyRoute, ...] = ()
+    routes_by_uid: Mapping[int, RouteLookup] = field(default_factory=dict)
+    """The routes of the users that ip rules treat unlike root."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,18 +282,6 @@ class ArpReplies:
     macs: tuple[str, ...]
     proxy_arp_macs: tuple[str, ...] = ()
     """The MACs on the same LAN that answer ARP requests for an address that no machine has."""
-
-
-@dataclass(frozen=True, slots=True)
-class VipArpReplies:
-    """The MACs that answer on one interface for a VIP, and for the underlay IP of the VIP's owner."""
-
-    vip: IPAddress
-    device: str
-    vip_macs: frozenset[str] = frozenset()
-    owner_macs: frozenset[str] = frozenset()
-    is_owner_on_link: bool = False
-    """The owner answers for its own IP, or shares the link with another host that does."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,12 +16,10 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import Qualifier
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
-from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.judge.external_clients import (
     broken_return_route_steps,
     find_blocking_steps,
     infer_verdict_for_lan_client,
-    reassess_loss_before_owner,
     unevaluated_policy_warnings,
 )
 from weave.features.diagnosis.judge.path_findings import untested_request_warnings
@@ -161,8 +159,6 @@ class LanPathChecker:
                 verdict = infer_verdict_for_lan_client(
                     result, client.display_name, sender.display_name, blocked, sender_blocks
                 )
-                if not (blocked or unreachable_hosts(self._status())):  # in a partition, a VIP may have two owners
-                    verdict = reassess_loss_before_owner(replace(result, verdict=verdict))
             results[flow.display_name] = replace(result, verdict=verdict)
         evaluated = replace(
             path,

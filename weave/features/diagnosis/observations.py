@@ -52,8 +52,6 @@ class AddressObservations:
     target: str
     """The description of the address, for messages."""
     paths: Sequence[PathCheckResult]
-    served_clients: Sequence[str] = ()
-    """The containers that reach a service IP although the host's probes have failed."""
 
 
 @dataclass(frozen=True, slots=True)

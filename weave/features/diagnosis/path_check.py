@@ -29,9 +29,6 @@ from weave.errors import WeaveError
 from weave.features.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.features.diagnosis.findings.names import (
     DEFAULT_NAMESERVER,
-    DnsResponse,
-    are_all_unresponsive,
-    dns_query_flows,
     dns_resolution_findings,
     escalate_if_dns_down_for_all,
     host_resolver_findings,
@@ -39,7 +36,6 @@ from weave.features.diagnosis.findings.names import (
     search_list_findings,
 )
 from weave.features.diagnosis.findings.packets import explain_send_error
-from weave.features.diagnosis.firewall.required_flows import client_specific_rule_findings
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.host_check import add_upstream_firewall_cause
 from weave.features.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
@@ -50,7 +46,7 @@ from weave.features.diagnosis.judge.path_verdict import (
     is_path_working,
     list_faults,
 )
-from weave.features.diagnosis.judge.reassessment import reassess_indirect_probes, reassess_ping_findings
+from weave.features.diagnosis.judge.reassessment import reassess_ping_findings, reassess_sctp_probes
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.features.diagnosis.status import Endpoint, RouterStatus
@@ -90,7 +86,6 @@ RESOLVER_FAULTS = (
     codes.DNS_QUERY_REJECTED,
     codes.DNS_SERVER_TCP_DOWN,
     codes.DNS_BLOCKED_IN_CONTAINER,
-    codes.FIREWALL_MATCHES_CLIENT,
     codes.DNS_SERVER_ORDER,
     codes.DNS_SERVERS_DISAGREE,
     codes.DNS_FIRST_SERVER_DOWN,
@@ -168,11 +163,10 @@ class PathChecker:
         sent = await gather(send, flows)
         path = PathCheckResult(
             empty_trace(src, dst, src.host),
-            [probes for results, _ in sent for probes in results],
+            [reassess_sctp_probes(probes) for results, _ in sent for probes in results],
             list(dict.fromkeys(step for _, steps in sent for step in steps)),
             [flow.display_name for flow in listening_flows],
         )
-        path = replace(path, probe_results=[*reassess_indirect_probes(path)])
         return replace(path, dns_and_quality_findings=[*reassess_ping_findings(path), *untested_request_warnings(path)])
 
     async def add_failure_cause(
@@ -231,14 +225,9 @@ class PathChecker:
         if not src.is_on_overlay:
             return flows, warnings
         status = self._get_status()
-        unprobed = unprobed_server_flows(ports)
-        traces = await gather(lambda flow: self._tracer.trace_both_directions(status, src, dst, flow), unprobed)
-        if allowed := [
-            flow.display_name
-            for flow, trace in zip(unprobed, traces, strict=True)
-            if not (list_faults(trace.all_steps()) or any(step.subject == "router" for step in trace.all_steps()))
-        ]:
-            warnings.append(codes.OTHER_PORTS_ALLOWED.finding(destination=dst.display_name, flows=", ".join(allowed)))
+        traces = await gather(
+            lambda flow: self._tracer.trace_both_directions(status, src, dst, flow), unprobed_server_flows(ports)
+        )
         denials = [
             replace(step, host=direction.host).qualified(Qualifier.UNCONFIRMED)
             for trace in traces
@@ -316,7 +305,6 @@ class PathChecker:
                 sent, steps = await self._prober.probe(status, src, dst, flow)
             except (OSError, WeaveError) as exc:
                 return [explain_send_error(src.display_name, flow.display_name, exc, self._reader.nsenter_prefix(src))]
-            sent = await self.traffic_checker.reassess_lost_probes(src, dst, flow, sent)
             packets.append(sent)
             if sent.has_failed and flow.port:  # such as the errors of failing reconcilers
                 steps += [warning.qualified(Qualifier.UNCONFIRMED) for warning in status.warnings]
@@ -435,8 +423,6 @@ class PathChecker:
             ),
             files.resolv_conf.servers or [DEFAULT_NAMESERVER],
         )
-        if filters := await self._find_client_specific_dns_rules(src, responses):
-            return filters, []
         lost = dst.host if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
         weave_dns = [] if dns is None else [*map(str, status.bridge.ips), *dns.anycast_server_ips]
         is_forwarded = dns and not dst and not name.lower().rstrip(".").endswith(f".{dns.domain.rstrip('.')}")
@@ -473,19 +459,6 @@ class PathChecker:
                 src.display_name, answer, await self._reader.run_in_endpoint_netns(src, query)
             )
         return steps, [*map(ip_address, answer.addresses)]
-
-    async def _find_client_specific_dns_rules(
-        self, src: TraceEndpoint, responses: Sequence[DnsResponse]
-    ) -> list[Finding]:
-        """Return a warning if no nameserver responds, and the container's firewall may accept only other queries."""
-        if not are_all_unresponsive(responses) or src.overlay_endpoint is None:
-            return []
-        try:
-            rules = await self._reader.run_in_endpoint_netns(src, kernel.read_ruleset)
-        except WeaveError:  # the caller reports the failed lookup
-            return []
-        queries = dns_query_flows(src.display_name, src.address, src.overlay_endpoint.interface, responses)
-        return [replace(finding, subject="names") for finding in client_specific_rule_findings(rules, queries)]
 
 
 async def _find_tcp_blocked_dns_servers(servers: Sequence[str], name: str, version: int) -> list[str]:

@@ -24,18 +24,16 @@ from weave.features.diagnosis.capture import (
     omit_idle_tunnel_hops,
 )
 from weave.features.diagnosis.facts import ProbeBurstResult
-from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, peer_nicknames_by_underlay_ip
+from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip
 from weave.features.diagnosis.findings.packets import (
     ANSWERED,
     ANSWERS,
     REFUSED,
     SIZE,
-    confirm_vip_fault_by_arp,
     egress_ip_findings,
     explain_lan_probe_loss,
     explain_loss_by_snat,
     explain_partial_external_failure,
-    large_segment_loss_finding,
     third_party_dnat_finding,
     verdict_from_probe_outcomes,
 )
@@ -55,7 +53,7 @@ from weave.features.diagnosis.gather.probes import (
     probe_large_segments,
 )
 from weave.features.diagnosis.gather.process import run_command
-from weave.features.diagnosis.gather.underlay import resolve_gateway_macs, resolve_vip_and_owner_macs
+from weave.features.diagnosis.gather.underlay import resolve_gateway_macs
 from weave.features.diagnosis.judge.path_verdict import QUALITY
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.features.diagnosis.status import RouterStatus, parse_endpoint
@@ -67,7 +65,6 @@ from weave.features.diagnosis.trace.endpoints import (
     find_bridge_endpoint,
     is_external,
     is_group_address,
-    underlay_ip_of,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import TracedFlow
@@ -410,14 +407,6 @@ class ContainerProber:
         if fault := explain_lan_probe_loss(
             packets, dst.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay
         ):
-            if ingress.is_host and not is_overlay:
-                neighbours = await trio.to_thread.run_sync(
-                    resolve_vip_and_owner_macs,
-                    dst.address,
-                    underlay_ip_of(status, ingress),
-                    peer_nicknames_by_underlay_ip(status),
-                )
-                fault = confirm_vip_fault_by_arp(fault, flow.display_name, host, ingress.host, neighbours)
             packets = replace(packets, verdict=fault)
         elif size and packets.answered_count and flow.runs_extra_tests and not is_overlay:
             test = await trio.to_thread.run_sync(
@@ -483,7 +472,11 @@ def _segment_test_finding(test: SegmentTest, flow: TracedFlow, names: tuple[str,
     """Return the finding for padded SYNs that were lost, whether a container or a host on the LAN sent them."""
     if test is SegmentTest.PADDING_FILTERED:
         return codes.PADDED_SYNS_DROPPED.finding(flow=flow.display_name, destination=names[1], size=SMALL_SEGMENT_BYTES)
-    return large_segment_loss_finding(flow.display_name, names, size) if test is SegmentTest.LOST else None
+    if test is SegmentTest.LOST:
+        return codes.LARGE_SEGMENTS_LOST.finding(
+            flow=flow.display_name, source=names[0], destination=names[1], size=size
+        )
+    return None
 
 
 async def _explain_large_ping_loss(
@@ -576,6 +569,6 @@ def _summarise_probes(
     rtt_ms = min((round(outcome.rtt_s * 1000, 3) for outcome in answered), default=None)
     answers = [outcome.status for outcome in outcomes]
     verdict = verdict_from_probe_outcomes(
-        flow.display_name, names, answers, rtt_ms, hops, remote_host, expects_server=flow.is_explicit_port
+        flow, names, answers, rtt_ms, hops, remote_host, expects_server=flow.is_explicit_port
     )
     return ProbeResult(flow.display_name, len(outcomes), len(answered), rtt_ms, hops, verdict)

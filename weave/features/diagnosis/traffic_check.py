@@ -1,12 +1,10 @@
 """Check the real traffic of local endpoints passively: their TCP connections, drop counters and forwarded packets.
 
 Probes are new connections from an assigned address to a current address. They pass while an application uses a stale
-address, a connection that a gateway has expired, or a source address that weave drops. They fail
-while an application works if a filter treats the two differently.
+address, a connection that a gateway has expired, or a source address that weave drops.
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
@@ -31,7 +29,6 @@ from weave.features.diagnosis.findings.traffic import (
     unassigned_destination_findings,
 )
 from weave.features.diagnosis.gather import frames, kernel, traffic
-from weave.features.diagnosis.results import ProbeResult
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, named_endpoint_at
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
@@ -46,8 +43,6 @@ MAX_CONTAINERS = 32
 MAX_HISTORIES = 2 * MAX_CONTAINERS
 RECENT_S = 60.0
 """How long a container counts as forwarding after a check has seen its counter change."""
-NEW_CONNECTION_S = 1.2
-"""How long a check waits for an application that uses a server to open another connection."""
 
 
 class TrafficChecker:
@@ -101,31 +96,6 @@ class TrafficChecker:
         if len(self._history_by_netns) > MAX_HISTORIES:
             del self._history_by_netns[next(iter(self._history_by_netns))]  # the least recently used
         return drop_counter_findings(container.display_name, CONTAINER_DROP_COUNTERS, sample, history.baseline)
-
-    async def reassess_lost_probes(
-        self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, probes: ProbeResult
-    ) -> ProbeResult:
-        """Return failed TCP probes with a warning as their verdict if an application opens the same connection.
-
-        Only a new connection counts: established connections survive most faults.
-        """
-        if flow.protocol != "tcp" or probes.answered_count or not probes.has_failed:
-            return probes
-        if probes.verdict.has_code(codes.HANDSHAKE_INCOMPLETE):  # other connections would open and stall too
-            return probes
-        read = partial(traffic.read_connected_source_ports, dst.address, flow.port)
-        with suppress(WeaveError):  # the failure stands
-            if before := await self._reader.run_in_endpoint_netns(src, read):
-                await trio.sleep(NEW_CONNECTION_S)
-                if await self._reader.run_in_endpoint_netns(src, read) - before:
-                    verdict = codes.ONLY_PROBES_FAIL.finding(
-                        flow=probes.flow_name,
-                        source=src.display_name,
-                        destination=dst.display_name,
-                        symptom=probes.verdict.cause,
-                    )
-                    return replace(probes, verdict=verdict)
-        return probes
 
     async def _check_source(
         self, status: RouterStatus, src: TraceEndpoint, connections: Sequence[WaitingConnection]

@@ -1,21 +1,18 @@
 """Probe the service IPs, VIPs and egress IPs end to end, for `weave check` without arguments."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 import trio
 
-from weave.addresses import IPAddress, ip_address
+from weave.addresses import ip_address
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.errors import WeaveError
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.gather import kernel
-from weave.features.diagnosis.judge.addresses import address_findings
 from weave.features.diagnosis.judge.check_result import build_check_result
-from weave.features.diagnosis.judge.path_verdict import list_faults
 from weave.features.diagnosis.observations import AddressObservations
 from weave.features.diagnosis.results import PathCheckResult
 from weave.features.diagnosis.status import RouterStatus
@@ -27,14 +24,11 @@ from weave.features.diagnosis.trace.endpoints import (
     named_endpoint_at,
 )
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, TracedFlow
-from weave.networks import most_specific_subnet
 from weave.system.concurrency import gather
 
 MAX_ADDRESSES = 32
 DEADLINE_S = 16.0
 """Less than the time for which a router waits for the findings of another host."""
-MAX_CLIENTS, CLIENTS_DEADLINE_S = 3, 3.0
-"""The number of containers that repeat a host's failed probes of a service IP, and the time that they have."""
 QUICK_PING = replace(PING, is_explicit_port=False, runs_extra_tests=False)
 """Three echo requests, without a probe burst."""
 Check = Callable[[TraceEndpoint, TraceEndpoint, TracedFlow], Awaitable[Sequence[PathCheckResult]]]
@@ -50,15 +44,7 @@ async def probe_vips_and_egress_ips(
     host = status.nickname
 
     async def probe(job: tuple[TraceEndpoint, TraceEndpoint, str]) -> AddressObservations | Finding:
-        src, dst, _ = job
-        probed = await probe_once(*job)
-        if isinstance(probed, Finding) or not src.is_host:
-            return probed
-        if not list_faults(address_findings(probed)):
-            return probed
-        return replace(probed, served_clients=await _find_served_clients(status, dst, check))
-
-    async def probe_once(src: TraceEndpoint, dst: TraceEndpoint, what: str) -> AddressObservations | Finding:
+        src, dst, what = job
         with trio.move_on_after(DEADLINE_S):
             try:
                 if dst.is_service:
@@ -83,35 +69,6 @@ async def probe_vips_and_egress_ips(
         findings.append(codes.TOO_MANY_ADDRESSES.finding(host, max_addresses=MAX_ADDRESSES, count=len(jobs)))
     probed = [outcome for outcome in outcomes if isinstance(outcome, AddressObservations)]
     return probed, [*findings, *vip_without_backends_warnings(servers)]
-
-
-async def _find_served_clients(status: RouterStatus, service: TraceEndpoint, check: Check) -> list[str]:
-    """Return containers that reach all ports of a service IP. Prefer local containers, which share the host's path.
-
-    A backend may drop the packets of hosts by means that the check cannot read, such as a BPF program.
-    """
-    backends = service.virtual_server.backends if service.virtual_server else ()
-    subnets = {address.network for endpoint in status.endpoints for address in endpoint.addresses}
-    subnet = most_specific_subnet(service.address, subnets)
-    addresses = [
-        address.ip
-        for endpoint in sorted(status.endpoints, key=lambda endpoint: not endpoint.is_local)
-        for address in endpoint.addresses
-        if not endpoint.is_host and address.network == subnet and address.ip not in backends
-    ]
-    served: list[str] = []
-
-    async def probe(address: IPAddress) -> None:
-        client = named_endpoint_at(status, address)
-        with suppress(WeaveError):  # the host's result stands
-            result = build_check_result(await check(client, service, replace(ANY_FLOW, runs_extra_tests=False)))
-            ports = result.path_results[0].probe_results
-            if ports and all(probes.is_answered for probes in ports) and not result.errors:
-                served.append(client.display_name)
-
-    with trio.move_on_after(CLIENTS_DEADLINE_S):
-        await gather(probe, addresses[:MAX_CLIENTS])
-    return served
 
 
 async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpoint, check: Check) -> bool:

@@ -22,15 +22,14 @@ from weave.features.diagnosis.findings.packets import SIZE, explain_partial_exte
 from weave.features.diagnosis.findings.underlay import add_gateway_fault
 from weave.features.diagnosis.judge.addresses import DROPS_INSIDE_WEAVE, first_unintended_path_fault
 from weave.features.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
-from weave.features.diagnosis.judge.external_clients import reassess_loss_before_owner, unevaluated_policy_warnings
+from weave.features.diagnosis.judge.external_clients import unevaluated_policy_warnings
 from weave.features.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
-from weave.features.diagnosis.judge.path_verdict import are_only_refused
 from weave.features.diagnosis.judge.reassessment import (
     add_bgp_outage,
     has_unexplained_loss,
     reassess_check_without_port,
-    reassess_indirect_probes,
     reassess_ping_findings,
+    reassess_sctp_probes,
 )
 from weave.features.diagnosis.results import (
     HTTP_PROXY_PORT,
@@ -465,7 +464,6 @@ def test_probes_that_never_arrive_at_the_owner_prove_nothing_about_a_vip(arrived
     assert [severity_of(fault) for fault in first_unintended_path_fault(build_check_result([path(lost)]), "")] == [
         severity
     ]
-    assert severity_of(reassess_loss_before_owner(lost)) == severity
 
 
 def test_a_vip_that_loses_one_probe_is_not_ok() -> None:
@@ -480,7 +478,7 @@ def test_a_destination_above_a_limit_is_only_partly_tested() -> None:
 
 
 def test_a_rule_for_some_clients_explains_lost_probes_but_no_other_fault() -> None:
-    rule = codes.FIREWALL_MATCHES_CLIENT.finding(place="c1", flow="tcp/5432", rule="`meta mark 7 accept`")
+    rule = codes.FIREWALL_MATCHES_CLIENT.finding(place="h2", flow="tcp/5432", rule="a reverse path filter")
     may_drop = codes.FIREWALL_MAY_DROP.finding(cause="a rule drops tcp/5432", command="nft ...")
     states = [outcome(path(SHUT, at_source=rule, cause=cause))[0] for cause in (None, may_drop, DROP, DENIAL)]
     assert states == ["doubt", "doubt", "broken", "broken"]
@@ -515,38 +513,19 @@ def test_no_fallback_excuses_udp_another_port_a_service_ip_or_a_failed_lookup() 
     } == {"broken"}
 
 
-def test_only_refusals_suggest_a_server_of_the_other_ip_version() -> None:
-    refused = path(failed("tcp/5432", "connection-refused"))
-    assert [are_only_refused(paths) for paths in ([refused], [refused, path(SHUT)], [path(OPEN)])] == [
-        True,
-        False,
-        False,
-    ]
-
-
-ALLOWED = codes.OTHER_PORTS_ALLOWED.finding(destination="c3", flows="udp/53")
-
-
 @pytest.mark.parametrize(
     ("checked", "state"),
     [
-        (path(SHUT, cause=DENIAL, names=(ALLOWED,)), "doubt"),
         (path(SHUT, cause=DENIAL), "broken"),
-        (path(failed("tcp/5432", "probes-unanswered"), names=(ALLOWED,)), "broken"),
+        (path(failed("tcp/5432", "probes-unanswered")), "broken"),
         (path(OPEN, failed("tcp/9090", "probes-unanswered"), services=BOTH), "doubt"),
         (path(sent("tcp/80", 0), at_source=DENIAL, services=(), destination=EXTERNAL), "doubt"),
         (path(sent("tcp/80", 0), at_source=step("route", "broken", ""), services=(), destination=EXTERNAL), "broken"),
     ],
-    ids=["UDP is allowed", "all denied", "no rule", "one port works", "guessed port", "no route"],
+    ids=["all denied", "no rule", "one port works", "guessed port", "no route"],
 )
 def test_without_a_port_the_client_may_use_another_port(checked: PathCheckResult, state: str) -> None:
     assert verdict_of(reassess_check_without_port(build_check_result([checked])))[0] == state
-
-
-def test_an_ip_rule_for_other_sockets_excuses_only_a_loss_without_a_cause() -> None:
-    rule = codes.FIREWALL_MATCHES_CLIENT.finding(subject="route", place="c1", flow="tcp/5432", rule="uid 1000")
-    causes = (None, step("route", "broken", "no route"), DROP)
-    assert [state_of(path(SHUT, at_source=rule, cause=cause)) for cause in causes] == ["doubt", "broken", "broken"]
 
 
 def test_probes_that_could_not_be_sent_prove_nothing() -> None:
@@ -558,31 +537,14 @@ def test_a_qdisc_may_only_delay_the_probes() -> None:
 
 
 @pytest.mark.parametrize(
-    ("probes", "pings", "cause", "state"),
-    [
-        (failed("udp/53", "probes-lost-in-sender"), 3, None, "doubt"),
-        (failed("udp/53", "probes-lost-in-sender"), 0, None, "broken"),
-        (failed("udp/53", "probes-lost-in-sender"), 3, DROP, "broken"),
-        (failed("tcp/53", "probes-lost-in-sender"), 3, None, "broken"),
-        (sent("sctp/3868", 0), 0, None, "doubt"),
-        (sent("sctp/3868", 0), 0, DENIAL, "broken"),
-    ],
+    ("flow", "cause", "state"),
+    [("sctp/3868", None, "doubt"), ("sctp/3868", DENIAL, "broken"), ("udp/53", None, "broken")],
 )
-def test_unseen_datagrams_and_pings_in_place_of_sctp_prove_nothing(
-    probes: ProbeResult, pings: int, cause: Finding | None, state: str
-) -> None:
-    checked = path(probes, sent("icmp", pings), cause=cause, services=(probes.flow_name,))
-    assert state_of(replace(checked, probe_results=[*reassess_indirect_probes(checked)])) == state
+def test_lost_pings_in_place_of_sctp_prove_nothing(flow: str, cause: Finding | None, state: str) -> None:
+    assert state_of(path(reassess_sctp_probes(sent(flow, 0)), cause=cause, services=(flow,))) == state
 
 
 SILENT = replace(sent("udp/514", 0), verdict=codes.UDP_ARRIVED.finding(flow="udp/514", sent=3, hop="c3"))
-
-
-def test_a_silent_udp_server_needs_no_return_path() -> None:
-    rule = codes.FIREWALL_DROPS.finding(cause="a rule drops the replies", command="nft ...").qualified(Qualifier.UNUSED)
-    for cause in (step("route", "broken", "no route"), rule):
-        checked = path(SILENT, cause=cause, services=("udp/514",))
-        assert outcome(checked)[2] == [("doubt", cause.subject, "")]
 
 
 def test_a_rate_limit_on_ping_breaks_no_other_flow() -> None:
@@ -615,11 +577,6 @@ def test_a_check_that_passes_only_on_retry_is_ok_only_after_a_link_change(has_li
     assert (verdict_of(retried)[0], [note.code for note in retried.findings]) == (state, ["passed-on-retry"])
     for result in (passed, failed):
         assert report_first_attempt(result, result, has_link_changed=has_link_changed) == result
-
-
-def test_a_new_connection_of_the_application_outweighs_lost_probes_and_a_firewall_rule() -> None:
-    verdict = codes.ONLY_PROBES_FAIL.finding(flow="tcp/5432", source="c1", destination="c3", symptom="lost")
-    assert outcome(path(replace(SHUT, verdict=verdict), cause=DROP))[0] == "doubt"
 
 
 @pytest.mark.parametrize("flow", ["tcp/443", "udp/443"])

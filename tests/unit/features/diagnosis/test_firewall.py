@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from weave.api.severity import is_broken, severity_of
+from weave.api.severity import severity_of
 from weave.features.diagnosis.firewall.evaluator import (
     FirewallDrop,
     HookPoint,
     TracedPacket,
-    find_client_specific_rule,
+    find_client_specific_drop,
     find_partial_and_full_drops,
     find_rule_limiting_pings,
 )
@@ -305,17 +305,14 @@ def test_a_rule_that_passes_packets_to_a_process_needs_that_process(
 @pytest.mark.parametrize(
     ("rules", "is_specific"),
     [
-        ("-m owner --uid-owner 1000 -j ACCEPT; -j REJECT", True),
         ("-m owner ! --gid-owner 1000 -j DROP", True),
         ("-m cgroup ! --path app -j deny", True),
-        ("-m mark --mark 0x7 -j ACCEPT; -j DROP", True),
         ("-m mark ! --mark 0x7 -j DROP", True),
-        ("-p udp -m udp --sport 1:1023 -j ACCEPT; -j DROP", True),
-        ("-m string --string key --algo bm -j ACCEPT; -j DROP", True),
-        ("-m time --timestart 01:00:00 -j ACCEPT; -j DROP", True),
-        ("-m limit --limit 1/sec -j ACCEPT; -j DROP", True),
+        ("-p udp -m udp --sport 1024:65535 -j DROP", True),
+        ("-m string --string key --algo bm -j DROP", True),
+        ("-m time --timestart 01:00:00 -j DROP", True),
         ("-m ttl ! --ttl-eq 64 -j DROP", True),
-        ("-m dscp --dscp 0x2e -j ACCEPT; -j DROP", True),
+        ("-m dscp --dscp 0x2e -j REJECT", True),
         ("-p udp -m length --length 28 -j DROP", True),
         ("-m owner --uid-owner 1000 -j ACCEPT", False),
         ("-p tcp -m owner --uid-owner 1000 -j ACCEPT; -j DROP", False),
@@ -324,23 +321,16 @@ def test_a_rule_that_passes_packets_to_a_process_needs_that_process(
         ("-m statistic --mode random --probability 0.5 -j DROP", False),
     ],
 )
-def test_a_rule_may_distinguish_probes_from_real_clients(rules: str, is_specific: bool) -> None:
+def test_a_rule_may_drop_the_packets_of_some_clients(rules: str, is_specific: bool) -> None:
     lines = "".join(f"-A INPUT {rule}\n" for rule in rules.split("; "))
     ruleset = parse_iptables_save(f"*filter\n:INPUT ACCEPT\n:deny -\n:log -\n-A deny -j DROP\n{lines}", 4)
-    assert bool(find_client_specific_rule(ruleset, VXLAN, [INPUT])) == is_specific
+    assert bool(find_client_specific_drop(ruleset, VXLAN, [INPUT])) == is_specific
 
 
 @pytest.mark.parametrize(("bound", "is_specific"), [(frozenset({0}), True), (frozenset(), False)])
 def test_the_listener_of_a_queue_may_drop_only_the_probes(bound: frozenset[int], is_specific: bool) -> None:
     rules = parse_iptables_save("*filter\n:INPUT ACCEPT\n-A INPUT -j NFQUEUE --queue-bypass", 4)
-    assert bool(find_client_specific_rule(replace(rules, bound_queues=bound), VXLAN, [INPUT])) == is_specific
-
-
-@pytest.mark.parametrize(("earlier", "breaks"), [(port(8080, "tcp"), False), (arriving("lo"), True)])
-def test_an_allow_list_of_destinations_may_spare_the_traffic_of_an_egress_ip(earlier: Any, breaks: bool) -> None:
-    flow = RequiredFlow(VXLAN, (INPUT,), "a sample", second_sample=VXLAN, egress_subnet=ip_network("10.32.0.0/12"))
-    findings = firewall_findings(table([earlier, ACCEPT], [DROP]), [flow])
-    assert [is_broken(finding) for finding in findings] == [breaks]
+    assert bool(find_client_specific_drop(replace(rules, bound_queues=bound), VXLAN, [INPUT])) == is_specific
 
 
 SYN = replace(VXLAN, protocol="tcp", server_port=80)

@@ -13,9 +13,7 @@ from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.severity import severity_of
 from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
-from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.packets import (
-    confirm_vip_fault_by_arp,
     egress_ip_findings,
     explain_lan_probe_loss,
     explain_loss_by_snat,
@@ -26,6 +24,7 @@ from weave.features.diagnosis.gather.probes import SegmentTest, build_echo_reque
 from weave.features.diagnosis.path_check import recently_used_flows, unprobed_server_flows
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, is_group_address
+from weave.features.diagnosis.trace.path import parse_flow
 
 ENDS = ("web", "db")
 TUNNEL = CapturePoint(HopKind.TUNNEL, "vxlan-6784")
@@ -60,7 +59,7 @@ LOST = [
 
 @pytest.mark.parametrize(("there", "back", "error"), LOST, ids=[error for *_, error in LOST])
 def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str) -> None:
-    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, ["", "", ""], None, hops(there, back), "h2")
+    verdict = verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, ["", "", ""], None, hops(there, back), "h2")
     assert severity_of(verdict) == "broken"
     assert f"tcp/80: {error} (3 probes, no reply)" in verdict.text
 
@@ -77,11 +76,14 @@ def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str)
 def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(
     seen: list[HopPacketCounts], remote_host: str, state: str
 ) -> None:
-    assert severity_of(verdict_from_probe_outcomes("udp/53", ENDS, ["", "", ""], None, seen, remote_host)) == state
+    assert (
+        severity_of(verdict_from_probe_outcomes(parse_flow("udp/53"), ENDS, ["", "", ""], None, seen, remote_host))
+        == state
+    )
 
 
 def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
-    verdict = verdict_from_probe_outcomes("udp/53", ENDS, ["", "", ""], None, hops(4, 2), "h2")
+    verdict = verdict_from_probe_outcomes(parse_flow("udp/53"), ENDS, ["", "", ""], None, hops(4, 2), "h2")
     assert (severity_of(verdict), verdict.cause) == (
         "broken",
         "udp/53: the replies were lost between the hosts h2 and h1 (3 probes, no reply)",
@@ -91,7 +93,9 @@ def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
 def test_a_service_of_which_some_connections_fail_is_broken() -> None:
     assert (
         severity_of(
-            verdict_from_probe_outcomes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", expects_server=True)
+            verdict_from_probe_outcomes(
+                parse_flow("tcp/80"), ENDS, ["answered", ""] * 4, 0.25, [], "", expects_server=True
+            )
         )
         == "broken"
     )
@@ -109,7 +113,7 @@ def test_a_service_of_which_some_connections_fail_is_broken() -> None:
 def test_probes_from_the_lan_must_pass_the_owner(
     outcome: str, seen: list[HopPacketCounts], owner: str, text: str
 ) -> None:
-    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, [outcome], 1, seen, owner)
+    verdict = verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, [outcome], 1, seen, owner)
     packets = ProbeResult("tcp/80", 1, len(outcome[:1]), None, seen, verdict)
     found = explain_lan_probe_loss(packets, ip_address("192.0.2.50"), owner, is_overlay=not owner)
     assert (text in found.text and text) if found else not text
@@ -117,7 +121,7 @@ def test_probes_from_the_lan_must_pass_the_owner(
 
 def test_lan_probes_that_are_rejected_upstream_do_not_blame_the_firewall_of_their_sender() -> None:
     seen = [HopPacketCounts("h3", CapturePoint(HopKind.LAN), 3, 0)]
-    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, ["no route"], None, seen, "")
+    verdict = verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, ["no route"], None, seen, "")
     packets = ProbeResult("tcp/80", 1, 0, None, seen, verdict)
     fault = explain_lan_probe_loss(packets, ip_address("203.0.113.80"), "", is_overlay=False)
     assert fault is not None
@@ -137,7 +141,10 @@ def test_a_loss_is_located_before_or_after_the_egress_ip(there: int, back: int, 
         hops(1, 0)[0],
         HopPacketCounts("h2", CapturePoint(HopKind.EGRESS_IP, "192.0.2.60"), there, back),
     ]
-    assert error in verdict_from_probe_outcomes("tcp/443", ("web", "203.0.113.9"), ["", "", ""], None, seen, "").text
+    assert (
+        error
+        in verdict_from_probe_outcomes(parse_flow("tcp/443"), ("web", "203.0.113.9"), ["", "", ""], None, seen, "").text
+    )
 
 
 def proxy(host: str) -> HopPacketCounts:
@@ -157,14 +164,14 @@ def test_a_reply_from_the_http_proxy_is_no_reply_from_the_server(
     seen: list[HopPacketCounts], remote_host: str, state: str, text: str
 ) -> None:
     verdict = verdict_from_probe_outcomes(
-        "tcp/80", ENDS, ["answered"] * 3, 0.25, seen, remote_host, expects_server=True
+        parse_flow("tcp/80"), ENDS, ["answered"] * 3, 0.25, seen, remote_host, expects_server=True
     )
     assert severity_of(verdict) == state
     assert text in verdict.text
 
 
 def test_missing_remote_counters_are_reported() -> None:
-    text = verdict_from_probe_outcomes("icmp", ENDS, ["", ""], None, hops(2, 0)[:2], "h2").text
+    text = verdict_from_probe_outcomes(parse_flow("icmp"), ENDS, ["", ""], None, hops(2, 0)[:2], "h2").text
     assert "the packets left h1, and h2 did not report whether they arrived" in text
 
 
@@ -178,27 +185,32 @@ def test_missing_remote_counters_are_reported() -> None:
     ],
 )
 def test_answers_and_errors_count(outcomes: list[str], state: str, error: str) -> None:
-    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, outcomes, 0.25, hops(4, 4), "h2")
+    verdict = verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, outcomes, 0.25, hops(4, 4), "h2")
     assert severity_of(verdict) == state
     assert error in verdict.text
 
 
 def test_a_packet_that_was_never_captured_was_rejected_by_the_sender() -> None:
-    text = verdict_from_probe_outcomes("tcp/80", ENDS, ["No route to host"], None, hops(0, 0), "h2").text
+    text = verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, ["No route to host"], None, hops(0, 0), "h2").text
     assert "the kernel refuses to send the packets from web (No route to host)" in text
 
 
 @pytest.mark.parametrize(("there", "name"), [(0, "route"), (2, "packets")])
 def test_a_sender_without_a_route_is_distinguished_from_a_router_without_one(there: int, name: str) -> None:
-    assert verdict_from_probe_outcomes("tcp/80", ENDS, ["no route"], None, hops(there, 0), "h2").subject == name
+    assert (
+        verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, ["no route"], None, hops(there, 0), "h2").subject
+        == name
+    )
 
 
 def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> None:
     refused = ["refused"] * 3
-    assert severity_of(verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2")) == "ok"
-    listening_flows = verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", expects_server=True)
+    assert severity_of(verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, refused, 0.25, hops(4, 4), "h2")) == "ok"
+    listening_flows = verdict_from_probe_outcomes(
+        parse_flow("tcp/80"), ENDS, refused, 0.25, hops(4, 4), "h2", expects_server=True
+    )
     assert (severity_of(listening_flows), listening_flows.cause) == ("broken", "tcp/80: db refuses the connections")
-    at_home = verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(0, 0), "h2")
+    at_home = verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, refused, 0.25, hops(0, 0), "h2")
     assert "the packets are rejected before they leave web" in at_home.text
 
 
@@ -214,7 +226,13 @@ def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
     ]
     [flow] = recently_used_flows(rows)
     verdict = verdict_from_probe_outcomes(
-        flow.display_name, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", expects_server=flow.is_explicit_port
+        parse_flow(flow).display_name,
+        ENDS,
+        ["refused"] * 3,
+        0.25,
+        hops(4, 4),
+        "h2",
+        expects_server=flow.is_explicit_port,
     )
     assert (severity_of(verdict), verdict.cause) == ("broken", "tcp/5432: db refuses the connections")
 
@@ -297,26 +315,8 @@ def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:
 @pytest.mark.parametrize(("stalled", "severity"), [(3, "broken"), (2, "broken"), (1, "doubt")])
 def test_a_syn_ack_alone_is_no_working_connection(stalled: int, severity: str) -> None:
     outcomes = ["stalled"] * stalled + ["answered"] * (3 - stalled)
-    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, outcomes, None, hops(4, 4), "h2")
+    verdict = verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, outcomes, None, hops(4, 4), "h2")
     assert (verdict.code, severity_of(verdict)) == ("handshake-incomplete", severity)
-
-
-@pytest.mark.parametrize(
-    ("is_answered", "vip_macs", "owner_macs", "code"),
-    [
-        (False, "", "a", "vip-no-arp-reply"),
-        (False, "", "", "vip-arp-not-tested"),
-        (False, "a", "a", "vip-arp-not-tested"),
-        (True, "b", "a", "vip-answered-by-other"),
-        (True, "a", "a", "vip-probes-not-seen"),
-        (True, "b", "", "vip-probes-not-seen"),
-    ],
-)
-def test_a_vip_fault_needs_evidence_from_the_lan(is_answered: bool, vip_macs: str, owner_macs: str, code: str) -> None:
-    kind = codes.VIP_ANSWERED_BY_OTHER if is_answered else codes.VIP_NO_ARP_REPLY
-    fault = kind.finding(flow="tcp/80", host="h1", address=A, owner="h2")
-    neighbours = VipArpReplies(A, "eth0", frozenset(vip_macs), frozenset(owner_macs), bool(owner_macs))
-    assert confirm_vip_fault_by_arp(fault, "tcp/80", "h1", "h2", neighbours).code == code
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,6 @@ from weave.features.diagnosis.facts import (
     ListeningSocket,
     NetnsFactsForDestination,
     PermanentNeighbour,
-    PolicyRoute,
     RouteLookup,
 )
 from weave.features.diagnosis.firewall.ruleset import (
@@ -712,19 +711,12 @@ def test_only_a_general_block_breaks_an_egress_ip(field: str, address: str, code
 
 
 @pytest.mark.parametrize(
-    ("selector", "device", "has_passed", "expected"),
-    [
-        ("mark", "tun0", False, ["firewall-matches-client"]),
-        ("mark", "ethwe", False, []),
-        ("mark", "tun0", True, []),
-        ("uid", "", False, []),
-        ("uid", "", True, ["firewall-matches-user"]),
-    ],
+    ("device", "has_passed", "expected"), [("ethwe", True, []), ("", False, []), ("", True, ["firewall-matches-user"])]
 )
-def test_an_ip_rule_may_route_real_clients_unlike_the_probes(
-    selector: str, device: str, has_passed: bool, expected: list[str]
+def test_an_ip_rule_may_route_another_user_unlike_the_probes(
+    device: str, has_passed: bool, expected: list[str]
 ) -> None:
-    netns = replace(NETNS, policy_routes=(PolicyRoute(selector, "7", RouteLookup(device)),))
+    netns = replace(NETNS, routes_by_uid={1000: RouteLookup(device)})
     status, flow = parse_status(network()), TracedFlow(all_probes_succeeded=has_passed)
     ends = find_endpoints(status, "10.32.0.9", "c2")
     steps = trace_steps(TraceContext(status, replace(KERNEL, sender_netns_facts=netns), *ends, flow))

@@ -31,7 +31,7 @@ from weave.features.diagnosis.results import CheckResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import find_endpoints
-from weave.features.diagnosis.trace.path import TraceContext
+from weave.features.diagnosis.trace.path import TraceContext, parse_flow
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.features.vip import reasons
 from weave.features.vip.election import VipClaim, decide_election_action, rank_candidates
@@ -136,7 +136,7 @@ def lost_probes() -> Iterator[object]:
             messages.decode_hop([hop.host, *messages.encode_hop_counters(hop)])
             for hop in test_packets.hops(there, back)
         ]
-        yield verdict_from_probe_outcomes("tcp/80", ("web", "db"), ["", "", ""], None, hops, "h2").code
+        yield verdict_from_probe_outcomes(parse_flow("tcp/80"), ("web", "db"), ["", "", ""], None, hops, "h2").code
 
 
 def vip_elections() -> Iterator[object]:

@@ -1,11 +1,11 @@
 """Find the problems in a router's report: peers, links, addresses, names. No I/O."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.presence import HostState
 from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
 from weave.connection_failures import ConnectionFailure, FailureCode
@@ -22,6 +22,13 @@ NO_ROUTER = (FailureCode.UNRESOLVED, FailureCode.REFUSED, FailureCode.NO_ROUTE, 
 """The connection failures that an address gives before its host is installed."""
 NO_ANSWER = (FailureCode.UNRESOLVED, FailureCode.NO_ROUTE, FailureCode.TIMEOUT, FailureCode.DEAD)
 """The connection failures that a host causes while it is off. Any other failure is an answer of the host."""
+FINDING_TYPE_BY_FAILURE: Mapping[str, FindingType] = {
+    FailureCode.UNRESOLVED: codes.PEER_NAME_UNRESOLVED,
+    FailureCode.REFUSED: codes.PEER_REFUSES_CONNECTION,
+    FailureCode.NO_ROUTE: codes.PEER_NO_ROUTE,
+    FailureCode.TIMEOUT: codes.PEER_CONNECT_TIMEOUT,
+    FailureCode.DEAD: codes.PEER_CONNECTION_DEAD,
+}
 FINDING_TYPE_BY_STATE = {
     HostState.UP: codes.PEER_TUNNEL_ONLY,
     HostState.RESTARTING: codes.PEER_RESTARTING,
@@ -218,22 +225,13 @@ def _failing_connections(status: RouterStatus) -> list[tuple[MeshConnection, Con
 
 
 def _connection_finding(connection: MeshConnection, failure: ConnectionFailure, port: int) -> Finding:
-    address, reason = connection.address, failure.cause
-    direction = "to" if connection.is_outbound else "from"
-    match failure.code:
-        case FailureCode.UNRESOLVED:
-            host = address.rpartition(":")[0] or address
-            return codes.PEER_NAME_UNRESOLVED.finding(address=address, reason=reason, host=host)
-        case FailureCode.REFUSED:
-            return codes.PEER_REFUSES_CONNECTION.finding(direction=direction, address=address, reason=reason)
-        case FailureCode.NO_ROUTE:
-            return codes.PEER_NO_ROUTE.finding(direction=direction, address=address, reason=reason, port=port)
-        case FailureCode.TIMEOUT:
-            return codes.PEER_CONNECT_TIMEOUT.finding(direction=direction, address=address, reason=reason, port=port)
-        case FailureCode.DEAD:
-            return codes.PEER_CONNECTION_DEAD.finding(direction=direction, address=address, reason=reason, port=port)
-    return codes.PEER_CONNECTION_FAILED.finding(
-        direction=direction, address=address, reason=reason, remedy=failure.remedy
+    return FINDING_TYPE_BY_FAILURE.get(failure.code, codes.PEER_CONNECTION_FAILED).finding(
+        direction="to" if connection.is_outbound else "from",
+        address=connection.address,
+        host=connection.address.rpartition(":")[0] or connection.address,
+        port=port,
+        reason=failure.cause,
+        remedy=failure.remedy,
     )
 
 

@@ -235,30 +235,24 @@ def _explain_foreign_server_failure(
     display_name: str, name: str, conf: ResolvConf, failed: Sequence[DnsResponse], weave_dns: Collection[str]
 ) -> Finding:
     """Return the reason why a container that does not list weave DNS cannot resolve a name."""
-    finding = _describe_foreign_server_failure(
-        display_name, name, conf, failed, ", ".join(weave_dns) or "disabled on this host"
-    )
-    return finding if weave_dns else replace(finding, remedy="check the name, and that nameserver")
-
-
-def _describe_foreign_server_failure(
-    display_name: str, name: str, conf: ResolvConf, failed: Sequence[DnsResponse], expected: str
-) -> Finding:
-    if failed and not failed[0].is_unresponsive:
-        remedy = "check that nameserver, or start the container with the options that `weave dns args` prints"
-        return _rejected_query_finding(display_name, name, failed[0], remedy)
-    if failed:
-        return codes.DNS_FOREIGN_SERVER_DOWN.finding(
+    expected = ", ".join(weave_dns) or "disabled on this host"
+    if not failed:
+        servers, queried = ", ".join(conf.servers), " or ".join(expand_search_list(conf, name))
+        finding = codes.DNS_FOREIGN_SERVER.finding(
+            container=display_name, name=name, servers=servers, queried=queried, expected=expected
+        )
+    elif failed[0].is_unresponsive:
+        finding = codes.DNS_FOREIGN_SERVER_DOWN.finding(
             container=display_name,
             name=name,
             server=failed[0].server,
             failure=failed[0].lookup_error,
             expected=expected,
         )
-    servers, queried = ", ".join(conf.servers), " or ".join(expand_search_list(conf, name))
-    return codes.DNS_FOREIGN_SERVER.finding(
-        container=display_name, name=name, servers=servers, queried=queried, expected=expected
-    )
+    else:
+        remedy = "check that nameserver, or start the container with the options that `weave dns args` prints"
+        finding = _rejected_query_finding(display_name, name, failed[0], remedy)
+    return finding if weave_dns else replace(finding, remedy="check the name, and that nameserver")
 
 
 def _rejected_query_finding(display_name: str, name: str, response: DnsResponse, remedy: str) -> Finding:
@@ -375,19 +369,6 @@ def fqdn_policy_resolver_findings(status: RouterStatus, display_name: str, conf:
 def are_all_unresponsive(responses: Sequence[DnsResponse]) -> bool:
     """Return whether servers were queried, and none responded."""
     return bool(responses) and all(response.is_unresponsive for response in responses)
-
-
-def dns_query_flows(
-    container: str, source: IPAddress, interface: str, responses: Sequence[DnsResponse]
-) -> Iterator[RequiredFlow]:
-    """Yield the query to each nameserver, as the container's firewall sees it."""
-    for response in responses:
-        if is_address(response.server):
-            server = ip_address(response.server)
-            client = source if source.version == server.version else int_to_address(server.version, 0)
-            query = TracedPacket("tcp" if response.uses_tcp else "udp", DNS_PORT, client, server)
-            hooks = output_hooks(server.version, "lo" if server.is_loopback else interface)
-            yield RequiredFlow(query, hooks, "DNS queries", container=container)
 
 
 def upstream_dns_findings(

@@ -13,12 +13,12 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import Finding, Qualifier
-from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.findings.quality import format_milliseconds
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at
+from weave.features.diagnosis.trace.path import TracedFlow
 from weave.labels import pod_key_of
 from weave.nft.hooks import VIA_EGRESS_IP
 
@@ -37,7 +37,7 @@ _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
 
 def verdict_from_probe_outcomes(
-    flow: str,
+    probed: TracedFlow,
     names: tuple[str, str],
     outcomes: Sequence[str],
     rtt_ms: float | None,
@@ -53,7 +53,7 @@ def verdict_from_probe_outcomes(
     failure.
     """
     answered = sum(outcome in ANSWERS for outcome in outcomes)
-    sent = len(outcomes)
+    flow, sent = probed.display_name, len(outcomes)
     source, destination = names
     if REFUSED in outcomes and hops and not any(hop.probe_count for hop in hops):
         return codes.PROBES_REJECTED_IN_SENDER.finding(flow=flow, source=source)
@@ -77,7 +77,7 @@ def verdict_from_probe_outcomes(
             flow=flow, sent=sent, destination=destination, note=note, rtt=format_milliseconds((rtt_ms or 0) / 1000)
         )
     if answered:  # TCP has retransmitted, so even a lossy link rarely costs two connections
-        is_failing = expects_server and flow.startswith("tcp/") and sent - answered > 1
+        is_failing = expects_server and probed.protocol == "tcp" and sent - answered > 1
         return codes.PROBES_PARTLY_LOST.finding(
             flow=flow, lost=sent - answered, sent=sent, source=source, destination=destination
         ).qualified_if(not is_failing, Qualifier.DEGRADED)
@@ -87,7 +87,7 @@ def verdict_from_probe_outcomes(
     if errors:
         return _locate_rejection(flow, errors.most_common(1)[0][0], source, hops)
     if (
-        flow.startswith("udp/")
+        probed.protocol == "udp"
         and all(hop.probe_count for hop in hops[-1:])
         and not any(hop.reply_count for hop in hops)
     ):
@@ -114,22 +114,6 @@ def explain_lan_probe_loss(packets: ProbeResult, address: IPAddress, owner: str,
     if not owner and packets.verdict.has_code(codes.PROBES_REJECTED):  # they passed the sender's firewall
         return codes.REJECTED_UPSTREAM.finding(flow=flow, address=address, host=local.host)
     return None
-
-
-def confirm_vip_fault_by_arp(fault: Finding, flow: str, host: str, owner: str, neighbours: VipArpReplies) -> Finding:
-    """Return a fault of `explain_lan_probe_loss` if the MACs on the LAN confirm it; otherwise a warning.
-
-    A host that cannot resolve the owner's own address proves nothing about the VIP. Neither does an empty capture.
-    """
-    address = neighbours.vip
-    if fault.has_code(codes.VIP_NO_ARP_REPLY) and (neighbours.vip_macs or not neighbours.is_owner_on_link):
-        return codes.VIP_ARP_NOT_TESTED.finding(
-            flow=flow, address=address, host=host, owner=owner, device=neighbours.device
-        )
-    is_foreign = neighbours.owner_macs and neighbours.vip_macs - neighbours.owner_macs
-    if fault.has_code(codes.VIP_ANSWERED_BY_OTHER) and not is_foreign:
-        return codes.VIP_PROBES_NOT_SEEN.finding(flow=flow, address=address, owner=owner)
-    return fault
 
 
 def third_party_dnat_finding(
@@ -206,12 +190,6 @@ def egress_ip_findings(
             address=egress_ip, host=source.host, source=name, actual=snat_address, mark=VIA_EGRESS_IP
         )
     ]
-
-
-def large_segment_loss_finding(flow: str, names: tuple[str, str], size: int) -> Finding:
-    """Return the verdict on a path on which connections open, but full-sized TCP segments are lost."""
-    source, destination = names
-    return codes.LARGE_SEGMENTS_LOST.finding(flow=flow, source=source, destination=destination, size=size)
 
 
 def explain_send_error(display_name: str, flow: str, exc: Exception, nsenter: str) -> Finding:

@@ -18,7 +18,6 @@ SLOW_S = 0.3
 """The RTT that triggers a latency warning. Even an intercontinental RTT is lower."""
 SLOW_BITS_PER_S = 3e6
 """The throughput of a probe burst below which a rate limit is reported."""
-LARGE_FIX = "the path MTU is too small: raise it, or start one router with a smaller --mtu"
 
 
 def path_quality_findings(burst: ProbeBurstResult, pair: str, sharing_paths: int = 1) -> Iterator[Finding]:

@@ -1,7 +1,7 @@
 """Simulate a packet's path through the firewall chains, and find the rule or chain policy that drops it. No I/O.
 
 Some matches cannot be evaluated. An `accept` rule with such a match makes a later drop uncertain. A `drop` rule with
-such a match is not reported: a false alarm would be worse, and `weave check` also sends real probes.
+such a match is a suspect only if no probe has passed (`find_client_specific_drop`).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -35,7 +35,6 @@ _XT_VERDICTS = {"REJECT": "reject", "REDIRECT": "redirect", "DNAT": "dnat"}
 _SOCKET_OWNER = (SOCKET_USER, {"meta": {"key": "skgid"}}, {"meta": {"key": "cgroup"}})
 _MARKS = (MARK, {"ct": {"key": "mark"}})
 _TIMES = tuple({"meta": {"key": key}} for key in ("time", "day", "hour"))
-_RATE_MATCHES = SAMPLING_MATCHES - {"statistic"}
 _TCP_FLAG_BITS = {"fin": 1, "syn": 2, "rst": 4, "psh": 8, "ack": 16, "urg": 32, "ecn": 64, "cwr": 128}
 _NUMBERS = {"tcp": 6, "udp": 17, "icmp": 1, "ipv6-icmp": 58, "icmpv6": 58}
 
@@ -165,29 +164,26 @@ def find_unevaluated_rule(
     return next((candidate for candidate in deciding if any(map(is_wanted, candidate.rule or ()))), None)
 
 
-def find_client_specific_rule(
+def find_client_specific_drop(
     rules: FirewallRuleset, packet: TracedPacket, path: Sequence[HookPoint]
 ) -> FirewallDrop | None:
-    """Return a rule because of which the firewall may drop a probe, but accept the same packet from a real client.
+    """Return a rule that drops the packets of some clients, or that leaves the verdict to a process.
 
     Such a rule matches the user, the group, the cgroup, a mark, the source port, the DSCP, the TTL, the payload, the
-    time or a rate, or it queues the packet to a process. UDP probes are empty, so their length differs too.
+    time or the length of a datagram.
     """
-    for walk, drop in _walk_base_chains(rules, packet, path):
+    for walk, _ in _walk_base_chains(rules, packet, path):
         if walk.queue_rule is not None:
             return walk.queue_rule
         for candidate in walk.unevaluated_rules:
-            rule = candidate.rule or ()
             matches = [
                 match
-                for match in rule
+                for match in candidate.rule or ()
                 if _evaluate_condition(walk, match) is None
                 and (_is_client_match(match) or (packet.protocol == "udp" and _is_length_match(match)))
             ]
-            verdict = _verdict_if_matched(walk, candidate) if matches else ""
-            if verdict in ("drop", "reject") and not any(map(_requires_mark, matches)):
-                return candidate
-            if verdict in ("accept", "return") and drop is not None:
+            may_match = matches and not any(map(_requires_mark, matches))
+            if may_match and _verdict_if_matched(walk, candidate) in ("drop", "reject"):
                 return candidate
     return None
 
@@ -210,12 +206,11 @@ def _matched_field(expression: Json) -> Json:
 
 
 def _is_client_match(expression: Json) -> bool:
-    """Return whether an expression matches something in which a probe may differ from the packet of a real client."""
+    """Return whether an expression matches something in which the packets of two clients may differ."""
     left = _matched_field(expression)
     payload = left.get("payload", {})
     return (
-        expression.get("xt", {}).get("name") in CLIENT_MATCHES | _RATE_MATCHES
-        or _is_limit_statement(expression)
+        expression.get("xt", {}).get("name") in CLIENT_MATCHES
         or left in (*_SOCKET_OWNER, *_MARKS, *_TIMES)
         or "socket" in left
         or "base" in payload

@@ -15,7 +15,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     FirewallDrop,
     HookPoint,
     TracedPacket,
-    find_client_specific_rule,
+    find_client_specific_drop,
     find_partial_and_full_drops,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
@@ -76,16 +76,14 @@ def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> 
         yield _drop_to_finding(rules, drop, flow, _firewall_accept_commands(rules, victims), is_partial=is_partial)
 
 
-def client_specific_rule_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> list[Finding]:
-    """Return a warning for the first rule that may treat probes and real clients differently."""
+def client_specific_drop_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> list[Finding]:
+    """Return a warning for the first rule that drops a flow for some clients, which the evaluator cannot identify."""
     for flow in flows:
-        if rule := find_client_specific_rule(rules, flow.packet, flow.hooks):
+        if drop := find_client_specific_drop(rules, flow.packet, flow.hooks):
+            place = f"in {flow.container}, " if flow.container else ""
+            cause = f"{place}{explanation.describe_rule(drop)} drops {flow.description}"
             return [
-                codes.FIREWALL_MATCHES_CLIENT.finding(
-                    place=flow.container or "the host's firewall",
-                    flow=flow.packet.display_name,
-                    rule=explanation.describe_rule(rule),
-                )
+                codes.FIREWALL_MAY_DROP.finding(cause=cause, command=_firewall_accept_commands(rules, [(drop, flow)]))
             ]
     return []
 
@@ -117,9 +115,7 @@ def _drop_to_finding(
     if is_partial:
         return codes.FIREWALL_LIMIT.finding(other_host=flow.other_host, cause=cause, command=command)
     cause += flow.impact
-    may_spare_egress = flow.egress_subnet is not None and (
-        _spares_second_sample(rules, flow) or _ends_destination_allow_list(drop)
-    )
+    may_spare_egress = flow.egress_subnet is not None and _spares_second_sample(rules, flow)
     if not drop.is_drop_certain or may_spare_egress:
         return codes.FIREWALL_MAY_DROP.finding(
             subject=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
@@ -162,21 +158,6 @@ def _may_be_intended(rules: FirewallRuleset, drop: FirewallDrop, flow: RequiredF
     earlier = takewhile(lambda rule: rule is not drop.rule, drop.chain.rules)
     has_exceptions = any(verb in expression for rule in earlier for expression in rule for verb in _EXCEPTION_VERBS)
     return has_exceptions or not drop.chain.hook or _spares_second_sample(rules, flow)
-
-
-def _ends_destination_allow_list(drop: FirewallDrop) -> bool:
-    """Return whether an earlier rule of the dropping chain accepts packets by their destination address or port."""
-
-    def matches_destination(node: object) -> bool:
-        if isinstance(node, dict):
-            return node.get("field") in ("daddr", "dport") or any(map(matches_destination, node.values()))
-        return isinstance(node, list) and any(map(matches_destination, node))
-
-    return any(
-        any("accept" in expression or "return" in expression for expression in rule)
-        and any(map(matches_destination, rule))
-        for rule in takewhile(lambda rule: rule is not drop.rule, drop.chain.rules)
-    )
 
 
 def _spares_second_sample(rules: FirewallRuleset, flow: RequiredFlow) -> bool:

@@ -22,7 +22,6 @@ from weave.features.diagnosis.facts import (
     ListeningSocket,
     NetnsFactsForDestination,
     PermanentNeighbour,
-    PolicyRoute,
     RouteLookup,
 )
 from weave.features.diagnosis.findings.host import EXTERNAL
@@ -40,7 +39,7 @@ from weave.netlink import conntrack, messages, policy_routing
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
-from weave.netlink.replies import Neighbour, NetworkDevice, read_neighbour, read_route
+from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
 from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET, VIA_EGRESS_IP
 from weave.nft.kernel import Nftables
 from weave.nft.runner import strip_warnings
@@ -77,7 +76,7 @@ _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 
 def read_netns_facts_for_destination(
-    source: IPAddress, destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
+    destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
 ) -> NetnsFactsForDestination:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
@@ -93,7 +92,7 @@ def read_netns_facts_for_destination(
             permanent_neighbours(netlink),
             int(read_text(_SETTINGS / "ipv4/ip_default_ttl") or 0),
             int(read_sysctls([TCP_IDLE_TIMEOUT]).get(TCP_IDLE_TIMEOUT, 0)),
-            _read_policy_routes(netlink, lookup, source),
+            _read_routes_by_uid(netlink, lookup, destination.version),
         )
 
 
@@ -105,17 +104,13 @@ def _is_rerouted(netlink: Netlink, lookup: Message, destination: IPAddress) -> b
     return bool(bounds) and sum(bound <= destination.packed for bound in bounds) % 2 == 0
 
 
-def _read_policy_routes(netlink: Netlink, lookup: Message, source: IPAddress) -> tuple[PolicyRoute, ...]:
+def _read_routes_by_uid(netlink: Netlink, lookup: Message, version: int) -> dict[int, RouteLookup]:
     try:
-        rules = list(netlink.dump(policy_routing.dump_rules(source.version), "list ip rules"))
+        rules = list(netlink.dump(policy_routing.dump_rules(version), "list ip rules"))
     except NetlinkFailure:  # the kernel has no policy routing
-        return ()
-    device = next((local.ifindex for local in inspection.list_addresses(netlink) if local.cidr.ip == source), 0)
-    return tuple(
-        PolicyRoute(selector, value, _look_up_route(netlink, variant))
-        for rule in rules
-        for selector, value, variant in policy_routing.get_routes_of_other_sockets(rule, lookup, source, device)
-    )
+        return {}
+    uids = filter(None, map(policy_routing.read_uid_unlike_root, rules))
+    return {uid: _look_up_route(netlink, policy_routing.with_uid(lookup, uid)) for uid in uids}
 
 
 def read_counters() -> Counter[str]:
@@ -295,22 +290,13 @@ def is_neighbour_unresolved(address: IPAddress) -> bool:
         return any(entry is not None and entry.address == address and not entry.mac for entry in entries)
 
 
-def neighbours_on(netlink: Netlink, ifindex: int) -> list[Neighbour]:
-    """Return the neighbour entries of one interface."""
-    return [entry for entry in _list_neighbours(netlink) if entry.ifindex == ifindex]
-
-
-def _list_neighbours(netlink: Netlink) -> list[Neighbour]:
-    bodies = [body for version in (4, 6) for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")]
-    return [entry for entry in map(read_neighbour, bodies) if entry is not None]
-
-
 def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
     """Return the permanent neighbour entries that the router did not add."""
+    bodies = [body for version in (4, 6) for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")]
     entries = [
         entry
-        for entry in _list_neighbours(netlink)
-        if entry.state & NUD_PERMANENT and entry.origin_protocol != messages.PROTOCOL
+        for entry in map(read_neighbour, bodies)
+        if entry is not None and entry.state & NUD_PERMANENT and entry.origin_protocol != messages.PROTOCOL
     ]
     return tuple(PermanentNeighbour(device_name(netlink, entry.ifindex), entry.address, entry.mac) for entry in entries)
 

@@ -4,12 +4,11 @@ import os
 from contextlib import suppress
 from itertools import islice
 
-from weave.addresses import IPAddress
 from weave.features.diagnosis.findings.traffic import WaitingConnection, parse_waiting_connections
 from weave.features.diagnosis.gather.kernel import THREAD_NET, read_counters, read_ruleset, read_sysctls
 from weave.features.diagnosis.gather.process import read_text
 from weave.netlink.conntrack import FiveTuple
-from weave.system.tcp_sockets import TCP_SYN_SENT, read_tcp_sockets
+from weave.system.tcp_sockets import read_tcp_sockets
 
 MAX_SOCKETS = 10_000
 """The number of TCP sockets that are read per IP version."""
@@ -39,15 +38,6 @@ def _own_socket_inodes() -> set[int]:
             if (target := os.readlink(f"/proc/self/fd/{name}")).startswith("socket:["):
                 inodes.add(int(target.removeprefix("socket:[").removesuffix("]")))
     return inodes
-
-
-def read_connected_source_ports(address: IPAddress, port: int) -> set[int]:
-    """Return the source ports of the TCP connections to a server whose handshake has completed, also closed ones."""
-    return {
-        connection.local_port
-        for connection in read_tcp_sockets()
-        if (connection.remote_address, connection.remote_port) == (address, port) and connection.state != TCP_SYN_SENT
-    }
 
 
 def has_accepted_connection(connection: FiveTuple) -> bool:

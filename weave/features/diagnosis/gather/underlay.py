@@ -8,13 +8,12 @@ from ipaddress import IPv4Address
 from struct import Struct
 
 from weave.addresses import IPAddress, ip_address, ip_network, mac_bytes
-from weave.features.diagnosis.facts import ArpReplies, GatewayArpReplies, TcAndXfrmState, VipArpReplies
+from weave.features.diagnosis.facts import ArpReplies, GatewayArpReplies, TcAndXfrmState
 from weave.features.diagnosis.gather.frames import receive_frames
-from weave.features.diagnosis.gather.kernel import device_mtus, is_neighbour_unresolved, neighbours_on, query_route
+from weave.features.diagnosis.gather.kernel import device_mtus, is_neighbour_unresolved, query_route
 from weave.features.diagnosis.gather.process import run_command
 from weave.net.host import inspection
 from weave.netlink.connection import Netlink
-from weave.netlink.constants import NUD_PERMANENT
 from weave.netlink.xfrm import REQID
 
 WAIT_S = 0.4
@@ -86,33 +85,6 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
             others = replies.get(local.cidr.ip, ())
             replies_by_host[me] = ArpReplies(local.cidr.ip, (link.mac, *others), proxies)
     return replies_by_host
-
-
-def resolve_vip_and_owner_macs(vip: IPAddress, owner: IPAddress | None, hosts: Collection[IPAddress]) -> VipArpReplies:
-    """Resolve a VIP, its owner's underlay IP and the other `hosts` on the interface that has the route to the VIP.
-
-    IPv4 addresses are resolved by ARP requests, and IPv6 addresses from the neighbour cache.
-    """
-    with Netlink() as netlink:
-        device = query_route(netlink, vip).device
-        link = next((link for link in inspection.list_links(netlink) if link.name == device), None)
-        if link is None:
-            return VipArpReplies(vip, device)
-        sources = [local.cidr.ip for local in inspection.list_addresses(netlink) if local.ifindex == link.index]
-        cached = {
-            entry.address: entry
-            for entry in neighbours_on(netlink, link.index)
-            if entry.mac and not entry.state & NUD_PERMANENT
-        }
-    targets = {vip, *hosts}
-    macs: dict[IPAddress | None, tuple[str, ...]] = {
-        address: (cached[address].mac,) for address in targets if address.version == 6 and address in cached
-    }
-    if source := next((address for address in sources if address.version == 4), None):
-        ipv4_targets = [address for address in targets if address.version == 4]
-        macs.update(_resolve_macs_by_arp(device, mac_bytes(link.mac), source, ipv4_targets).items())
-    is_resolvable = bool(macs.get(owner)) or (owner in cached and any(macs.get(host) for host in hosts))
-    return VipArpReplies(vip, device, frozenset(macs.get(vip, ())), frozenset(macs.get(owner, ())), is_resolvable)
 
 
 def resolve_gateway_macs(destinations: Collection[IPAddress]) -> GatewayArpReplies | None:

@@ -25,13 +25,7 @@ INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_I
 ALLOW_LISTS = (codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_MAY_DROP)
 """The firewall rules that drop the probes, but may accept real clients."""
 PROBE_FILTERS = (codes.CONNECTION_LIMIT, codes.FIREWALL_FILTERS_MAC, codes.FIREWALL_MATCHES_CLIENT)
-INCONCLUSIVE = (
-    codes.VIP_ARP_NOT_TESTED,
-    codes.VIP_PROBES_NOT_SEEN,
-    codes.EGRESS_IP_NOT_SEEN,
-    codes.ADDRESS_NOT_TESTED,
-    codes.PADDED_SYNS_DROPPED,
-)
+INCONCLUSIVE = (codes.EGRESS_IP_NOT_SEEN, codes.ADDRESS_NOT_TESTED, codes.PADDED_SYNS_DROPPED)
 DROPS_INSIDE_WEAVE = (
     codes.PROBES_LOST_ON_HOST,
     codes.PROBES_LOST_IN_TUNNEL,
@@ -55,14 +49,7 @@ STOPPED_IN_SENDER = (
 
 def address_findings(observed: AddressObservations) -> list[Finding]:
     """Return the first fault of an address, or why its probes prove nothing."""
-    faults = first_unintended_path_fault(build_check_result(observed.paths), observed.target)
-    if not (faults and observed.served_clients):
-        return faults
-    host = observed.paths[0].trace.source.host
-    untested = codes.SERVICE_IGNORES_HOST.finding(
-        host, target=observed.target, host=host, client=observed.served_clients[0]
-    )
-    return [replace(untested, evidence=faults[0].cause)]
+    return first_unintended_path_fault(build_check_result(observed.paths), observed.target)
 
 
 def untested_address_notes(external_addresses: Sequence[str], probed: Sequence[AddressObservations]) -> list[Finding]:

@@ -50,15 +50,6 @@ def infer_verdict_for_lan_client(
     return probes.verdict
 
 
-def reassess_loss_before_owner(probes: ProbeResult) -> Finding:
-    """Return the verdict for an external client, as a warning if the probes of a host never reached the VIP's owner.
-
-    A switch ACL, a private VLAN or a security group may separate the hosts, but admit that client.
-    """
-    is_lost = probes.verdict.has_code(codes.PROBES_LOST_ON_LAN) and not any(hop.probe_count for hop in probes.hops[1:])
-    return probes.verdict.qualified_if(is_lost, Qualifier.SENT_FROM_HOST)
-
-
 def unevaluated_policy_warnings(trace: TwoWayTrace, flow: str, client: str) -> list[Finding]:
     """Return a warning for each host that gave no policy verdict. Probes from another address cannot replace one."""
     return [

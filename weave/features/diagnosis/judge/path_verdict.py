@@ -3,7 +3,7 @@
 A path works only if every port that the destination serves works.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from weave.api import codes
 from weave.api.findings import Finding
@@ -16,17 +16,9 @@ THIRD_PARTY_DNAT = (codes.REDIRECTED_BY_HOST, codes.DNAT_BY_HOST, codes.DNAT_IN_
 FIREWALL_DENIALS = (codes.FIREWALL_DROPS, codes.FIREWALL_DROPS_SOURCE)
 PORT_RULES = (codes.POLICY_DENIES, *FIREWALL_DENIALS, codes.FIREWALL_DROPS_ROUTED, codes.FIREWALL_MAY_DROP)
 """The rules that may close one port on purpose."""
-REFUSALS = (codes.CONNECTION_REFUSED, codes.PROBES_REJECTED_IN_SENDER)
 HOST_STEPS = frozenset({"firewall", "forward", "limit"})
 """The steps that apply to a host which forwards or receives a connection on the LAN."""
 SILENT_UDP = (codes.UDP_ARRIVED, codes.UDP_UNCONFIRMED)
-
-
-def are_only_refused(paths: Sequence[PathCheckResult]) -> bool:
-    """Return whether some probes failed, and all of them were refused, as by a server of the other IP version."""
-    verdicts = [probes.verdict for path in paths for probes in probes_that_decide_verdict(path)]
-    failed = [verdict for verdict in verdicts if is_broken(verdict)]
-    return bool(failed) and all(verdict.has_code(*REFUSALS) for verdict in failed)
 
 
 def describe_destination(path: PathCheckResult) -> str:
@@ -79,23 +71,14 @@ def is_path_working(path: PathCheckResult) -> bool:
         for probes in deciding
         if probes.is_answered
         or _is_answered_by_nat_target(probes)
-        or probes.verdict.has_code(codes.PADDED_SYNS_DROPPED, codes.ONLY_PROBES_FAIL)
+        or probes.verdict.has_code(codes.PADDED_SYNS_DROPPED)
     }
     if answered and answered.issuperset(path.flows_expected_to_connect):
         return True
-    steps = (step for step in path.trace.all_steps() if not _may_affect_only_udp_replies(step, path))
-    has_fault = any(is_broken(step) or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in steps)
+    has_fault = any(is_broken(step) or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in path.trace.all_steps())
     return (
         len(deciding) >= max(1, len(path.flows_expected_to_connect)) and not failed_flow_names(path) and not has_fault
     )
-
-
-def _may_affect_only_udp_replies(step: Finding, path: PathCheckResult) -> bool:
-    """Return whether a step is about a route, but the datagrams were not lost. A silent server needs no route."""
-    if step.subject != "route" or step.has_code(codes.SUBNET_ISOLATED):
-        return False
-    is_in_overlay = path.trace.source.is_on_overlay and path.trace.destination.is_on_overlay
-    return is_in_overlay and all(probes.verdict.has_code(*SILENT_UDP) for probes in probes_that_decide_verdict(path))
 
 
 def _is_answered_by_nat_target(probes: ProbeResult) -> bool:

@@ -1,6 +1,6 @@
 """Qualify the errors of probes that prove nothing about the connection that the user asked about. No I/O."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
@@ -33,6 +33,7 @@ LARGE_PING_SYMPTOMS = (codes.LARGE_PINGS_LOST, codes.LARGE_REPLIES_NOT_TESTED, c
 UNSENT_PROBES = (codes.PROBE_ROUTER_UNRESPONSIVE, codes.PROBE_RESPONSE_INVALID, codes.PROBES_FAILED)
 UNCERTAIN_DROPS = (codes.FIREWALL_MAY_DROP, codes.FIREWALL_LIMIT)
 PROBE_FILTERS = (codes.CONNECTION_LIMIT, codes.FIREWALL_MATCHES_CLIENT)
+"""The rules that stop the probes because they come in a burst, or from the address of the backend's own host."""
 LOSSES_BELOW_FIREWALL = (codes.PROBES_LOST_IN_TUNNEL, codes.NEIGHBOUR_UNRESOLVED)
 """The verdicts on probes that no firewall rule for the probes' flow can cause."""
 LOSSES_BEYOND_GATEWAY = (codes.PROBES_LOST_OUTSIDE, codes.REJECTED_UPSTREAM)
@@ -72,13 +73,7 @@ def _as_unconfirmed(finding: Finding, qualifier: Qualifier = Qualifier.UNCONFIRM
 
 
 def _has_probe_filter(path: PathCheckResult) -> bool:
-    """Return whether the path has a rule that may have stopped the probes, but not real clients."""
-    failed = [probes for probes in probes_that_decide_verdict(path) if probes.has_failed]
-    has_left_sender = any(hop.probe_count for probes in failed for hop in probes.hops)
-    return any(
-        step.has_code(*PROBE_FILTERS) or (step.has_code(codes.FIREWALL_MATCHES_USER) and not has_left_sender)
-        for step in path.trace.all_steps()
-    )
+    return any(step.has_code(*PROBE_FILTERS) for step in path.trace.all_steps())
 
 
 def unsent_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
@@ -138,19 +133,10 @@ def _has_failed_probe(probes: ProbeResult) -> bool:
     return probes.has_failed or probes.verdict.has_code(codes.PROBES_PARTLY_LOST, codes.HANDSHAKE_INCOMPLETE)
 
 
-def reassess_indirect_probes(path: PathCheckResult) -> Iterator[ProbeResult]:
-    """Yield the probe results, with a warning in place of each failure that proves nothing about the flow.
-
-    SCTP is probed with ping. UDP requires no reply, and NAT or IPsec in the sender hides datagrams from the capture.
-    """
-    for probes in path.probe_results:
-        flow, verdict = probes.flow_name, probes.verdict
-        if probes.protocol == "sctp" and is_broken(verdict) and verdict.subject == PACKETS:
-            verdict = _as_unconfirmed(verdict)
-        elif probes.protocol == "udp" and verdict.has_code(codes.PROBES_LOST_IN_SENDER) and _answers_ping(path):
-            destination = path.trace.destination.display_name
-            verdict = codes.UDP_UNCONFIRMED.finding(flow=flow, sent=probes.sent_count, destination=destination)
-        yield replace(probes, verdict=verdict)
+def reassess_sctp_probes(probes: ProbeResult) -> ProbeResult:
+    """Return the probes of a flow, with a warning in place of a failure if pings were sent in place of SCTP."""
+    is_lost_ping = probes.protocol == "sctp" and probes.verdict.subject == PACKETS
+    return replace(probes, verdict=_as_unconfirmed(probes.verdict)) if is_lost_ping else probes
 
 
 def _answers_ping(path: PathCheckResult) -> bool:
@@ -170,14 +156,11 @@ def reassess_check_without_port(result: CheckResult) -> CheckResult:
     unknown_port = []
     if all(is_path_working(path) or has_mixed_port_results(path) for path in paths):
         closing = (codes.POLICY_DENIES,) if destination.virtual_server else (*PORT_RULES, *CLOSED_PORT_SYMPTOMS)
-    elif any(finding.has_code(codes.OTHER_PORTS_ALLOWED) for finding in result.findings):
-        closing = PORT_RULES
     elif not destination.is_on_overlay and not any(path.flows_expected_to_connect for path in paths):
         closing = (*PORT_RULES, *CLOSED_PORT_SYMPTOMS)
         unknown_port = [codes.PORT_UNKNOWN.finding(result.errors[0].host, destination=describe_destination(paths[0]))]
     if not all(error.has_code(*closing) for error in result.errors):
-        relevant = [finding for finding in result.findings if not finding.has_code(codes.OTHER_PORTS_ALLOWED)]
-        return replace(result, findings=relevant)
+        return result
     findings = [finding.qualified_if(is_broken(finding), Qualifier.PORT_NOT_SPECIFIED) for finding in result.findings]
     if not unknown_port:
         return replace(result, findings=findings)

@@ -25,7 +25,7 @@ from weave.features.diagnosis.firewall.explanation import build_mark_accept_comm
 from weave.features.diagnosis.firewall.required_flows import (
     IP,
     RequiredFlow,
-    client_specific_rule_findings,
+    client_specific_drop_findings,
     firewall_findings,
     forward_hooks,
     input_hooks,
@@ -50,18 +50,17 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
     steps = [*_bridge_port_steps(path, kernel.host_netns_facts)]
     if kernel.sender_netns_facts is not None and not path.src.is_host:
         rules = kernel.sender_netns_facts.firewall_ruleset
-        steps += _socket_owner_rule_steps(path, rules)
         if not path.flow.all_probes_succeeded:
-            inner_flows = _make_udp_replies_optional(path, _sender_netns_flows(path))
+            inner_flows = _sender_netns_flows(path)
             steps += map(path.prefix_command_with_nsenter, firewall_findings(rules, inner_flows))
-            steps += client_specific_rule_findings(rules, inner_flows)
+            steps += map(path.prefix_command_with_nsenter, client_specific_drop_findings(rules, inner_flows))
+        steps += _socket_owner_rule_steps(path, rules)
     uplink = (kernel.host_netns_facts.route_to_external_ip or RouteLookup()).device
     flows: list[RequiredFlow] = []
     if path.dst.overlay_endpoint:
         flows = [*_bridged_flows(path, kernel.host_netns_facts)]
     elif uplink and not _is_routed_outside_weave(path):
         flows = [*_external_flows(path, uplink)]
-    flows = _make_udp_replies_optional(path, flows)
     steps += _reverse_path_steps(path, kernel.host_netns_facts, uplink)
     steps += firewall_findings(
         kernel.host_netns_facts.firewall_ruleset, [*flows, *_underlay_flows(path, kernel.host_netns_facts)]
@@ -69,7 +68,7 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
     steps += _source_mac_steps(kernel.host_netns_facts.firewall_ruleset, flows)
     if not path.flow.all_probes_succeeded:
         flows += _host_output_flows(path, uplink)
-        steps += client_specific_rule_findings(kernel.host_netns_facts.firewall_ruleset, flows)
+        steps += client_specific_drop_findings(kernel.host_netns_facts.firewall_ruleset, flows)
     yield from steps or [codes.FIREWALL_OK.finding(source=path.src.display_name)]
 
 
@@ -82,14 +81,6 @@ def _is_routed_outside_weave(path: TraceContext) -> bool:
     if netns is None or path.src.is_host or path.flow.is_return_path:
         return False
     return netns.route.device not in ("", path.sender_interface)
-
-
-def _make_udp_replies_optional(path: TraceContext, flows: list[RequiredFlow]) -> list[RequiredFlow]:
-    """Return the flows, with the UDP replies to a container as optional. Syslog and StatsD have no replies."""
-    client = path.dst if path.flow.is_return_path else path.src
-    if path.flow.protocol != "udp" or not client.is_on_overlay or client.is_host:
-        return flows
-    return [replace(flow, is_needed_for_connectivity=False) if flow.packet.is_reply else flow for flow in flows]
 
 
 def _host_output_flows(path: TraceContext, uplink: str) -> list[RequiredFlow]:

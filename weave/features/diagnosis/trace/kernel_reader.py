@@ -72,7 +72,6 @@ class KernelStateReader:
                 src,
                 partial(
                     kernel.read_netns_facts_for_destination,
-                    src.address,
                     dst.address,
                     flow.protocol,
                     0 if flow.is_return_path else flow.port,

@@ -13,6 +13,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.client import Client, NotRunning, Unreachable
 from weave.api.findings import Finding
+from weave.api.text.formatting import abbreviate_list
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.diagnosis.findings.names import ResolvConf, fqdn_policy_resolver_findings
 from weave.features.diagnosis.gather.process import read_process_facts
@@ -208,10 +209,7 @@ def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
 
 
 def _abbreviate(names: object) -> str:
-    if not isinstance(names, list):
-        return ""
-    more = f" and {len(names) - MAX_LISTED} more" if len(names) > MAX_LISTED else ""
-    return ", ".join(map(str, names[:MAX_LISTED])) + more
+    return abbreviate_list([*map(str, names)], MAX_LISTED) if isinstance(names, list) else ""
 
 
 def _has_policy_rules() -> bool:

@@ -26,7 +26,7 @@ def route_steps(path: TraceContext) -> Iterator[Finding]:
     )
     if lookup is not None:
         yield _sender_route_step(path, lookup)
-        yield from _policy_route_steps(path, lookup)
+        yield from _user_route_steps(path, lookup)
         yield from _ttl_steps(path, lookup)
         yield from _egress_bypass_steps(path, lookup)
     if host is not None and host.peer_route is not None and underlay_ip is not None:
@@ -99,23 +99,18 @@ def _sender_route_step(path: TraceContext, lookup: RouteLookup) -> Finding:
     return codes.ROUTE_VIA_HOST.finding(address=address, gateway=lookup.gateway)
 
 
-def _policy_route_steps(path: TraceContext, lookup: RouteLookup) -> Iterator[Finding]:
-    """Yield a warning if an ip rule gives real clients another route than the probes.
-
-    If the probes passed, only a container's rule for a user counts, because few programs set a mark, a TOS or a source.
-    On a host, the other rules belong to VPNs and to weave.
-    """
-    netns, name, flow = path.kernel_state.sender_netns_facts, path.src.display_name, path.flow
-    for other in () if netns is None or flow.is_return_path else netns.policy_routes:
-        if (other.route.device, other.route.gateway) == (lookup.device, lookup.gateway):
-            continue
-        outcome = f"is routed via {other.route.device}" if other.route.device else "has no route"
-        rule = f"by `ip rule`, traffic with `{other.selector} {other.value}` {outcome}"
-        if flow.all_probes_succeeded and other.selector == "uid" and not path.src.is_host:
-            yield codes.FIREWALL_MATCHES_USER.finding(container=name, flow=flow.display_name, rule=rule)
-            return
-        if not flow.all_probes_succeeded and other.route.device and (other.selector == "uid" or not path.src.is_host):
-            yield codes.FIREWALL_MATCHES_CLIENT.finding(subject="route", place=name, flow=flow.display_name, rule=rule)
+def _user_route_steps(path: TraceContext, lookup: RouteLookup) -> Iterator[Finding]:
+    """Yield a warning if the probes passed, but an ip rule of the container gives another user another route."""
+    netns, flow = path.kernel_state.sender_netns_facts, path.flow
+    if netns is None or path.src.is_host or flow.is_return_path or not flow.all_probes_succeeded:
+        return
+    for uid, route in netns.routes_by_uid.items():
+        if (route.device, route.gateway) != (lookup.device, lookup.gateway):
+            outcome = f"is routed via {route.device}" if route.device else "has no route"
+            rule = f"by `ip rule`, traffic with `uid {uid}` {outcome}"
+            yield codes.FIREWALL_MATCHES_USER.finding(
+                container=path.src.display_name, flow=flow.display_name, rule=rule
+            )
             return
 
 
