@@ -1,4 +1,4 @@
-"""Check the path between two endpoints: send probes, resolve the destination, and trace the settings.
+"""Check the path between two endpoints: send probes, and trace the settings.
 
 operation  message   keys
 path       request   the keys of a trace request (see `trace.messages`)
@@ -6,38 +6,24 @@ path       request   the keys of a trace request (see `trace.messages`)
 ports      request   "t": destination IP; "w": true to ask for the warnings about its traffic instead
            response  "l": the open ports, each as [protocol, port]; "b": the TCP ports bound to other addresses;
                      or "s", "d": the warnings. An older router ignores "w".
-resolve    request   "t": source IP; "s": the source's display name; "n": a DNS name
-           response  "s", "d": DNS steps; "r": the addresses of the name
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress, ip_address, is_address
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
 from weave.api.flows import FlowReport
-from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
-from weave.features.diagnosis.findings.names import (
-    DEFAULT_NAMESERVER,
-    dns_resolution_findings,
-    escalate_if_dns_down_for_all,
-    host_resolver_findings,
-    resolver_file_findings,
-    search_list_findings,
-)
 from weave.features.diagnosis.findings.packets import explain_send_error
-from weave.features.diagnosis.gather import kernel, names
-from weave.features.diagnosis.host_check import add_upstream_firewall_cause
+from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
 from weave.features.diagnosis.judge.path_verdict import (
     FIREWALL_DENIALS,
@@ -47,19 +33,14 @@ from weave.features.diagnosis.judge.path_verdict import (
     list_faults,
 )
 from weave.features.diagnosis.judge.reassessment import reassess_ping_findings, reassess_sctp_probes
+from weave.features.diagnosis.name_check import NameChecker
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
-from weave.features.diagnosis.status import Endpoint, RouterStatus
+from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import (
-    TraceEndpoint,
-    bare_and_qualified_names,
-    endpoint_at,
-    is_dns_name,
-    named_endpoint_at,
-)
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, named_endpoint_at
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
-from weave.features.diagnosis.trace.path import TracedFlow, parse_flow
+from weave.features.diagnosis.trace.path import TracedFlow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.features.diagnosis.traffic_check import TrafficChecker
 from weave.names import PeerName
@@ -72,28 +53,10 @@ TIMEOUT_S = 10.0
 """The timeout for the source's router, which waits for probes, probe bursts and DNS servers."""
 PORTS_S = 3.0
 """The timeout for the destination's router to list open ports. After the timeout, default ports are probed."""
-ABSOLUTE_NAME_S = 1.0
-"""The timeout for the query that tests whether a search domain hides a name."""
 MAX_PROBES = 16
 """The number of flows that are probed at a time. A lost probe occupies its slot until the timeout."""
 MAX_SERVICES = 4
 """The maximum number of ports that are probed."""
-MAX_RESOLVERS = 32
-"""The maximum number of containers per host in which plain `weave check` resolves a name."""
-HOST_NETNS = Path("/proc/self/ns/net")
-RESOLVER_FAULTS = (
-    codes.DNS_SERVER_DOWN,
-    codes.DNS_QUERY_REJECTED,
-    codes.DNS_SERVER_TCP_DOWN,
-    codes.DNS_BLOCKED_IN_CONTAINER,
-    codes.DNS_SERVER_ORDER,
-    codes.DNS_SERVERS_DISAGREE,
-    codes.DNS_FIRST_SERVER_DOWN,
-    codes.DNS_DISABLED,
-    codes.RESOLV_CONF_UNREADABLE,
-    codes.RESOLV_CONF_CRLF,
-)
-"""The faults that affect every weave name that a container resolves."""
 
 
 class PathChecker:
@@ -107,6 +70,7 @@ class PathChecker:
         calls: RpcChannel,
         status: Callable[[], RouterStatus],
         components: ComponentRegistry,
+        names: NameChecker,
     ) -> None:
         self._components, self._servers = components, CachedResult(components.virtual_servers)
         self.probe_concurrency_limiter = trio.CapacityLimiter(MAX_PROBES)
@@ -114,6 +78,7 @@ class PathChecker:
         self._tracer = tracer
         self._prober = prober
         self._reader = reader
+        self._name_checker = names
         self._rpc = calls
         self._get_status = status
 
@@ -313,47 +278,11 @@ class PathChecker:
             return steps
 
         async def resolve() -> list[Finding]:
-            if not flow.runs_extra_tests or not (name := _dns_name_of_endpoint(status, dst)):
-                return []
-            if src.is_host and (name != dst.user_argument or "." not in name):  # a short name only selects a container
-                return []
-            with suppress(WeaveError):  # the probes report that the network namespace is unknown
-                steps, addresses = await self.resolve_name_as_container(status, src, name, dst)
-                if src.is_host:
-                    return host_resolver_findings(src.host, name, dst.address, steps, is_resolved=bool(addresses))
-                return steps
-            return []
+            return await self._name_checker.check_name_of(status, src, dst) if flow.runs_extra_tests else []
 
         packets: list[ProbeResult] = []
         probed, resolved = await gather(lambda job: job(), [probe, resolve])
         return packets, [*probed, *resolved]
-
-    async def check_local_resolvers(self, status: RouterStatus) -> list[Finding]:
-        """Resolve a weave name in each local container that lists weave DNS, and return the faults.
-
-        Skip containers that may not query weave DNS: network policy or subnet isolation may be intended.
-        """
-        weave_dns = {*map(str, status.bridge.ips), *(status.dns.anycast_server_ips if status.dns else ())}
-
-        async def check(endpoint: Endpoint) -> list[Finding] | None:
-            src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
-            name = next((record.hostname for record in status.dns_records if record.ip == str(src.address)), "")
-            if not name or not any(ip in (src.subnet or ()) for ip in status.bridge.ips):
-                return None
-            if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
-                return None
-            try:
-                steps, _ = await self.resolve_name_as_container(status, src, name, src)
-                faults = [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
-            except WeaveError as exc:
-                target = f"the resolver of {src.display_name}"
-                faults = [codes.ADDRESS_NOT_TESTED.finding(status.nickname, target=target, error=exc)]
-            return faults if self._reader.is_attached(src) else None
-
-        local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
-        containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
-        faults_by_container = [faults for faults in await gather(check, containers) if faults is not None]
-        return escalate_if_dns_down_for_all(faults_by_container)
 
     async def handle_probe_request(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
@@ -372,101 +301,6 @@ class PathChecker:
             endpoint_at(status, request.destination, request.source_and_destination_args[1]),
             virtual_server=next((server for server in self._servers() if server.address == request.destination), None),
         )
-
-    async def resolve_name_on_source_host(
-        self, status: RouterStatus, src: TraceEndpoint, name: str
-    ) -> tuple[list[Finding], list[IPAddress]]:
-        """Resolve an external name as `src` would, on any host. Return a warning if that host's router cannot."""
-        if src.is_local:
-            return await self.resolve_name_as_container(status, src, name)
-        request: Mapping[str, Plain] = {"o": "resolve", "t": src.address.packed, "n": name, "s": src.user_argument}
-        with trio.move_on_after(TIMEOUT_S), suppress(WireError):
-            response = await self._rpc.call(PeerName(src.peer), request)
-            if isinstance(addresses := response.get("r"), list):
-                return messages.decode_steps(response), [*map(messages.decode_address, addresses)]
-        error = f"the router of {src.host} did not resolve the name for {src.display_name}; specify the address as TO"
-        return [codes.ADDRESS_NOT_TESTED.finding(target=name, error=error)], []
-
-    async def handle_resolve_request(self, request: Body) -> Mapping[str, Plain]:
-        """Resolve a name for another router, as a local endpoint would."""
-        status, name, title = self._get_status(), request.get("n"), request.get("s")
-        if not (isinstance(name, str) and isinstance(title, str) and is_dns_name(name)):
-            raise WireError("the request has no valid DNS name")
-        src = endpoint_at(status, messages.decode_address(request.get("t")), title)
-        if not src.is_local:
-            raise WireError(f"the endpoint {src.address} is not on this host")
-        try:
-            steps, addresses = await self.resolve_name_as_container(status, src, name)
-        except WeaveError as exc:
-            steps, addresses = [codes.ADDRESS_NOT_TESTED.finding(target=name, error=exc)], []
-        return {**messages.encode_steps(steps), "r": [address.packed for address in addresses]}
-
-    async def resolve_name_as_container(
-        self, status: RouterStatus, src: TraceEndpoint, name: str, dst: TraceEndpoint | None = None
-    ) -> tuple[list[Finding], list[IPAddress]]:
-        """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
-        dns, is_requested = status.dns, dst is None or name == dst.user_argument
-        full = bare_and_qualified_names(dns, name)
-        netns = HOST_NETNS if src.is_host else self._reader.netns_path_of(src)
-        files = await trio.to_thread.run_sync(names.find_resolver_files, netns, [name, *full])
-        if files is None:
-            return [codes.DNS_NOT_CHECKED.finding(source=src.display_name)], []
-        rows = [record for record in status.dns_records if record.hostname.rstrip(".") in full]
-        known = [record.ip for record in rows]
-        if file_steps := resolver_file_findings(src.display_name, name, files, known, is_requested=is_requested):
-            return file_steps, [
-                address for address in map(ip_address, files.hosts_file_ips) if address.version == src.address.version
-            ]
-        responses = await gather(
-            lambda server: self._reader.run_in_endpoint_netns(
-                src, partial(names.resolve_as_stub_resolver, server, files.resolv_conf, name, src.address.version)
-            ),
-            files.resolv_conf.servers or [DEFAULT_NAMESERVER],
-        )
-        lost = dst.host if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
-        weave_dns = [] if dns is None else [*map(str, status.bridge.ips), *dns.anycast_server_ips]
-        is_forwarded = dns and not dst and not name.lower().rstrip(".").endswith(f".{dns.domain.rstrip('.')}")
-        upstream = dns.upstream_servers if dns and is_forwarded else ()
-        has_servfail = any(response.lookup_error == "SERVFAIL" for response in responses)
-        steps = dns_resolution_findings(
-            src.display_name,
-            name,
-            files.resolv_conf,
-            responses,
-            known,
-            weave_dns,
-            is_requested=is_requested,
-            lost=lost,
-            upstream=upstream,
-            tcp_blocked=await _find_tcp_blocked_dns_servers(upstream, name, src.address.version)
-            if has_servfail
-            else (),
-            denial=None if src.is_host else await self._tracer.npc_client.find_dns_denial(status, src),
-        )
-        steps = await add_upstream_firewall_cause(steps, upstream)
-        if any(step.has_code(codes.DNS_SERVER_ORDER, codes.DNS_SINKHOLE) for step in steps):
-            return steps, []
-        answer = next((response for response in responses if response.addresses), None)
-        if answer is None:
-            return steps, []
-        if files.has_crlf_nameserver:
-            steps.append(codes.RESOLV_CONF_CRLF.finding(container=src.display_name))
-        if not files.is_resolv_conf_world_readable:
-            steps.append(codes.RESOLV_CONF_UNREADABLE.finding(container=src.display_name))
-        if not known and "." in name and answer.name.rstrip(".") != name.rstrip("."):
-            query = partial(names.query_nameserver, answer.server, [f"{name}."], src.address.version, ABSOLUTE_NAME_S)
-            steps += search_list_findings(
-                src.display_name, answer, await self._reader.run_in_endpoint_netns(src, query)
-            )
-        return steps, [*map(ip_address, answer.addresses)]
-
-
-async def _find_tcp_blocked_dns_servers(servers: Sequence[str], name: str, version: int) -> list[str]:
-    """Return the upstream DNS servers whose answer for a name needs TCP, but that this host cannot reach over TCP."""
-    results = await gather(
-        lambda server: trio.to_thread.run_sync(names.is_tcp_fallback_blocked, server, name, version), servers
-    )
-    return [server for server, is_blocked in zip(servers, results, strict=True) if is_blocked]
 
 
 def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TwoWayTrace:
@@ -508,49 +342,8 @@ def unprobed_server_flows(ports: Sequence[tuple[str, int]]) -> list[TracedFlow]:
     ][:MAX_SERVICES]
 
 
-def find_cluster_ip(path: PathCheckResult) -> VirtualServer | None:
-    """Return the service that an address is, if the sender's host has DNATed the probes of `path` to pods."""
-    translated = [probes for probes in path.probe_results if probes.pod_targets]
-    if not translated:
-        return None
-    flows = [parse_flow(probes.flow_name) for probes in translated]
-    return VirtualServer(
-        path.trace.destination.user_argument,
-        path.trace.destination.address,
-        {(flow.protocol, flow.port): probes.pod_targets[0][1] for flow, probes in zip(flows, translated, strict=True)},
-        backends=tuple(dict.fromkeys(pod for probes in translated for pod, _ in probes.pod_targets)),
-        is_foreign=True,
-    )
-
-
-def flows_for_service_ports(server: VirtualServer) -> list[TracedFlow]:
-    """Return a flow to probe for each port of a service. A server may bind the ports of a range only on demand."""
-    ranges = {(protocol, ports[0]) for protocol, ports in server.port_ranges}
-    return [
-        TracedFlow(protocol, port, is_explicit_port=(protocol, port) not in ranges)
-        for protocol, port in server.target_ports
-    ]
-
-
 def recently_used_flows(connections: Iterable[FlowReport]) -> list[TracedFlow]:
     """Return a flow to probe for each TCP port of recent, allowed connections. A server is expected on these ports."""
     return _ports_to_flows(
         sorted({("tcp", row["Port"]) for row in connections if row["Verdict"] != "denied" and row["Protocol"] == "tcp"})
     )
-
-
-def _dns_name_of_endpoint(status: RouterStatus, endpoint: TraceEndpoint) -> str:
-    """Return the DNS name that the user specified for an endpoint, or else its first registered name, if any."""
-    dns = status.dns
-    if dns is None:
-        return ""
-    registered = [record.hostname.rstrip(".") for record in dns.records if record.ip == str(endpoint.address)]
-    if any(
-        endpoint.user_argument.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower())
-        for name in registered
-    ):
-        return endpoint.user_argument
-    if registered:
-        return registered[0]
-    is_name = not (is_address(endpoint.user_argument) or "/" in endpoint.user_argument or ":" in endpoint.user_argument)
-    return endpoint.user_argument if is_name else ""

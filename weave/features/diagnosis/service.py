@@ -1,7 +1,10 @@
-"""Create the checker and the tracer, and pass them the requests of API clients and other routers."""
+"""Create the checkers and the tracer, and pass them the requests of API clients and other routers.
+
+A request of another router names its operation in the key "o". The module that serves an operation lists its keys.
+"""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 import trio
@@ -19,14 +22,22 @@ from weave.config.settings import Settings
 from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
-from weave.controllers.rpc import CAPTURE, CHECK, TRACE
+from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, RpcChannel
 from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
-from weave.features.diagnosis.checker import Flows, NetworkChecker
+from weave.features.diagnosis.address_check import AddressChecker, Flows
+from weave.features.diagnosis.bundles import BundleCollector
+from weave.features.diagnosis.capture import CaptureServer
+from weave.features.diagnosis.connection_check import ConnectionChecker
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.judge.verdict import judge
+from weave.features.diagnosis.lan_check import LanPathChecker
+from weave.features.diagnosis.name_check import NameChecker
+from weave.features.diagnosis.network_check import NetworkChecker
 from weave.features.diagnosis.observations import Observations
+from weave.features.diagnosis.path_check import MAX_PROBES, PathChecker
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
+from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.recording import observations_to_json
 from weave.features.diagnosis.results import check_result_to_json, trace_to_json
 from weave.features.diagnosis.status import parse_status
@@ -42,10 +53,11 @@ from weave.names import PeerName
 from weave.net import Datapath, DatapathConfig
 from weave.net.model import DIRECT_DEVICE
 from weave.system.recent import CachedResult
+from weave.wire import Plain
 
 
 class DiagnosisService:
-    """Owns the checker and the tracer, which query the kernel, weave-npc and other routers."""
+    """Owns the checkers and the tracer, which query the kernel, weave-npc and other routers."""
 
     def __init__(
         self,
@@ -72,25 +84,30 @@ class DiagnosisService:
             self.tracer, components, containers.attachments, foreign_interfaces
         )
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
-        self.checker = NetworkChecker(
-            settings,
+        calls = RpcChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
+        self._capture_server = CaptureServer(linked, reader, status, tunnels)
+        prober = ContainerProber(linked, calls, reader, self._capture_server, components)
+        self._name_checker = names = NameChecker(reader, policy, calls)
+        self._path_checker = paths = PathChecker(self.tracer, prober, reader, calls, status, components, names)
+        self._lan_checker = LanPathChecker(mesh, calls, paths, prober, self.tracer, status)
+        addresses = AddressChecker(paths, self._lan_checker, components, status, flows)
+        coverage = PolicyCoverageChecker(policy, components, containers.attachments, foreign_interfaces)
+        self._network_checker = NetworkChecker(
             mesh=mesh,
-            reader=reader,
-            tracer=self.tracer,
-            report=report,
+            calls=calls,
             status=status,
             host_checker=HostChecker(
                 settings, reader, policy, status, is_gateway, last_answered_name, last_unanswered_query
             ),
-            coverage_checker=PolicyCoverageChecker(policy, components, containers.attachments, foreign_interfaces),
-            tunnels=tunnels,
+            host_checks=(coverage.check, names.check_local_resolvers, paths.traffic_checker.check_local_containers),
+            addresses=addresses,
             flows=flows,
             components=components,
-            linked=linked,
         )
-        self.support_bundles = self.checker.bundle_collector
+        self._connection_checker = ConnectionChecker(addresses, names, self._network_checker, components, status)
+        self.support_bundles = BundleCollector(settings, calls, report)
         self._finding_counts = Counter[tuple[str, str]]()
-        self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: self.checker.rpc, CAPTURE: self.checker.capture_server.rpc}
+        self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: calls, CAPTURE: self._capture_server.rpc}
         self.components = (
             Component(
                 name="checks",
@@ -109,7 +126,7 @@ class DiagnosisService:
         async with trio.open_nursery() as nursery:
             for calls in self.rpc_channels.values():
                 nursery.start_soon(calls.run)
-            nursery.start_soon(self.checker.capture_server.expire_captures)
+            nursery.start_soon(self._capture_server.expire_captures)
             task_status.started()
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
@@ -162,7 +179,7 @@ class DiagnosisService:
     ) -> Observations:
         self._cached_status.invalidate()
         if source is None and destination is None:
-            return await self.checker.observe_network()
+            return await self._network_checker.observe_network()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         destination, port = split_destination(destination, port)
@@ -171,7 +188,28 @@ class DiagnosisService:
         published = await self._published_tracer.trace(self._cached_status(), source, destination, flow)
         if published is not None and (observed := observe_without_probes(published)) is not None:
             return observed
-        return await self.checker.observe_connection(source, destination, flow)
+        return await self._connection_checker.observe_connection(source, destination, flow)
+
+    async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
+        if request.get("o") in ("host", "ports") and not request.get("w"):  # the first request of a check
+            self._cached_status.invalidate()
+        match request.get("o"):
+            case "host":
+                return await self._network_checker.handle_host_request(request)
+            case "alive":
+                return {}
+            case "path":
+                return await self._path_checker.handle_probe_request(request)
+            case "lan":
+                return await self._lan_checker.handle_probe_request(request)
+            case "ports":
+                return await self._path_checker.handle_listening_ports_request(request)
+            case "resolve":
+                return await self._name_checker.handle_resolve_request(self._cached_status(), request)
+            case "bundle":
+                return await self.support_bundles.serve_chunk(request)
+            case _:
+                return await self._capture_server.handle_capture_request(request)
 
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""

@@ -36,7 +36,7 @@ from weave.features.clusters.exchange import GossipImportSinks
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, derive_cluster_id
 from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.features.clusters.known_hosts import JoinedClusterHost
-from weave.features.diagnosis.checker import status_with_resolved_name
+from weave.features.diagnosis.name_check import status_with_resolved_name
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoint_pairs
 from weave.install.joining import _request_settings

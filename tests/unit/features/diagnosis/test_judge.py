@@ -13,6 +13,7 @@ from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.severity import OK, default_severity, severity_of
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
+from weave.features.diagnosis.address_check import find_cluster_ip
 from weave.features.diagnosis.judge.verdict import judge
 from weave.features.diagnosis.observations import (
     AddressObservations,
@@ -22,7 +23,6 @@ from weave.features.diagnosis.observations import (
     Observations,
     ProbedPaths,
 )
-from weave.features.diagnosis.path_check import find_cluster_ip
 from weave.features.diagnosis.recording import observations_to_json, parse_observations
 from weave.features.diagnosis.results import PathCheckResult
 from weave.features.diagnosis.trace import messages

@@ -37,7 +37,7 @@ from weave.features.diagnosis.findings.names import (
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
 from weave.features.diagnosis.gather import kernel, names
-from weave.features.diagnosis.path_check import PathChecker
+from weave.features.diagnosis.name_check import NameChecker
 from weave.features.diagnosis.status import parse_status
 
 WEAVE_DNS = "10.32.0.1"
@@ -385,10 +385,8 @@ def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expect
     reported: Any = network()
     reported["DNS"]["Entries"].append({**reported["DNS"]["Entries"][0], "Hostname": "c1.", "Address": "10.32.0.9"})
     status = parse_status(reported)
-    host: Any = SimpleNamespace(
-        resolv_conf=resolv_conf, netns_path_of=netns_path_of, is_attached=lambda _: is_attached, virtual_servers=list
-    )
-    findings = trio.run(PathChecker(host, host, host, host, lambda: status, host).check_local_resolvers, status)
+    host: Any = SimpleNamespace(resolv_conf=resolv_conf, netns_path_of=netns_path_of, is_attached=lambda _: is_attached)
+    findings = trio.run(NameChecker(host, host, host).check_local_resolvers, status)
     assert [(fault.code, severity_of(fault)) for fault in findings] == [(code, "doubt") for code in expected]
 
 

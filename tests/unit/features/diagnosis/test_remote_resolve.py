@@ -17,8 +17,8 @@ from weave.api import codes
 from weave.controllers.rpc import Body, Handler, RpcChannel
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis.capture import CaptureServer
-from weave.features.diagnosis.checker import NetworkChecker
-from weave.features.diagnosis.path_check import PathChecker
+from weave.features.diagnosis.name_check import NameChecker
+from weave.features.diagnosis.service import DiagnosisService
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import endpoint_at
 from weave.names import PeerName
@@ -33,10 +33,10 @@ NOT_TESTED: tuple[list[str], list[IPAddress]] = (["address-not-tested"], [])
 
 def current_router(lookup: AsyncMock) -> Handler:
     """Return the request handler of h2, whose DNS lookups `lookup` replaces."""
-    paths: Any = PathChecker(Mock(), Mock(), Mock(), Mock(), lambda: H2_STATUS, Mock())
-    paths.resolve_name_as_container = lookup
-    checker: Any = SimpleNamespace(_path_checker=paths)
-    return lambda request: NetworkChecker._handle_rpc_request(checker, request)
+    names: Any = NameChecker(Mock(), Mock(), Mock())
+    names.resolve_name_as_container = lookup
+    service: Any = SimpleNamespace(_name_checker=names, _cached_status=lambda: H2_STATUS)
+    return lambda request: DiagnosisService._handle_check_request(service, request)
 
 
 async def older_router(request: Body) -> Mapping[str, Plain]:
@@ -48,10 +48,10 @@ async def resolve(h2: Handler, name: str = NAME) -> tuple[list[str], list[IPAddr
     """Return the codes of the findings, and the addresses, that h1 gets."""
     wire, remote = Wire(), PeerName(C2.peer)
     wire.ends = {peer: RpcChannel(wire.from_(peer), "test", h2) for peer in (H1, remote)}  # type: ignore[arg-type]
-    paths = PathChecker(Mock(), Mock(), Mock(), wire.ends[H1], lambda: H1_STATUS, Mock())
+    names = NameChecker(Mock(), Mock(), wire.ends[H1])
     async with trio.open_nursery() as nursery:
         await nursery.start(wire.ends[remote].run)
-        steps, addresses = await paths.resolve_name_on_source_host(H1_STATUS, C2, name)
+        steps, addresses = await names.resolve_name_on_source_host(H1_STATUS, C2, name)
         nursery.cancel_scope.cancel()
     return [step.code for step in steps], addresses
 
