@@ -275,6 +275,7 @@ FAILURES: Final = {
 NOTES: Final = {
     "clusters-joined",
     "connections-denied",
+    "external-ip-denied",
     "external-path-not-tested",
     "lan-unreachable",
     "link-behind-nat",

@@ -45,6 +45,8 @@ from weave.cni.reading import decode_cni_config
 from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
 from weave.errors import EnvironmentFailure, LocalError
+from weave.features.diagnosis.observations import ConnectionObservations
+from weave.features.diagnosis.recording import observations_to_json
 from weave.mesh.invitations import InvitationStore
 
 ME = "7a:9f:eb:b6:0c:6e"
@@ -571,9 +573,12 @@ class FakeControl:
             ]
         )
         broken = finding("broken", "container", "h2", "eth0 it is", "set it up", "ip link set eth0 up")
-        return check_report(
-            [] if state == "ok" else [broken], hosts=["h1", "h2"], unresponsive=[], summary="2 hosts", paths=paths
-        )
+        findings = [] if state == "ok" else [broken]
+        result = check_report(findings, hosts=["h1", "h2"], unresponsive=[], summary="2 hosts", paths=paths)
+        if record and source and destination:
+            observed = ConnectionObservations(source, destination, "h1", findings=findings)
+            result["Observations"] = observations_to_json(observed)
+        return result
 
     async def collect_from_all_hosts(self) -> Mapping[str, Mapping[str, str]]:
         return {"h1": {"router.log": "all is well\n"}}

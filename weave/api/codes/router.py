@@ -139,8 +139,8 @@ EGRESS_FAULT = FindingType("egress-fault", "router", "{message}", meaning="an eg
 BGP_NOT_EXPOSED = FindingType(
     "bgp-not-exposed",
     "router",
-    "nothing is announced by BGP, because this host is not exposed",
-    remedy="run `weave expose`",
+    "nothing is announced by BGP, because this host forwards for no external IP and is not exposed",
+    remedy="add a service with --external-ip; to announce the container range and service IPs, run `weave expose`",
 )
 BGP_SESSION_DOWN = FindingType("bgp-session-down", "router", "no BGP session with {neighbour}: {error}")
 EXPORT_REFUSED = FindingType(

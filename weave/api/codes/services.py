@@ -16,6 +16,13 @@ EXTERNAL_PATH_NOT_TESTED = FindingType(
     remedy="test from an external machine; with BGP, check that the upstream router accepts the routes",
     basis=Basis.NOT_TESTED,
 )
+EXTERNAL_IP_DENIED = FindingType(
+    "external-ip-denied",
+    "policy",
+    "{target} was not tested, because policy denies the probes from {sender}",
+    basis=Basis.NOT_TESTED,
+    meaning="policy closes an external IP to the LAN address of the probing host, and perhaps to all clients",
+)
 LOAD_BALANCER_PENDING = FindingType(
     "load-balancer-pending",
     "service",

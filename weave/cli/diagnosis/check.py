@@ -62,19 +62,16 @@ def read_recorded_observations(path: Path) -> object:
             member = archive.extractfile(f"{BUNDLE_DIRECTORY}/{OBSERVATIONS_FILE}")
             return json.loads(b"" if member is None else member.read(MAX_OBSERVATIONS_BYTES))
     except KeyError as exc:
-        raise LocalError(
-            f"{path} has no observations: it is from an older router, or about a site; read check.txt"
-        ) from exc
+        raise LocalError(f"{path} has no observations: it is from an older router; read check.txt") from exc
     except (OSError, EOFError, ValueError, RecursionError, tarfile.TarError, zlib.error) as exc:
         raise LocalError(f"cannot read the support bundle {path}: {exc}") from exc
 
 
 def _replay_support_bundle(path: Path) -> CheckReport:
-    from weave.features.diagnosis.judge.verdict import judge
+    from weave.features.diagnosis.judge.verdict import build_report
     from weave.features.diagnosis.recording import parse_observations
-    from weave.features.diagnosis.results import check_result_to_json
 
-    return check_result_to_json(judge(parse_observations(read_recorded_observations(path))))
+    return build_report(parse_observations(read_recorded_observations(path)))
 
 
 def prompt_and_run_fixes(report: CheckReport) -> int:
@@ -238,9 +235,10 @@ def _run_check(source: str | None, destination: str | None, port: str | None, *,
     if why is not None:
         return check_host_while_router_down(why, record=record)
     if source is not None and destination is None:
-        from weave.cli.diagnosis.site_check import check_site
+        from weave.cli.diagnosis.site_check import observe_site
+        from weave.features.diagnosis.judge.verdict import build_report
 
-        return check_site(source, _run_check)
+        return build_report(observe_site(source), record=record)
     if record:
         with suppress(Refused):  # an older router refuses the argument; any other refusal is repeated below
             return _request_check(source, destination, port, record="true")

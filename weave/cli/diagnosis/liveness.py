@@ -82,10 +82,8 @@ def check_host_while_router_down(why: Finding, *, record: bool = False) -> Check
     from weave.features.diagnosis.findings.host import host_findings
     from weave.features.diagnosis.findings.offline import router_down_finding
     from weave.features.diagnosis.gather.offline import read_host_state
-    from weave.features.diagnosis.judge.verdict import judge
+    from weave.features.diagnosis.judge.verdict import build_report
     from weave.features.diagnosis.observations import NetworkObservations
-    from weave.features.diagnosis.recording import observations_to_json
-    from weave.features.diagnosis.results import check_result_to_json
 
     host = why.host
     findings = [why]
@@ -94,6 +92,4 @@ def check_host_while_router_down(why: Finding, *, record: bool = False) -> Check
         findings += [router_down_finding(host, facts), *host_findings(status, facts, vxlan_port=6784, is_gateway=False)]
     except WeaveError as exc:
         findings.append(codes.KERNEL_NOT_CHECKED.finding(host, message=str(exc)))
-    observations = NetworkObservations(findings, checked_hosts=[], unresponsive_hosts=[host])
-    report = check_result_to_json(judge(observations))
-    return {**report, "Observations": observations_to_json(observations)} if record else report
+    return build_report(NetworkObservations(findings, checked_hosts=[], unresponsive_hosts=[host]), record=record)

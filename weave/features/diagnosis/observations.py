@@ -79,4 +79,14 @@ class NetworkObservations:
     usage: NetworkUsage = NetworkUsage()
 
 
-Observations = ConnectionObservations | NetworkObservations
+@dataclass(frozen=True, slots=True)
+class SiteObservations:
+    """The observations of `weave check HOSTNAME`."""
+
+    summary: str
+    findings: Sequence[Finding]
+    connections: Sequence[ConnectionObservations] = ()
+    """The paths from the site's proxies to its backends."""
+
+
+Observations = ConnectionObservations | NetworkObservations | SiteObservations

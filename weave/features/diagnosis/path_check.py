@@ -223,7 +223,9 @@ class PathChecker:
                 flows=", ".join(flow.display_name for flow in bound_elsewhere),
             )
             return [], [warning]
-        return [], [codes.PORTS_NOT_LISTED.finding(destination=endpoint.display_name, host=endpoint.host)]
+        return [], [
+            codes.PORTS_NOT_LISTED.finding(endpoint.host, destination=endpoint.display_name, host=endpoint.host)
+        ]
 
     async def handle_listening_ports_request(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the listening ports of a local endpoint."""

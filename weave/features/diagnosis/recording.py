@@ -14,9 +14,18 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 from weave.addresses import IPAddress, ip_address
 from weave.errors import LocalError
-from weave.features.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations
+from weave.features.diagnosis.observations import (
+    ConnectionObservations,
+    NetworkObservations,
+    Observations,
+    SiteObservations,
+)
 
-_KINDS: Mapping[str, type[Observations]] = {"connection": ConnectionObservations, "network": NetworkObservations}
+_KINDS: Mapping[str, type[Observations]] = {
+    "connection": ConnectionObservations,
+    "network": NetworkObservations,
+    "site": SiteObservations,
+}
 
 
 def observations_to_json(observations: Observations) -> dict[str, object]:

@@ -30,7 +30,7 @@ from weave.features.diagnosis.bundles import BundleCollector
 from weave.features.diagnosis.capture import CaptureServer
 from weave.features.diagnosis.connection_check import ConnectionChecker
 from weave.features.diagnosis.host_check import HostChecker
-from weave.features.diagnosis.judge.verdict import judge
+from weave.features.diagnosis.judge.verdict import build_report
 from weave.features.diagnosis.lan_check import LanPathChecker
 from weave.features.diagnosis.name_check import NameChecker
 from weave.features.diagnosis.network_check import NetworkChecker
@@ -38,8 +38,7 @@ from weave.features.diagnosis.observations import Observations
 from weave.features.diagnosis.path_check import MAX_PROBES, PathChecker
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.prober import ContainerProber
-from weave.features.diagnosis.recording import observations_to_json
-from weave.features.diagnosis.results import check_result_to_json, trace_to_json
+from weave.features.diagnosis.results import trace_to_json
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
@@ -152,14 +151,13 @@ class DiagnosisService:
         record: bool = False,
     ) -> CheckReport:
         """Check all hosts, or the path between two endpoints. With `record`, include the observations."""
-        observations = await self._observe(source, destination, port, repair=repair)
-        report = check_result_to_json(judge(observations))
+        report = build_report(await self._observe(source, destination, port, repair=repair), record=record)
         # The codes of newer routers must not add labels without a limit.
         known = {*codes.finding_types_by_code(), *codes.RETIRED_CODES}
         self._finding_counts.update(
             (row["Code"] if row["Code"] in known else UNCLASSIFIED, row["State"]) for row in report["Findings"]
         )
-        return {**report, "Observations": observations_to_json(observations)} if record else report
+        return report
 
     def metrics(self) -> list[Sample]:
         """Return the number of findings that checks on this host have reported, by code and severity."""

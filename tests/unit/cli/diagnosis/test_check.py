@@ -61,6 +61,8 @@ def test_an_archive_about_a_site_that_is_down_has_the_files_of_each_host(
     assert run("check", "a.example.com", "--save", str(path)).exit_code == 0
     with tarfile.open(path) as archive:
         assert "weave-check/h1/router.log" in archive.getnames()
+    replayed = run("check", "--replay", str(path))
+    assert (replayed.exit_code, replayed.stdout) == (1, run("check", "a.example.com").stdout)
 
 
 def test_an_archive_is_judged_again_without_a_router(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.features.diagnosis.test_conclusion import EXTERNAL, OPEN, SHUT, path
+from tests.unit.features.diagnosis.test_conclusion import DENIAL, EXTERNAL, OPEN, SHUT, failed, path
+from tests.unit.features.diagnosis.test_lan_paths import from_client
 from tests.unit.features.diagnosis.test_wording import english
 from weave.addresses import ip_address
 from weave.api import codes
@@ -68,6 +69,26 @@ def test_a_host_that_may_be_off_is_the_only_root_cause() -> None:
         ("peer-down", "broken", ""),
         ("trace-host-unreachable", "broken", "peer-down"),
     ]
+
+
+def test_a_host_that_is_off_does_not_explain_the_silence_of_another_host() -> None:
+    elsewhere = codes.PEER_DOWN.finding("h1", other_host="h3", peer="h3")
+    assert replayed(connection(path(SHUT, cause=HOST_GONE), elsewhere)) == [("trace-host-unreachable", "broken", "")]
+    [(cause, _, _), _] = replayed(connection(path(SHUT, cause=HOST_GONE), codes.LAN_UNREACHABLE.finding("h1")))
+    assert cause == "lan-unreachable"
+
+
+@pytest.mark.parametrize(("host", "cause"), [("h1", "conntrack-full"), ("h2", "conntrack-full"), ("h3", "")])
+def test_only_a_host_on_the_path_explains_lost_probes(host: str, cause: str) -> None:
+    full = codes.CONNTRACK_FULL.finding(host, count=9, limit=9, raised_limit=18)
+    lost = path(failed("tcp/5432", "probes-lost-on-host"))
+    assert replayed(connection(lost, full))[-1] == ("probes-lost-on-host", "broken", cause)
+
+
+def test_plain_check_names_the_policy_that_closes_an_external_ip() -> None:
+    probed = AddressObservations("the external IP", [from_client(path(SHUT, cause=DENIAL))])
+    [note] = judge(NetworkObservations([], ["h1"], addresses=[probed])).findings
+    assert (note.code, severity_of(note), "default/db" in note.cause) == ("external-ip-denied", "note", True)
 
 
 def test_a_suspect_does_not_break_a_path_that_works() -> None:

@@ -49,7 +49,15 @@ STOPPED_IN_SENDER = (
 
 def address_findings(observed: AddressObservations) -> list[Finding]:
     """Return the first fault of an address, or why its probes prove nothing."""
-    return first_unintended_path_fault(build_check_result(observed.paths), observed.target)
+    result, sender = build_check_result(observed.paths), observed.paths[0].trace.source
+    denials = [
+        codes.EXTERNAL_IP_DENIED.finding(error.host, target=observed.target, sender=sender.address).with_root_cause(
+            error
+        )
+        for error in result.errors
+        if error.has_code(codes.POLICY_DENIES) and not sender.is_on_overlay
+    ]
+    return first_unintended_path_fault(result, observed.target) or denials[:1]
 
 
 def untested_address_notes(external_addresses: Sequence[str], probed: Sequence[AddressObservations]) -> list[Finding]:

@@ -3,7 +3,7 @@
 No I/O.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
@@ -51,11 +51,19 @@ def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
     )
 
 
-def link_path_causes(findings: Sequence[Finding], suspects: Sequence[Finding]) -> list[Finding]:
-    """Link the symptoms of a path to their root causes. Add those `suspects` that are such a cause."""
+def link_path_causes(
+    findings: Sequence[Finding], suspects: Sequence[Finding], hosts_by_loss: Mapping[str, Collection[str]]
+) -> list[Finding]:
+    """Link the symptoms of a path to their root causes on the same hosts. Add those `suspects` that are such a cause.
+
+    Any host on a path may have lost its probes, so `hosts_by_loss` has these hosts for the code of each such symptom.
+    """
 
     def is_related(cause: Finding, symptom: Finding) -> bool:
-        return symptom.subject != "names" or _is_about_same_host(cause, symptom)
+        if symptom.subject == "names":
+            return _is_about_same_host(cause, symptom)
+        hosts = hosts_by_loss.get(symptom.code, (symptom.host, symptom.other_host))
+        return (cause.other_host or cause.host) in hosts or cause.has_code(codes.LAN_UNREACHABLE, codes.MESH_ISOLATED)
 
     known = {(finding.code, finding.host) for finding in findings}
     relevant = [

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
+from weave.api.check import PACKETS
 from weave.api.findings import Basis, Finding, Qualifier
 from weave.api.severity import OK, is_broken, severity_of
 from weave.features.diagnosis.findings.packets import SIZE
@@ -85,6 +86,16 @@ def path_findings(path: PathCheckResult) -> list[Finding]:
         *(_add_symptom_as_evidence(cause, symptoms[0]) if cause is root_cause else cause for cause in causes),
         *(finding for finding in (*lost, *tests) if finding not in symptoms),
     ]
+
+
+def hosts_by_loss(paths: Sequence[PathCheckResult]) -> dict[str, set[str]]:
+    """Return, for the code of each finding about lost probes, the hosts on the paths that have that finding."""
+    hosts: dict[str, set[str]] = {}
+    for path in paths:
+        for finding in path_findings(path):
+            if finding.subject in (PACKETS, QUALITY):
+                hosts.setdefault(finding.code, set()).update(direction.host for direction in path.trace.directions)
+    return hosts
 
 
 def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Finding]:

@@ -4,31 +4,50 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
+from weave.api.check import CheckReport
 from weave.api.findings import Finding, Qualifier
 from weave.api.severity import is_broken
 from weave.features.diagnosis.judge.addresses import address_findings, untested_address_notes
-from weave.features.diagnosis.judge.causes import link_path_causes, merge_host_findings
+from weave.features.diagnosis.judge.causes import link_path_causes, merge_host_findings, sort_by_severity
 from weave.features.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
 from weave.features.diagnosis.judge.evidence import downgrade_unconfirmed_errors
+from weave.features.diagnosis.judge.path_findings import hosts_by_loss
 from weave.features.diagnosis.judge.reassessment import (
     add_bgp_outage,
     reassess_check_without_port,
     reassess_loss_beyond_gateway,
 )
-from weave.features.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations
-from weave.features.diagnosis.results import CheckResult
+from weave.features.diagnosis.observations import (
+    ConnectionObservations,
+    NetworkObservations,
+    Observations,
+    SiteObservations,
+)
+from weave.features.diagnosis.recording import observations_to_json
+from weave.features.diagnosis.results import CheckResult, check_result_to_json
+
+
+def build_report(observations: Observations, *, record: bool = False) -> CheckReport:
+    """Judge the observations, and render the result for the API. With `record`, include the observations."""
+    report = check_result_to_json(judge(observations))
+    return {**report, "Observations": observations_to_json(observations)} if record else report
 
 
 def judge(observations: Observations) -> CheckResult:
     """Return the findings of a check, with root causes before their symptoms."""
     if isinstance(observations, NetworkObservations):
         return _judge_network(observations)
+    if isinstance(observations, SiteObservations):
+        return _judge_site(observations)
     result = _judge_paths(observations) if observations.probed.paths else _judge_without_probes(observations)
     overrides = [
         override.qualified_if(bool(result.errors), Qualifier.EXPLAINS_FAILURE)
         for override in observations.name_overrides
     ]
-    return replace(result, findings=link_path_causes([*overrides, *result.findings], observations.suspects))
+    findings = link_path_causes(
+        [*overrides, *result.findings], observations.suspects, hosts_by_loss(result.path_results)
+    )
+    return replace(result, findings=findings)
 
 
 def _judge_network(observed: NetworkObservations) -> CheckResult:
@@ -40,6 +59,17 @@ def _judge_network(observed: NetworkObservations) -> CheckResult:
     findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
     return CheckResult(
         merge_host_findings(findings), observed.checked_hosts, observed.summary, observed.unresponsive_hosts
+    )
+
+
+def _judge_site(observed: SiteObservations) -> CheckResult:
+    results = [*map(judge, observed.connections)]
+    findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
+    return CheckResult(
+        sort_by_severity(dict.fromkeys(findings)),
+        sorted({host for result in results for host in result.checked_hosts}),
+        observed.summary,
+        path_results=[path for result in results for path in result.path_results],
     )
 
 

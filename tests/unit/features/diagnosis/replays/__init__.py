@@ -12,9 +12,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from weave.api.check import LABELS
-from weave.features.diagnosis.judge.verdict import judge
+from weave.features.diagnosis.judge.verdict import build_report
 from weave.features.diagnosis.recording import parse_observations
-from weave.features.diagnosis.results import check_result_to_json
 
 OBSERVATIONS = Path(__file__).with_name("observations.json.xz")
 VERDICTS = Path(__file__).with_name("verdicts.txt")
@@ -40,7 +39,7 @@ def write(recordings: Mapping[str, object]) -> None:
 
 def replay(recording: object) -> str:
     """Return the verdict, then each finding as `code:severity`. A symptom is in parentheses."""
-    report = check_result_to_json(judge(parse_observations(recording)))
+    report = build_report(parse_observations(recording))
     findings = (
         f"({row['Code']}:{row['State']})" if row["ExplainedBy"] else f"{row['Code']}:{row['State']}"
         for row in report["Findings"]
