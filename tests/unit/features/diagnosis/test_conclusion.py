@@ -550,7 +550,7 @@ SILENT = replace(sent("udp/514", 0), verdict=codes.UDP_ARRIVED.finding(flow="udp
 def test_a_rate_limit_on_ping_breaks_no_other_flow() -> None:
     loss = codes.PACKET_LOSS.finding(subject="quality", percent=90, pair="", answered="")
     unconfirmed = replace(SILENT, verdict=step("packets", "doubt", "", code="udp-unconfirmed"))
-    for probes in (SILENT, unconfirmed, sent("icmp", 3)):
+    for probes in (SILENT, unconfirmed):
         checked = path(probes, sent("icmp", 3), names=(loss,), services=(probes.flow_name,), destination=EXTERNAL)
         assert {severity for _, severity in codes_of(checked)} == {"doubt"}
 

@@ -15,7 +15,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     find_partial_and_full_drops,
     find_rule_limiting_pings,
 )
-from weave.features.diagnosis.firewall.explanation import build_accept_command, describe_drop, format_rule
+from weave.features.diagnosis.firewall.explanation import build_accept_command, describe_drop
 from weave.features.diagnosis.firewall.required_flows import RequiredFlow, firewall_findings
 from weave.features.diagnosis.firewall.ruleset import (
     FirewallRuleset,
@@ -96,14 +96,14 @@ PASSED = [
 ]
 
 
-@pytest.mark.parametrize("rule", DROPPED, ids=format_rule)
+@pytest.mark.parametrize("rule", DROPPED)
 def test_a_rule_that_drops_the_packet_is_found(rule: list[Any]) -> None:
     found = dropped(table(rule))
     assert found is not None
     assert found.is_drop_certain
 
 
-@pytest.mark.parametrize("rule", PASSED, ids=format_rule)
+@pytest.mark.parametrize("rule", PASSED)
 def test_a_rule_about_other_packets_is_no_alarm(rule: list[Any]) -> None:
     assert dropped(table(rule)) is None
 
@@ -114,6 +114,12 @@ def test_the_policy_drops_what_no_rule_accepts() -> None:
     assert found.is_drop_certain
     assert describe_drop(found, "VXLAN") == "the policy of chain in (inet fw) is drop and no rule accepts VXLAN"
     assert dropped(table([port(6784), ACCEPT], policy="drop")) is None
+
+
+def test_a_rule_whose_text_is_unknown_is_named_by_its_number() -> None:
+    found = dropped(table([port(53), ACCEPT], [DROP]))
+    assert found is not None
+    assert describe_drop(found, "VXLAN") == "a rule in chain in (inet fw) drops VXLAN: `rule 2`"
 
 
 def test_an_unknown_match_makes_a_drop_uncertain() -> None:
@@ -134,10 +140,6 @@ def test_a_partial_drop_is_distinguished_from_a_drop() -> None:
         found = find_partial_and_full_drops(rules, VXLAN, [INPUT])[0]
         assert found is not None
         assert not found.is_drop_certain
-    assert format_rule([port(6784), chance, DROP]) == "udp dport 6784 numgen random mod 100 < 20 drop"
-    assert (
-        format_rule([{"limit": {"rate": 60, "per": "second", "inv": True}}, DROP]) == "limit rate over 60/second drop"
-    )
     assert find_partial_and_full_drops(table([port(53), chance, DROP]), VXLAN, [INPUT])[0] is None
 
 
@@ -368,7 +370,6 @@ def test_iptables_flags_and_ranges_are_evaluated(options: str, drops_syn: bool, 
 def test_nft_flags_are_evaluated(flags: Any, is_dropped: bool) -> None:
     assert (dropped(table([flags, DROP]), SYN) is not None) == is_dropped
     assert dropped(table([flags, DROP])) is None
-    assert format_rule([flags, DROP])
 
 
 @pytest.mark.parametrize(

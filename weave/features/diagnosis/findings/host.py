@@ -169,7 +169,6 @@ def _required_container_flows(status: RouterStatus, facts: HostFacts, is_gateway
                 forward_hooks(address.version, bridge, "")[:1],
                 "outbound container traffic",
                 is_needed_for_connectivity=False,  # the containers may use a proxy, a routed range, or no server
-                second_sample=replace(second_sample, destination=EXTERNAL[address.version], is_masqueraded=True),
                 iif=bridge,
             )
         if status.dns is not None:

@@ -1,16 +1,11 @@
 """Describe the firewall rule that drops a packet, and build the command that accepts the packet. No I/O."""
 
-import re
-from collections.abc import Sequence
-
 from weave.addresses import IPNetwork
-from weave.features.diagnosis.firewall.evaluator import DEAD_QUEUE, NAT_VERBS, VERDICTS, FirewallDrop, TracedPacket
-from weave.features.diagnosis.firewall.ruleset import LEGACY, Json
+from weave.features.diagnosis.firewall.evaluator import DEAD_QUEUE, NAT_VERBS, FirewallDrop, TracedPacket
+from weave.features.diagnosis.firewall.ruleset import LEGACY
 
 CONNTRACK_PRIORITY = -200
 """The priority from which chains of the IP families see the state of a connection."""
-_REPEATED = re.compile(r"l4proto (\w+) (?=\1 )")
-"""Matches an `l4proto` expression that the following port match makes redundant."""
 _EFFECTS = {
     DEAD_QUEUE: "uses an NFQUEUE without a listener, and thus drops",
     "tproxy": "uses a transparent proxy (TPROXY), which must be running, for",
@@ -33,8 +28,7 @@ def describe_rule(drop: FirewallDrop) -> str:
 
 
 def _quote_rule(drop: FirewallDrop) -> str:
-    rule = drop.rule or ()
-    return "".join(filter(str.isprintable, drop.chain.quote_rule(rule) or format_rule(rule)))
+    return "".join(filter(str.isprintable, drop.chain.quote_rule(drop.rule or ())))
 
 
 def build_accept_command(
@@ -91,55 +85,3 @@ def _accept_rule_command(drop: FirewallDrop, iif: str, oif: str, iptables_match:
         return f"{chain.iptables_command}{table} -I {chain.name}{devices} {iptables_match} -j ACCEPT"
     devices = "".join(f"{key} {name} " for key, name in (("iifname", iif), ("oifname", oif)) if name)
     return f"nft insert rule {chain.family} {chain.table} {chain.name} {devices}{nft_match} accept"
-
-
-def format_rule(rule: Sequence[Json]) -> str:
-    """Render a rule in approximate nft syntax."""
-    return _REPEATED.sub("", " ".join(filter(None, map(_format_expression, rule))))
-
-
-def _format_expression(expression: Json) -> str:
-    if "match" in expression:
-        match = expression["match"]
-        operator = "" if match["op"] in ("==", "in") else f"{match['op']} "
-        return f"{_format_match_left(match['left'])} {operator}{_format_match_right(match['right'])}"
-    for verb in (*VERDICTS, "notrack"):
-        if verb in expression:
-            return verb
-    if "xt" in expression:
-        name = str(expression["xt"].get("name"))
-        return "" if name == "comment" else name
-    if "limit" in expression:
-        limit = expression["limit"]
-        unit = f" {limit['rate_unit']}/" if "rate_unit" in limit else "/"
-        return f"limit rate {'over ' if limit.get('inv') else ''}{limit.get('rate')}{unit}{limit.get('per')}"
-    if "vmap" in expression:
-        return f"{_format_match_left(expression['vmap']['key'])} vmap"
-    return ""
-
-
-def _format_match_left(left: Json) -> str:
-    if isinstance(left, dict) and "numgen" in left:
-        return f"numgen {left['numgen'].get('mode')} mod {left['numgen'].get('mod')}"
-    if not isinstance(left, dict):
-        return str(left)
-    if "payload" in left:
-        return f"{left['payload'].get('protocol', '')} {left['payload'].get('field', '')}".strip()
-    selector = left.get("meta") or left.get("ct") or {}
-    return str(selector.get("key", "?")) if "meta" in left else f"ct {selector.get('key', '?')}"
-
-
-def _format_match_right(right: Json) -> str:
-    if isinstance(right, list):
-        return ",".join(map(_format_match_right, right))
-    if not isinstance(right, dict):
-        return str(right)
-    if "set" in right:
-        return (
-            f"{{ {', '.join(map(_format_match_right, right['set']))} }}"
-            if len(right["set"]) > 1
-            else _format_match_right(right["set"][0])
-        )
-    if "prefix" in right:
-        return f"{right['prefix']['addr']}/{right['prefix']['len']}"
-    return "-".join(map(str, right["range"])) if "range" in right else "..."

@@ -149,12 +149,10 @@ def _certain_drop_finding(
 def _may_be_intended(rules: FirewallRuleset, drop: FirewallDrop, flow: RequiredFlow) -> bool:
     """Return whether a rule that drops a sample packet may spare the real traffic.
 
-    Examples are an air gap, a rule for one port or one container, and the last rule of an allow list.
+    Examples are a rule for one port or one container, and the last rule of an allow list.
     """
     if flow.second_sample is None or flow.egress_subnet is not None:
         return False
-    if flow.packet.is_masqueraded and drop.verdict != "notrack":
-        return True
     earlier = takewhile(lambda rule: rule is not drop.rule, drop.chain.rules)
     has_exceptions = any(verb in expression for rule in earlier for expression in rule for verb in _EXCEPTION_VERBS)
     return has_exceptions or not drop.chain.hook or _spares_second_sample(rules, flow)

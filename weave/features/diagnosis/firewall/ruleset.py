@@ -83,8 +83,9 @@ class FirewallChain:
     """Each rule as `nft` or `iptables-save` prints it; empty if only the JSON is known."""
 
     def quote_rule(self, rule: Sequence[Json]) -> str:
-        """Return one of the chain's rules in the syntax of its tool; empty if only the JSON is known."""
-        return next((text for listed, text in zip(self.rules, self.rule_texts, strict=False) if listed is rule), "")
+        """Return one of the chain's rules in the syntax of its tool, or its number if that tool did not list it."""
+        index = next(index for index, listed in enumerate(self.rules) if listed is rule)
+        return "".join(self.rule_texts[index : index + 1]) or f"rule {index + 1}"
 
     @property
     def display_name(self) -> str:

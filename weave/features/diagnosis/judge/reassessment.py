@@ -27,8 +27,6 @@ CLOSED_PORT_SYMPTOMS = (
     codes.PROBES_LOST_OUTSIDE,
 )
 """The verdicts on probes that a closed port causes if the rule is unknown."""
-BURST_LOSSES = (codes.PACKET_LOSS, codes.PATH_FLAPPING)
-"""The results of a ping burst that a rate limit also causes."""
 LARGE_PING_SYMPTOMS = (codes.LARGE_PINGS_LOST, codes.LARGE_REPLIES_NOT_TESTED, codes.LARGE_REPLIES_FRAGMENTED)
 UNSENT_PROBES = (codes.PROBE_ROUTER_UNRESPONSIVE, codes.PROBE_RESPONSE_INVALID, codes.PROBES_FAILED)
 UNCERTAIN_DROPS = (codes.FIREWALL_MAY_DROP, codes.FIREWALL_LIMIT)
@@ -100,10 +98,7 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
     if not path.flows_expected_to_connect and any(probes.has_failed for probes in ports):  # a guessed port
         return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
     if not ports or any(map(_has_failed_probe, ports)):
-        may_limit_rate = not path.trace.destination.is_on_overlay and _answers_ping(path)
-        return [
-            step.qualified_if(may_limit_rate and step.has_code(*BURST_LOSSES), Qualifier.UNCONFIRMED) for step in steps
-        ]
+        return steps
     if any(not probes.has_passed or probes.protocol == "sctp" for probes in ports):
         return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
     flows, target = ", ".join(probes.flow_name for probes in ports), path.trace.destination.user_argument
@@ -137,10 +132,6 @@ def reassess_sctp_probes(probes: ProbeResult) -> ProbeResult:
     """Return the probes of a flow, with a warning in place of a failure if pings were sent in place of SCTP."""
     is_lost_ping = probes.protocol == "sctp" and probes.verdict.subject == PACKETS
     return replace(probes, verdict=_as_unconfirmed(probes.verdict)) if is_lost_ping else probes
-
-
-def _answers_ping(path: PathCheckResult) -> bool:
-    return any(probes.protocol == "icmp" and probes.is_answered for probes in path.probe_results)
 
 
 def reassess_check_without_port(result: CheckResult) -> CheckResult:
