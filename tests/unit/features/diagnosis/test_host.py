@@ -98,7 +98,7 @@ BROKEN = [
     (ports("vethwe1", is_up=False), "container: the bridge port vethwe1 is down, so a container is unreachable"),
     (dropping("input"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) from h2"),
     (dropping("output"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) to h2"),
-    (filtered(dropping("forward")), "drops packets between containers: `drop`, and bridge-nf-call-iptables is 1"),
+    (filtered(dropping("forward")), "drops packets between containers: `rule 1`, and bridge-nf-call-iptables is 1"),
     (
         replace(FINE, router_process=ProcessFacts(7, "S", 1020, 1024)),
         "router: the router process 7 has 1020 of at most 1024",

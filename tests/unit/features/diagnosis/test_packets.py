@@ -226,13 +226,7 @@ def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
     ]
     [flow] = recently_used_flows(rows)
     verdict = verdict_from_probe_outcomes(
-        parse_flow(flow).display_name,
-        ENDS,
-        ["refused"] * 3,
-        0.25,
-        hops(4, 4),
-        "h2",
-        expects_server=flow.is_explicit_port,
+        flow, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", expects_server=flow.is_explicit_port
     )
     assert (severity_of(verdict), verdict.cause) == ("broken", "tcp/5432: db refuses the connections")
 

@@ -524,7 +524,7 @@ FILTERS = [
                 HOST, firewall_ruleset=dropping("forward"), sysctls={"bridge.bridge-nf-call-iptables": "1"}
             ),
         ),
-        "drops tcp/80 between containers: `drop`, and bridge-nf-call-iptables is 1",
+        "drops tcp/80 between containers: `rule 1`, and bridge-nf-call-iptables is 1",
     ),
 ]
 

@@ -31,7 +31,7 @@ def test_a_symptom_is_dropped_if_its_cause_is_known() -> None:
 
 def test_one_rule_stops_the_links_to_all_hosts() -> None:
     rule = finding("doubt", "firewall", "h2", "a rule drops UDP 6784", "accept it", "nft ...", other="h3")
-    lossy = replace(link("h1", "h2", "doubt"), code="packet-loss")
+    lossy = replace(link("h1", "h2", "doubt"), code="packet-loss").qualified(Qualifier.DEGRADED)
     assert merge_findings([link("h1", "h2", "doubt"), rule]) == [rule]
     assert merge_findings([link("h1", "h2"), lossy, rule])[0] == link("h1", "h2")  # it is worse than this rule explains
 
@@ -64,7 +64,7 @@ def test_a_queue_is_the_cause_of_a_slow_link_and_a_filter_of_one_that_carries_no
 
 
 def test_a_stopped_sleeve_and_an_uncertain_rule_explain_a_lossy_link() -> None:
-    lossy = replace(link("h1", "h2", "doubt", "20% are lost"), code="packet-loss")
+    lossy = replace(link("h1", "h2", "doubt", "20% are lost"), code="packet-loss").qualified(Qualifier.DEGRADED)
     sleeve = finding("broken", "sleeve", "h2", "the sleeve process 7 is stopped", "", "kill -CONT 7")
     rule = finding(
         "doubt", "firewall", "h2", "a rule drops UDP 6784", "accept it", "nft ...", other="h1", code="firewall-may-drop"
