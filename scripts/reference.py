@@ -17,7 +17,7 @@ from weave.router.metrics import KERNEL
 
 ROOT = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by scripts/reference.py. Do not edit. -->"
-SEVERITY_LABELS = {BROKEN: "`BROKEN`", WARNING: "`?`", NOTE: "note"}
+SEVERITY_LABELS = {BROKEN: "`BROKEN`", WARNING: "`?`", NOTE: "note", OK: "`ok`"}
 METRIC_TYPES = {
     "_gauge": "gauge",
     "_counter": "counter",

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.lab.policy import policy
+from weave.api.severity import is_broken
 from weave.features.diagnosis.trace.policy import npc_status_findings
 from weave.npc.source.accepted_files import AcceptedFilesRecord
 from weave.npc.source.directory import DirectorySource
@@ -84,4 +85,7 @@ def test_two_different_definitions_are_broken(directory: Path) -> None:
     (directory / "b.yaml").write_text(json.dumps(policy("a", "other", ingress=[])))
     store = start(directory)
     source = {"conflicting_files": list(store.source_health.conflicting_files), "well": True}
-    assert (names(store), [finding.is_broken for finding in npc_status_findings({"source": source})]) == (["a"], [True])
+    assert (names(store), [is_broken(finding) for finding in npc_status_findings({"source": source})]) == (
+        ["a"],
+        [True],
+    )
