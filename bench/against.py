@@ -8,15 +8,16 @@ the other commit's programs, so that commit does not need to have the bench.
 import argparse
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
 from bench.harness import REPOSITORY, CannotMeasure
 from bench.registry import benches
-from bench.report import AT_MOST, number, table
-from bench.stats import interleaved, median
-from bench.suite import Figure, run_once, summarise
+from bench.report import AT_MOST, Row, table
+from bench.stats import interleaved
+from bench.suite import run_once
+from bench.summary import Run, Series, verdict_series
 
 OPTION = "--against"
 RUNS = 3
@@ -38,39 +39,37 @@ def main(name: str, argv: Sequence[str]) -> int:
             "baseline": partial(_run_baseline, name, options, checkout),
         }
         results = interleaved(sides, args.runs)
-        rows = compare(summarise(name, results["current"]), summarise(name, results["baseline"]))
+        rows = compare(verdict_series(results["current"]), verdict_series(results["baseline"]))
     except CannotMeasure as exc:
         print(f"{name}: cannot measure: {exc}", file=sys.stderr)
         return 1
-    print("\n".join(table([(name, "this checkout", args.against, "ratio", "range", "better"), *rows])))
+    print("\n".join(table([(name, "this checkout", args.against, "ratio", "better"), *rows])))
     return 0
 
 
-def _run_baseline(name: str, options: Sequence[str], checkout: Path) -> Mapping[str, object]:
+def _run_baseline(name: str, options: Sequence[str], checkout: Path) -> Run:
     python = checkout / ".venv/bin/python"
     if benches()[name].has_python_option:
         return run_once(name, [*options, f"--python={python}"])
     return run_once(name, options, python=python, checkout=checkout)
 
 
-def compare(current: Sequence[Figure], baseline: Sequence[Figure]) -> list[tuple[str, ...]]:
+def compare(current: Sequence[Series], baseline: Sequence[Series]) -> list[tuple[str, ...]]:
     """Return a table row for each common measurement. Each run is divided by the baseline's run of the same round."""
-    by_label: Mapping[str, Figure] = {figure.label: figure for figure in baseline}
-    rows = [_compare_figure(figure, by_label[figure.label]) for figure in current if figure.label in by_label]
+    by_label = {series.verdict.label: series for series in baseline}
+    rows = [_compare(series, by_label[series.verdict.label]) for series in current if series.verdict.label in by_label]
     if not rows:
         raise CannotMeasure("the two commits have no measurement in common")
     return rows
 
 
-def _compare_figure(current: Figure, baseline: Figure) -> tuple[str, ...]:
+def _compare(current: Series, baseline: Series) -> tuple[str, ...]:
     ratios = [value / base for value, base in zip(current.values, baseline.values, strict=False) if base]
     return (
-        current.label,
-        f"{number(median(current.values))}{current.unit}",
-        f"{number(median(baseline.values))}{baseline.unit}",
-        number(median(ratios)) if ratios else "",
-        f"{number(min(ratios))} to {number(max(ratios))}" if len(ratios) > 1 else "",
-        "lower" if current.goal.startswith(f"goal{AT_MOST}") else "higher",
+        current.verdict.label,
+        *(Row.of("", series.values, series.verdict.unit).quantity() for series in (current, baseline)),
+        Row.of("", ratios).quantity() if ratios else "",
+        "lower" if current.verdict.sense == AT_MOST else "higher",
     )
 
 

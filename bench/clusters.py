@@ -19,7 +19,6 @@ from weave.lab.names import namespace, underlay_address
 NAME = "clusters"
 MEASURED = "TCP through a relay ÷ direct; outage after the direct path is cut; idle bytes with 10 clusters ÷ 1 cluster"
 GOAL = "≥ 0.4; ≤ 6 s; ≤ 1.5"
-IN_SUITE = None
 
 LAB = "benchclusters"
 DEADLINE_S = 60.0

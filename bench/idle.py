@@ -32,7 +32,6 @@ MEASURED = (
     "bytes written to disk per idle hour and per attach"
 )
 GOAL = "an idle host writes nothing"
-IN_SUITE = None
 
 LAB = "benchidle"
 HOST = "h1"

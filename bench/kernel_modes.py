@@ -25,7 +25,6 @@ from weave.net.crypt.capability import probe_kernel
 NAME = "kernel-modes"
 MEASURED = "TCP pod to pod by vxlan+wireguard, vxlan+ipsec ÷ the same by a hand-made VXLAN over WireGuard, in ESP"
 GOAL = "≥ 0.95 each"
-IN_SUITE = None
 
 LAB = "benchmodes"
 PASSWORD = ("--password", "bench bench bench")

@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 NAME = "mesh-sim"
 MEASURED = "1,000 peers simulated: a change is everywhere (p99); idle bytes per peer per second; most connections"
 GOAL = "≤ 2 s; ≤ 2 kB/s; ≤ 30"
-IN_SUITE = None
 
 FORM_LIMIT_S = 300.0
 AFTERWARDS_S = 5.0

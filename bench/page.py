@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 NAME = "page"
 MEASURED = "browser CPU time for one update of the web UI with 100 hosts, 3,000 containers and 5,000 pairs"
 GOAL = "≤ 50 ms in each view"
-IN_SUITE = None
 
 GOAL_MS = 50
 VIEWS = ("overview", "map", "containers", "services", "connections", "names")

@@ -19,7 +19,6 @@ from weave.lab.lab import Lab, temporary_lab
 NAME = "policy-set"
 MEASURED = "a change of the policy set, until it is in force on 30 hosts"
 GOAL = "≤ 2 s"
-IN_SUITE = None
 
 LAB = "benchset"
 START_DEADLINE_S = 240.0

@@ -11,7 +11,7 @@ from importlib import import_module
 
 import bench
 
-_FRAME = frozenset({"__main__", "against", "harness", "registry", "report", "stats", "suite"})
+_FRAME = frozenset({"__main__", "against", "harness", "registry", "report", "stats", "suite", "summary"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,8 +22,8 @@ class Bench:
     measured: str
     goal: str
     main: Callable[[Sequence[str]], int]
-    in_suite: Sequence[str] | None
-    """Options of one of several runs, which need fewer rounds each; None: one run is enough."""
+    in_suite: Sequence[str]
+    """Options of one of several runs, which need fewer rounds each."""
     has_python_option: bool
     """The bench measures the installation of weave that its option `--python` names."""
 

@@ -9,11 +9,20 @@ with what fell short at its end, so that the last word speaks for the whole line
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from math import floor, log10
 
-from bench.stats import median, spread
+from bench.stats import median
 
 AT_LEAST = "="
 AT_MOST = "<="
+DIGITS = 2
+"""The significant digits of a result. Two runs on one machine rarely agree in more."""
+LAST_LINE_DIGITS = 3
+"""The last line has one more digit, to show on which side of its goal a result is."""
+NOISE_SHARE = 0.1
+"""If a range includes zero, a median below this share of the range's width is noise."""
+BYTE_UNITS = ("B", "B/s", "B/h")
+PREFIXES = (("G", 1e9), ("M", 1e6), ("k", 1e3))
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,14 +32,28 @@ class Row:
     what: str
     value: float
     unit: str = ""
-    spread: float | None = None
-    """Half the distance between the quartiles, as a share of the value."""
+    range: Sequence[float] | None = None
+    """The lowest and the highest sample, if there are several."""
     note: str = ""
 
     @staticmethod
     def of(what: str, samples: Sequence[float], unit: str = "", note: str = "") -> "Row":
-        """Return the row of some samples: their median and their spread."""
-        return Row(what, median(samples), unit, spread(samples), note)
+        """Return the row of some samples: their median and their range."""
+        return Row(what, median(samples), unit, (min(samples), max(samples)) if len(samples) > 1 else None, note)
+
+    def quantity(self) -> str:
+        """Return the value, the unit and the range, such as "36 kB (35 to 41)"."""
+        prefix, scale = _byte_prefix(self.value) if self.unit in BYTE_UNITS else ("", 1)
+
+        def scaled(value: float) -> str:
+            return number(value / scale if prefix else value)
+
+        unit = f" {prefix}{self.unit}".rstrip().replace(" %", "%")
+        if self.range is None:
+            return f"{scaled(self.value)}{unit}"
+        low, high = self.range
+        is_noise = low < 0 < high and abs(self.value) < (high - low) * NOISE_SHARE
+        return f"{'about 0' if is_noise else scaled(self.value)}{unit} ({scaled(low)} to {scaled(high)})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +66,13 @@ class Verdict:
     sense: str = AT_LEAST
     """Whether the goal is reached at or above the bound, or at or below it."""
     unit: str = ""
+    what: str = ""
+    """The description in a published table. The label stays the same, because `--against` matches commits by it."""
+
+    @property
+    def goal(self) -> str:
+        """Return the goal as in the last line, such as "goal<=3ms". A goal is never rounded."""
+        return f"goal{self.sense}{self.bound:g}{self.unit}"
 
     @property
     def is_met(self) -> bool:
@@ -51,7 +81,7 @@ class Verdict:
 
     def __str__(self) -> str:
         word = "met" if self.is_met else "short"
-        return f"{self.label}={number(self.value)}{self.unit} goal{self.sense}{number(self.bound)}{self.unit} {word}"
+        return f"{self.label}={_round(self.value, LAST_LINE_DIGITS):g}{self.unit} {self.goal} {word}"
 
 
 @dataclass(slots=True)
@@ -74,15 +104,16 @@ class Result:
         return {
             "name": self.name,
             "rows": [
-                {"what": row.what, "value": row.value, "unit": row.unit, "spread": row.spread, "note": row.note}
+                {"what": row.what, "value": row.value, "unit": row.unit, "range": row.range, "note": row.note}
                 for row in self.rows
             ],
             "verdicts": [
                 {
                     "label": verdict.label,
+                    "what": verdict.what,
                     "value": verdict.value,
                     "unit": verdict.unit,
-                    "goal": f"goal{verdict.sense}{number(verdict.bound)}{verdict.unit}",
+                    "goal": verdict.goal,
                     "met": verdict.is_met,
                 }
                 for verdict in self.verdicts
@@ -92,32 +123,34 @@ class Result:
 
     def as_text(self) -> str:
         """Return the table, the notes and the last line."""
-        cells = [
-            (row.what, f"{number(row.value)} {row.unit}".rstrip(), _plus_minus(row.spread), row.note)
-            for row in self.rows
-        ]
+        cells = [(row.what, row.quantity(), row.note) for row in self.rows]
         return "\n".join([*table(cells), *(f"note: {note}" for note in self.notes), self.last_line()])
 
 
 def number(value: float) -> str:
-    """Write a number with three digits that count; whole numbers from a hundred up."""
-    if abs(value) >= 100:
-        return f"{value:,.0f}"
-    return f"{value:.3g}"
+    """Format a number with two significant digits, and without an exponent. A small count has no decimals."""
+    if value == 0:
+        return "0"
+    rounded = _round(value, DIGITS)
+    decimals = 0 if isinstance(value, int) else max(0, DIGITS - 1 - floor(log10(abs(rounded))))
+    return f"{rounded:,.{decimals}f}"
 
 
 def table(cells: Sequence[Sequence[str]]) -> list[str]:
-    """Return the lines of a table: the first column to the left, the second to the right, the others to the left."""
+    """Return the lines of a table with left-aligned columns."""
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    lines = []
-    for row in cells:
-        padded = [
-            cell.rjust(width) if column == 1 else cell.ljust(width)
-            for column, (cell, width) in enumerate(zip(row, widths, strict=True))
-        ]
-        lines.append("  ".join(padded).rstrip())
-    return lines
+    return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in cells]
 
 
-def _plus_minus(share: float | None) -> str:
-    return "" if share is None else f"±{share:.0%}"
+def markdown_table(headings: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str]:
+    """Return the lines of a Markdown table."""
+    rows = [headings, ["---"] * len(headings), *cells]
+    return ["|" + "".join(f" {cell}".replace("|", r"\|").rstrip() + " |" for cell in row) for row in rows]
+
+
+def _round(value: float, digits: int) -> float:
+    return float(f"{value:.{digits}g}")
+
+
+def _byte_prefix(value: float) -> tuple[str, float]:
+    return next(((prefix, scale) for prefix, scale in PREFIXES if abs(_round(value, DIGITS)) >= scale), ("", 1))

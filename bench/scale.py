@@ -26,7 +26,6 @@ from weave.lab.state import load
 NAME = "scale"
 MEASURED = "with 6,000 containers elsewhere ÷ with 600: processor time idle, with a web page open, for metrics"
 GOAL = "≤ 1.5 each"
-IN_SUITE = None
 
 FACTOR = 10
 GOAL_RATIO = 1.5

@@ -15,6 +15,7 @@ GOAL = "≥ 2; ≥ 7; ≥ 0.25"
 IN_SUITE = ("--rounds", "2")
 
 LAB = "benchsleeve"
+GOALS = (("over_wireguard_go", WIREGUARD, 2), ("over_nebula", NEBULA, 7), ("over_raw", RAW, 0.25))
 
 
 def main(argv: Sequence[str]) -> int:
@@ -30,16 +31,17 @@ def _options(parser: argparse.ArgumentParser) -> None:
 def measure(args: argparse.Namespace) -> Result:
     """Let all sides take turns; compare."""
     measured = streams.measure(args, LAB, (SLEEVE, WIREGUARD, NEBULA, RAW, *([RELAYED] if args.relayed else [])))
-    rows = [Row.of(name, [rate / streams.GIGA for rate in samples], "Gb/s") for name, samples in measured.rates.items()]
+    rows = [
+        Row.of(name, [rate / streams.GIGA for rate in samples], "Gbit/s") for name, samples in measured.rates.items()
+    ]
     if args.relayed:
         rows.append(Row(f"{RELAYED} ÷ direct", paired_ratio(measured.rates[RELAYED], measured.rates[SLEEVE])))
     return Result(
         NAME,
         rows,
         [
-            Verdict("over_wireguard_go", paired_ratio(measured.rates[SLEEVE], measured.rates[WIREGUARD]), 2),
-            Verdict("over_nebula", paired_ratio(measured.rates[SLEEVE], measured.rates[NEBULA]), 7),
-            Verdict("over_raw", paired_ratio(measured.rates[SLEEVE], measured.rates[RAW]), 0.25),
+            Verdict(label, paired_ratio(measured.rates[SLEEVE], measured.rates[name]), goal, what=f"{SLEEVE} ÷ {name}")
+            for label, name, goal in GOALS
         ],
         [measured.note],
     )

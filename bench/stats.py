@@ -1,4 +1,4 @@
-"""Numbers that survive a noisy machine: medians, spreads, ratios of neighbours in time, rounds that take turns.
+"""Numbers that survive a noisy machine: medians, ratios of neighbours in time, rounds that take turns.
 
 A machine that others use slows down and speeds up by the second. What is compared is therefore measured in turns
 (A B A B ...), each round of A is divided by the round of B beside it, and the median of the quotients counts.
@@ -12,7 +12,7 @@ from weave.lab.progress import progress_display
 
 Sample = TypeVar("Sample")
 
-__all__ = ["interleaved", "median", "paired_ratio", "percentile", "spread", "turns"]
+__all__ = ["interleaved", "median", "paired_ratio", "percentile", "turns"]
 
 
 def interleaved(sides: Mapping[str, Callable[[], Sample]], rounds: int) -> dict[str, list[Sample]]:
@@ -44,11 +44,3 @@ def percentile(values: Sequence[float], percent: float) -> float:
     ordered = sorted(values)
     rank = -(-len(ordered) * percent // 100)
     return ordered[max(0, int(rank) - 1)]
-
-
-def spread(values: Sequence[float]) -> float:
-    """Return half the distance between the quartiles as a share of the median: 0.05 reads as plus or minus 5%."""
-    middle = median(values)
-    if len(values) < 2 or middle == 0:
-        return 0.0
-    return (percentile(values, 75) - percentile(values, 25)) / 2 / abs(middle)

@@ -22,7 +22,6 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace
 NAME = "vip-moves"
 MEASURED = "moves of an IPv4 and an IPv6 VIP without a failure, under CPU load"
 GOAL = "no move"
-IN_SUITE = None
 
 LAB = "benchvipmoves"
 HOSTS = ("h1", "h2")

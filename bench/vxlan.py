@@ -106,10 +106,10 @@ def measure(args: argparse.Namespace) -> Result:
     ]
     return Result(
         NAME,
-        [*rows, Row("MTU of the overlays", mtu, "bytes")],
+        rows,
         verdicts,
         [
-            f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns",
+            f"one stream of {args.seconds} s, {args.congestion}, MTU {mtu}, {args.rounds} rounds in turns",
             *["rates are per second of CPU time"] * args.cpu_time,
         ],
     )

@@ -1,6 +1,6 @@
 import pytest
 
-from bench.stats import interleaved, paired_ratio, percentile, spread
+from bench.stats import interleaved, paired_ratio, percentile
 
 
 def test_sides_take_turns_and_turn_round():
@@ -22,8 +22,3 @@ def test_percentile_is_a_value_that_was_seen(percent, expected):
 
 def test_percentile_of_one_value_is_that_value():
     assert percentile([3.0], 99) == 3.0
-
-
-@pytest.mark.parametrize(("values", "expected"), [([5.0], 0.0), ([2, 2, 2], 0.0), ([1, 2, 3, 4], 1 / 2.5), ([0, 0], 0)])
-def test_spread_is_half_the_quartile_distance_over_the_median(values, expected):
-    assert spread(values) == pytest.approx(expected)

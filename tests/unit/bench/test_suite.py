@@ -3,6 +3,7 @@ import pytest
 from bench import against, suite
 from bench.harness import CannotMeasure
 from bench.report import AT_MOST, Result, Verdict
+from bench.summary import verdict_series
 
 
 def runs(*values):
@@ -12,19 +13,13 @@ def runs(*values):
     ]
 
 
-def test_a_table_shows_median_and_range_beside_the_goal():
-    assert [figure.row() for figure in suite.summarise("x", runs(3, 1, 2.5))] == [
-        ("x ratio", "2.5", "1 to 3", "≥ 0.5", "met"),
-        ("x time", "2.5ms", "1 to 3", "≤ 2ms", "short"),
-    ]
-
-
 @pytest.mark.slow
-def test_a_bench_whose_result_cannot_change_runs_once(monkeypatch):
+def test_benches_take_turns_for_five_runs(capsys, monkeypatch):
     ran = []
     monkeypatch.setattr(suite, "run_once", lambda name, _options: ran.append(name) or Result(name).as_json())
-    suite.main(["mesh-sim", "start", "--runs", "3"])
-    assert ran == ["mesh-sim", "start", "start", "start"]
+    assert suite.main(["mesh-sim", "start"]) == 0
+    assert ran == ["mesh-sim", "start"] * 5
+    assert "| `mesh-sim` | median (range) of 5 runs | goal |" in capsys.readouterr().out
 
 
 @pytest.mark.slow
@@ -34,7 +29,7 @@ def test_a_bench_that_cannot_run_is_named_with_its_reason(capsys, monkeypatch):
 
     monkeypatch.setattr(suite, "run_once", run_once)
     assert suite.main(["vxlan", "--runs", "1"]) == 1
-    assert "vxlan: not measured: no iperf3" in capsys.readouterr().out
+    assert "vxlan: run 1 not measured: no iperf3" in capsys.readouterr().out
 
 
 def test_an_unknown_bench_is_refused_before_anything_runs(capsys):
@@ -44,16 +39,16 @@ def test_an_unknown_bench_is_refused_before_anything_runs(capsys):
 
 
 def test_each_run_is_divided_by_the_baseline_of_its_round():
-    rows = against.compare(suite.summarise("x", runs(3, 1, 8)), suite.summarise("x", runs(6, 4, 8)))
+    rows = against.compare(verdict_series(runs(3.0, 1.0, 8.0)), verdict_series(runs(6.0, 4.0, 8.0)))
     assert rows == [
-        ("ratio", "3", "6", "0.5", "0.25 to 1", "higher"),
-        ("time", "3ms", "6ms", "0.5", "0.25 to 1", "lower"),
+        ("ratio", "3.0 (1.0 to 8.0)", "6.0 (4.0 to 8.0)", "0.50 (0.25 to 1.0)", "higher"),
+        ("time", "3.0 ms (1.0 to 8.0)", "6.0 ms (4.0 to 8.0)", "0.50 (0.25 to 1.0)", "lower"),
     ]
 
 
 def test_commits_without_a_common_measurement_are_not_compared():
     with pytest.raises(CannotMeasure, match="no measurement in common"):
-        against.compare(suite.summarise("x", runs(1)), [])
+        against.compare(verdict_series(runs(1)), [])
 
 
 def test_an_unknown_commit_is_named(capsys):
