@@ -1,8 +1,8 @@
-"""Generate the reference of commands, router options, metrics and findings from the code. `make format` runs it."""
+"""Generate the reference of commands, router options and findings from the code. `make format` runs it."""
 
 import argparse
-import ast
 import re
+import tomllib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -12,22 +12,12 @@ from weave.api import codes
 from weave.api.findings import FindingType, join_cause_and_fix
 from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING, default_severity
 from weave.cli.app import GROUPS, OLDER_SPELLINGS, weave
-from weave.config.options import build_parser
-from weave.router.metrics import KERNEL
+from weave.config.options import argparse_actions_by_option, build_parser
 
 ROOT = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by scripts/reference.py. Do not edit. -->"
 SEVERITY_LABELS = {BROKEN: "`BROKEN`", WARNING: "`?`", NOTE: "note", OK: "`ok`"}
-METRIC_TYPES = {
-    "_gauge": "gauge",
-    "_counter": "counter",
-    "Sample": "",
-    "Distribution": "histogram",
-    "GaugeMetricFamily": "gauge",
-    "CounterMetricFamily": "counter",
-    "HistogramMetricFamily": "histogram",
-}
-"""The callables that define a metric by its name and help text. A `Sample` takes its type as an argument."""
+OPTION_DETAILS = tomllib.loads((ROOT / "scripts" / "option_details.toml").read_text(encoding="utf-8"))
 
 
 def render_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -95,9 +85,14 @@ def render_options() -> Iterator[str]:
     yield "# Router options"
     yield (
         "On an installed host, set an option with `weave config set OPTION VALUE`. `weave install`, `weave join`, "
-        "`weave launch` and `weave router` accept the same options. "
-        "See also the [limits of the options](../reference.md#options-of-the-router)."
+        "`weave launch` and `weave router` accept the same options."
     )
+    yield (
+        "`PEER` is the name or IP of a host, with an optional port: `host2:6783`, `[2001:db8::1]:6783`. Addresses "
+        "with an IPv6 zone identifier (`%eth0`) are rejected, except for a link-local `PEER`."
+    )
+    if unknown := sorted(OPTION_DETAILS.keys() - argparse_actions_by_option().keys()):
+        raise SystemExit(f"scripts/option_details.toml describes unknown options: {', '.join(unknown)}")
     for group in build_parser()._action_groups[2:]:  # after argparse's own groups
         yield f"## {group.title.capitalize()}"
         shown = [action for action in group._group_actions if action.help != argparse.SUPPRESS]
@@ -107,36 +102,9 @@ def render_options() -> Iterator[str]:
 def _option_row(action: argparse.Action) -> tuple[str, str]:
     value = "" if action.nargs == 0 else f" {action.metavar or action.dest.upper()}"
     spellings = ", ".join(f"`{name}{value}`" for name in action.option_strings)
-    return spellings, _quote_options(action.help % {"default": action.default})
-
-
-def render_metrics() -> Iterator[str]:
-    """Yield the paragraphs of the page of metrics."""
-    yield "# Metrics"
-    yield (
-        "The router serves the `weave_` metrics on port 6782, and `weave-npc` serves the `weavenpc_` metrics on port "
-        "6781. See also their [labels](../reference.md#metrics), and the "
-        "[alerts and dashboard](../monitoring.md#prometheus-and-grafana)."
-    )
-    rows = {row for path in (ROOT / "weave").rglob("*.py") for row in _find_metrics(path.read_text(encoding="utf-8"))}
-    rows |= {
-        (f"`weave_{name}`", "counter" if name.endswith("_total") else "gauge", text) for name, text in KERNEL.items()
-    }
-    yield render_table(("metric", "type", "meaning"), sorted(rows))
-
-
-def _find_metrics(source: str) -> Iterator[tuple[str, str, str]]:
-    """Yield the metrics that a module defines. Most components need the kernel, so the source is read, not run."""
-    if not any(f"{function}(" in source for function in METRIC_TYPES):
-        return
-    for node in ast.walk(ast.parse(source)):
-        match node:
-            case ast.Call(ast.Name(function), [ast.Constant(str(name)), ast.Constant(str(text)), *_]) if (
-                function in METRIC_TYPES
-            ):
-                kind = METRIC_TYPES[function] or ("counter" if name.endswith("_total") else "gauge")
-                suffix = "_total" if kind == "counter" and not name.endswith("_total") else ""
-                yield f"`{name}{suffix}`", kind, text
+    meaning = _quote_options(action.help % {"default": action.default})
+    details = OPTION_DETAILS.get(action.option_strings[0])
+    return spellings, f"{meaning}. {details}" if details else meaning
 
 
 def render_diagnosis() -> Iterator[str]:
@@ -184,12 +152,7 @@ def _finding_row(known: FindingType) -> tuple[str, ...]:
 
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
-    pages = {
-        "commands": render_commands,
-        "options": render_options,
-        "metrics": render_metrics,
-        "diagnosis": render_diagnosis,
-    }
+    pages = {"commands": render_commands, "options": render_options, "diagnosis": render_diagnosis}
     return {
         ROOT / "docs" / "reference" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n"
         for name, render in pages.items()

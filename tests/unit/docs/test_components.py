@@ -18,6 +18,7 @@ from weave.net import TunnelSupport, features_of
 from weave.router.metrics import KERNEL
 
 METRIC = re.compile(r'(?:Sample|HistogramMetric|_gauge|_counter)\(\s*"(weave_\w+)"')
+NPC_METRIC = re.compile(r'MetricFamily\(\s*"(weavenpc_\w+)"')
 
 
 def modules(*packages: str) -> Iterator[Path]:
@@ -52,6 +53,12 @@ def test_the_reference_documents_every_metric() -> None:
     metrics |= {f"weave_{name}" for name in KERNEL}
     assert {"weave_ready", "weave_bgp_routes", "weave_reconcile_failing"} <= metrics
     assert sorted(name for name in metrics if f"`{name}`" not in REFERENCE) == []
+
+
+def test_the_reference_documents_every_metric_of_the_policy_controller() -> None:
+    metrics = NPC_METRIC.findall((ROOT / "weave" / "npc" / "metrics.py").read_text())
+    assert "weavenpc_ready" in metrics
+    assert [name for name in metrics if not re.search(rf"`{name}(_total)?[`{{]", REFERENCE)] == []
 
 
 @pytest.mark.slow
