@@ -17,7 +17,10 @@ SELECTOR_UNMATCHED = FindingType(
     basis=Basis.INFERRED,
 )
 MORE_SELECTORS_UNMATCHED = FindingType(
-    "more-selectors-unmatched", "selector", "{more} more selectors match no container or node", basis=Basis.INFERRED
+    "more-selectors-unmatched",
+    "selector",
+    "selectors that match no container or node: {more} more",
+    basis=Basis.INFERRED,
 )
 POLICY_ALLOWS = FindingType("policy-allows", "policy", "{flow}: the {direction} rules on this host allow the packet")
 POLICY_DENIES = FindingType(

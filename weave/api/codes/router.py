@@ -152,6 +152,6 @@ EXPORT_REFUSED = FindingType(
 TOO_MANY_IMPORTS = FindingType(
     "too-many-imports",
     "router",
-    "limit of {limit} imported services reached: {count} services, such as {service}, do not work on this host",
+    "limit of {limit} imported services reached: {service} does not work on this host ({count} over the limit)",
     remedy="export fewer services",
 )

@@ -163,7 +163,7 @@ async def test_imports_over_the_limit_are_reported_and_take_the_place_of_removed
         await until(west.backends)
         await sync(east, "db", "web")
         await until(
-            lambda: "1 services, such as shop/db, do not work" in "".join(warning_texts(west.exports.component))
+            lambda: "shop/db does not work on this host (1 over" in "".join(warning_texts(west.exports.component))
         )
         assert west.backends()
         await sync(east, "db")
