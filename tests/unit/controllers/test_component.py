@@ -4,7 +4,9 @@ from collections import Counter
 
 import pytest
 
+from tests.unit.codes.assertions import assert_replayed
 from weave.api import codes
+from weave.api.severity import BROKEN
 from weave.controllers.component import Component, ComponentRegistry, Stage, in_start_order
 from weave.errors import EnvironmentFailure
 from weave.names import PeerName
@@ -68,6 +70,7 @@ async def test_a_failing_reconciler_appears_in_warnings_and_metrics(nursery) -> 
     await nursery.start(Reconciler("egress", fail, impact="egress rules are not applied").run)
     components = ComponentRegistry([])
     assert [warning.text for warning in components.warnings()] == ["egress rules are not applied: nft is not installed"]
+    assert_replayed("reconcile-failed", BROKEN, components.warnings())
     assert {(metric.name, metric.labels, metric.value) for metric in components.metrics()} == {
         (f"weave_reconcile_{name}", (("reconciler", "egress"),), 1)
         for name in ("passes_total", "failures_total", "failing")

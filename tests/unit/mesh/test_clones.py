@@ -2,7 +2,9 @@
 
 from math import inf
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.mesh.fixtures import Wiring, name
+from weave.api.severity import BROKEN
 from weave.mesh import limits
 from weave.mesh.clones import CloneTracker
 from weave.mesh.gossip.own_versions import INCARNATION_BUMP, LocalVersionTracker
@@ -88,6 +90,8 @@ def test_two_machines_that_cannot_reach_each_other_learn_of_each_other_from_a_th
     wiring.run(1)
     assert copy.core.is_local_peer_cloned()
     assert any("IP allocation is suspended on both" in warning.text for warning in copy.core.warnings())
+    assert_replayed("host-cloned", BROKEN, copy.core.warnings())
+    assert_replayed("peer-cloned", BROKEN, hub.core.warnings())
     wiring.run(limits.CLONE_WITNESSED_S)
     assert copy.core.warnings() == []
 

@@ -5,7 +5,9 @@ import itertools
 import pytest
 
 from tests.sim.fakes import FakeSigner, identity_of
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.mesh.fixtures import Peer, Wiring, entry, name, roots
+from weave.api.severity import WARNING
 from weave.errors import LocalError
 from weave.mesh import limits, messages
 from weave.mesh.core import DUPLICATE_CONNECTION
@@ -349,6 +351,7 @@ def test_stale_state_file_adopts_newer_durable_entries_and_warns() -> None:
     wiring.run(2)
     assert ("ipam", name(2), b"k", b"new") in reborn.changes
     assert "older" in reborn.core.warnings()[0].text
+    assert_replayed("state-outdated", WARNING, reborn.core.warnings())
     wiring.publish(reborn, "ipam", b"k", b"newer")
     wiring.run(1)
     assert one.delivered("ipam") == {(name(2), b"k"): b"newer"}

@@ -7,6 +7,8 @@ import socket
 import pytest
 import trio
 
+from tests.unit.codes.assertions import assert_replayed
+from weave.api.severity import WARNING
 from weave.errors import EnvironmentFailure, LocalError
 from weave.router import host_lock as locking
 from weave.router.host_lock import host_lock
@@ -23,6 +25,7 @@ async def test_a_second_router_is_refused_and_reported(monkeypatch: pytest.Monke
                 pass
         while not first.component.warnings():  # noqa: ASYNC110
             await trio.sleep(0.01)
+        assert_replayed("second-router", WARNING, first.component.warnings())
         nursery.cancel_scope.cancel()
 
 

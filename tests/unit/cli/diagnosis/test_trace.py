@@ -10,6 +10,8 @@ import pytest
 from tests.unit.api.fake import FakeControl, a_trace
 from tests.unit.cli.conftest import Run
 from tests.unit.cli.controller import PODS, controller
+from tests.unit.codes.assertions import assert_traced
+from weave.api.severity import BROKEN, OK, WARNING
 from weave.api.trace import render_trace
 
 SHUT = {
@@ -64,8 +66,13 @@ def test_prints_json_for_programs(router: FakeControl, npc_socket: Path, run: Ru
 def test_policy_is_evaluated_if_a_controller_runs(
     policies: list[object], words: str, code: int, router: FakeControl, npc_socket: Path, run: Run
 ) -> None:
-    with controller(npc_socket, [{"synced": True, "manifests": [*PODS, *policies]}]):
+    with controller(npc_socket, [{"synced": True, "manifests": [*PODS, *policies]}] * 2):
         result = run("trace", "c1", "c2", "tcp/5432")
+        trace = json.loads(run("trace", "c1", "c2", "tcp/5432", "--json").stdout)
+        if policies:
+            assert_traced("policy-denies-connection", BROKEN, trace)
+        else:
+            assert_traced("policy-allows-connection", OK, trace)
     assert result.exit_code == code
     assert words in result.stdout
     assert ("BROKEN  policy      tcp/5432: ingress of shop/db (10.40.0.1) is denied" in result.stdout) == bool(code)
@@ -77,6 +84,7 @@ def test_a_dead_controller_is_reported(router: FakeControl, npc_socket: Path, ru
     result = run("trace", "c1", "c2")
     assert result.exit_code == 0
     assert "?       policy      cannot query weave-npc on this host: no weave-npc listens at" in result.stdout
+    assert_traced("npc-unresponsive", WARNING, json.loads(run("trace", "c1", "c2", "--json").stdout))
 
 
 def test_an_invalid_port_is_rejected(router: FakeControl, npc_socket: Path, run: Run) -> None:

@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.codes.assertions import assert_replayed
 from weave.api.control import ContainerAttachment
 from weave.api.findings import ContainerRef
+from weave.api.severity import BROKEN
 from weave.controllers.containers.deleted_interfaces import DeletedInterfaceTracker
 
 APP = ContainerAttachment(
@@ -35,6 +37,7 @@ def lost() -> DeletedInterfaceTracker:
 
 
 def test_a_container_of_a_runtime_is_reported(lost: DeletedInterfaceTracker) -> None:
+    assert_replayed("runtime-interface-lost", BROKEN, lost.findings((), ()))
     assert texts(lost) == [
         "app has lost its interface ethwe0 and is no longer attached (it had 10.40.1.2); restart "
         "the container, so that its runtime attaches it again"
@@ -44,6 +47,7 @@ def test_a_container_of_a_runtime_is_reported(lost: DeletedInterfaceTracker) -> 
 def test_the_loss_is_reported_before_garbage_collection() -> None:
     [found] = DeletedInterfaceTracker().findings((), [replace(APP, network=None)])
     assert found.fix_command == "weave attach c0ffee"
+    assert_replayed("interface-lost", BROKEN, [found])
     assert found.container == ContainerRef("c0ffee", "app")
 
 

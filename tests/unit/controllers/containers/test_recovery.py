@@ -6,8 +6,10 @@ from ipaddress import ip_address
 import pytest
 
 from store.changes import Put
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import FakeKernel, SlowStore, fake_router, spec
 from weave.api.control import DetachSpec
+from weave.api.severity import BROKEN
 from weave.controllers.containers import names, records
 from weave.controllers.containers.records import attachment_copies
 from weave.labels import LABELS_UNKNOWN
@@ -84,6 +86,7 @@ async def test_without_a_copy_labels_are_unknown_until_they_are_given_again(star
         assert labels_of(host) == [UNKNOWN]
         [warning] = (warning.text for warning in host.containers.recovery.warnings())
         assert "container blue (10.32.0.2)" in warning
+        assert_replayed("labels-unknown", BROKEN, host.containers.recovery.warnings())
         await host.containers.attach(labelled("blue", "db"))
         assert (labels_of(host), list(host.containers.recovery.warnings())) == ([{"app": "db"}], [])
 

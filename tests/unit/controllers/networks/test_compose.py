@@ -4,7 +4,9 @@ from ipaddress import ip_interface
 
 import pytest
 
+from tests.unit.codes.assertions import assert_replayed
 from weave.api.services import ONE_OFF_LABEL
+from weave.api.severity import WARNING
 from weave.api.workloads import identify_workload
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.compose import (
@@ -66,6 +68,7 @@ def test_only_a_writable_mount_at_a_data_path_is_a_volume(mount: object, has_vol
 def test_a_service_with_a_volume_on_two_hosts_is_reported_once() -> None:
     [finding] = duplicate_volume_findings([database(1), database(2), database(1, 8), database(2, 8)], str)
     assert finding.cause.startswith("shop/db has a volume and runs on h1, h2;")
+    assert_replayed("compose-volume-duplicated", WARNING, [finding])
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,10 @@ from ipaddress import ip_address, ip_network
 from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.host import ME, FakeMesh
+from weave.api.severity import BROKEN, WARNING
 from weave.controllers.networks.compose import ComposeServiceDigests
 from weave.controllers.networks.registry import NetworkEntry, NetworkRegistry, encode_network
 from weave.controllers.networks.spec import NetworkOptions
@@ -61,6 +63,7 @@ async def test_the_subnet_of_most_hosts_counts_and_a_disagreement_is_known(autoj
     assert networks.subnets("shop") == (ELSEWHERE, FRONT)
     [warning] = warning_texts(networks.component)
     assert f"its subnet is {FRONT} on this host, but {ELSEWHERE} on other hosts" in warning
+    assert_replayed("docker-subnet-mismatch", BROKEN, networks.component.warnings())
     assert networks.network_of(ip_address("10.40.1.9")) == networks.network_of(ip_address("10.40.3.9")) == "shop"
     networks.apply_network_gossip([ChannelChange(owner, b"id", None) for owner in OTHERS])
     assert not networks.subnet_mismatch_findings()
@@ -103,6 +106,7 @@ async def test_a_service_with_another_configuration_on_another_host_is_reported(
     networks.apply_network_gossip([ChannelChange(OTHERS[0], b"id", encode_network(remote))])
     [warning] = warning_texts(networks.component)
     assert f"app_default is shared with {OTHERS[0]}, which runs db with a different configuration" in warning
+    assert_replayed("compose-config-differs", WARNING, networks.component.warnings())
 
 
 async def test_networks_are_listed_with_their_hosts(autojump_clock: MockClock) -> None:

@@ -11,10 +11,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from weave.addresses import IPAddress
-from weave.api.severity import is_broken
+from weave.api.severity import BROKEN, WARNING, is_broken
 from weave.config.bgp import BgpPeerConfig
 from weave.errors import EnvironmentFailure
 from weave.features.bgp.anycast import ADVERTISED, AnycastAddressTracker, ConntrackExchange
@@ -146,6 +147,7 @@ async def test_only_a_session_that_is_down_for_long_causes_a_warning(
     mock_clock.jump(WARNING_DELAY_S)
     [warning] = warnings(speaker)
     assert "closed the connection; check that this host is in its BGP" in warning
+    assert_replayed("bgp-session-down", BROKEN, speaker.component.warnings())
 
 
 def warnings(speaker: BgpSpeaker) -> Sequence[str]:
@@ -155,6 +157,7 @@ def warnings(speaker: BgpSpeaker) -> Sequence[str]:
 async def test_unexposed_host_reports_why_it_announces_nothing(nursery: trio.Nursery, mock_clock: MockClock) -> None:
     speaker = await start(nursery, trio.SocketStream.aclose, routes=lambda: None)
     assert warnings(speaker) == speaker.session_reports()[0]["Omitted"] == [NOT_EXPOSED]
+    assert_replayed("bgp-not-exposed", WARNING, speaker.component.warnings())
 
 
 async def test_the_speaker_reconnects_after_the_neighbour_closes_the_session(

@@ -12,12 +12,13 @@ import trio
 
 from store import MemoryStore
 from tests.unit.api.fake import report
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.presence.fakes import FakeProber
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
 from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
-from weave.api.severity import severity_of
+from weave.api.severity import BROKEN, severity_of
 from weave.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION
 from weave.config.settings import parse_settings
 from weave.controllers.component import ComponentRegistry
@@ -345,6 +346,7 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
             )
         )
         assert (w1.states(), e1.states()) == ({"west": "local", "east": "left"}, {"east": "left"})
+        assert_replayed("cluster-left", BROKEN, e1.clusters.component.warnings())
         w1.mesh.invitations.add_token(TOKEN, trio.current_time())
         await join(w1, EAST)
         e1.inter.connect([address_of(w1.mesh)])
@@ -359,6 +361,7 @@ async def test_a_cluster_peer_whose_cluster_has_left_must_be_removed(monkeypatch
         await until(lambda: e1.states().get("west") == "connected")
         await e1.clusters.remove_cluster("west")
         await until(lambda: "remove its hosts from --cluster-peer" in e1.warnings())
+        assert_replayed("cluster-peer-failed", BROKEN, e1.clusters.component.warnings())
 
 
 async def test_a_refused_join_keeps_the_token_and_an_accepted_join_reserves_the_range() -> None:
@@ -388,6 +391,7 @@ async def test_a_range_that_overlaps_a_network_of_the_host_gets_no_route() -> No
     w1.host_routes.append(ForeignRoute(ip_network("10.40.3.0/24"), "tun0", ()))
     async with started(w1, Host("e1", EAST, w1)):
         await until(lambda: "this host has no route to the cluster east" in w1.warnings())
+        assert_replayed("cluster-unrouted", BROKEN, w1.clusters.component.warnings())
         assert not w1.routes.ranges
 
 
@@ -396,6 +400,7 @@ async def test_a_second_cluster_with_the_same_options_is_reported(monkeypatch: p
     w1 = Host("w1", WEST)
     async with started(w1, Host("copy", WEST, w1)):
         await until(lambda: "copy has this cluster's name and range, but is not connected" in w1.warnings())
+        assert_replayed("cluster-split", BROKEN, w1.clusters.component.warnings())
 
 
 async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_forgotten_them() -> None:

@@ -9,11 +9,12 @@ import pytest
 import trio
 
 from tests.unit.api.fake import report
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.npc.test_npc_service import controller, endpoint
 from tests.unit.npc.test_npc_source import upsert
 from weave.addresses import ip_address, ip_interface
 from weave.api.control import ContainerAttachment
-from weave.api.severity import is_broken, severity_of
+from weave.api.severity import BROKEN, is_broken, severity_of
 from weave.controllers.component import Component, ComponentRegistry
 from weave.features.diagnosis.judge.verdict import judge
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
@@ -119,6 +120,8 @@ async def test_check_reports_a_policy_that_matches_only_a_sidecar(
     components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_pair)])
     async with serve_policy(tmp_path) as client:
         checker = PolicyCoverageChecker(client, components, lambda: ATTACHMENTS, lambda: FOREIGN)
+        if expected:
+            assert_replayed("policy-misses-shared-netns", BROKEN, await checker.check(parse_status(report())))
         assert [finding.code for finding in await checker.check(parse_status(report()))] == expected
 
 

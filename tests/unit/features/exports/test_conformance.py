@@ -8,10 +8,12 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.features.clusters.test_controller import EAST, WEST
 from tests.unit.features.exports.sites import HTTP, NAME, Site, running
 from tests.unit.mesh.loopback import until
+from weave.api.severity import BROKEN
 
 pytestmark = pytest.mark.slow
 W1, W2, E1 = "10.32.0.1", "10.32.0.2", "10.40.0.1"
@@ -211,6 +213,7 @@ async def test_an_export_over_a_limit_fails_with_the_reason():
         large, web = warning_texts(west.exports.component)
         assert "shop/large: its ports, labels, annotations and backends on this host exceed" in large
         assert "shop/web: the ports should be a list of up to 32 items" in web
+        assert_replayed("export-refused", BROKEN, west.exports.component.warnings())
 
 
 async def test_without_api_servers_the_backends_of_a_stopped_pod_and_of_an_unreachable_cluster_are_dropped():

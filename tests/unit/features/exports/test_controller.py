@@ -5,6 +5,7 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.dns.support import make_query, rcode, read
 from tests.unit.features.clusters.test_controller import EAST, WEST
@@ -12,6 +13,7 @@ from tests.unit.features.exports.sites import NAME, Router, running
 from tests.unit.mesh.loopback import address_of, until
 from weave.api.exports import render_service_imports
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.api.severity import BROKEN
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers import synced
 from weave.dns.container_view import ContainerDnsView
@@ -166,6 +168,7 @@ async def test_imports_over_the_limit_are_reported_and_take_the_place_of_removed
             lambda: "shop/db does not work on this host (1 over" in "".join(warning_texts(west.exports.component))
         )
         assert west.backends()
+        assert_replayed("too-many-imports", BROKEN, west.exports.component.warnings())
         await sync(east, "db")
         await until(lambda: west.backends("shop/db") and not warning_texts(west.exports.component))
 

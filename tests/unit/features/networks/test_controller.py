@@ -8,9 +8,11 @@ import trio
 from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from weave.addresses import IPAddress, parse_ip_interface
 from weave.api.errors import Conflict
+from weave.api.severity import WARNING
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields
@@ -147,6 +149,7 @@ async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
     with pytest.raises(CniError, match="net2 in network lan"):
         await again.remove("c1", owner="eth0")
     assert [record.spec.interface for record in again.records()] == ["net2"], "net1 was tried too"
+    assert_replayed("interface-not-removed", WARNING, again.component.warnings())
     assert "cannot remove an interface of container c1: net2 in network lan" in next(
         iter(warning_texts(again.component))
     )

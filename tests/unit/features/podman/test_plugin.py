@@ -13,10 +13,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import RANGE, FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.features.podman.fake_podman import add_process
 from weave.api.address_request import DynamicIpRequest
+from weave.api.severity import BROKEN
 from weave.cni.request import RawCniRequest
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry, encode_network
@@ -161,8 +163,10 @@ async def test_conflicts_that_arise_in_a_partition_are_reported(tmp_path: Path) 
         assert not host.networks.subnet_allocator.subnet_overlap_findings()
         await host.controller.register_network("shop", NetworkEntry("shop", subnets))
         assert "10.32.0.70/24 is cut off" in host.networks.subnet_allocator.subnet_overlap_findings()[0].text
+        assert_replayed("network-covers-address", BROKEN, host.networks.subnet_allocator.subnet_overlap_findings())
         remote = encode_network(NetworkEntry("blog", subnets))
         host.networks.registry.apply_network_gossip([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
+        assert_replayed("network-subnets-overlap", BROKEN, host.networks.subnet_allocator.subnet_overlap_findings())
         assert (
             "shop is not isolated from the network blog"
             in host.networks.subnet_allocator.subnet_overlap_findings()[0].text

@@ -9,8 +9,10 @@ import trio
 from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.mesh.loopback import make_service
 from weave.api.errors import RouterNotReady
+from weave.api.severity import BROKEN, WARNING
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.synced import InitialGossipSync
 from weave.features.policy_set import supervisor
@@ -89,9 +91,11 @@ async def test_a_broken_controller_refuses_containers_until_a_wipe(host: Host, a
     with pytest.raises(RouterNotReady, match="has not loaded its rules"):
         await host.attach(PLAIN)
     assert [finding.code for finding in host.supervisor.component.warnings()] == ["policy-set-not-enforced"]
+    assert_replayed("policy-set-not-enforced", BROKEN, host.supervisor.component.warnings())
     await host.supervisor.set_wiped(is_wiped=True)
     await host.attach(PLAIN)
     assert [finding.code for finding in host.supervisor.component.warnings()] == ["policy-wiped"]
+    assert_replayed("policy-wiped", BROKEN, host.supervisor.component.warnings())
 
 
 async def test_a_wipe_ends_with_the_next_change_of_the_set(host: Host, autojump_clock: MockClock) -> None:
@@ -148,3 +152,5 @@ async def test_a_misspelled_policy_label_is_reported(host: Host, key: str, inten
     await host.attach(SimpleNamespace(container="c0ffee", labels=labels_for_policy_selectors({key: "web:80"})))
     texts = [finding.text for finding in host.supervisor.component.warnings()]
     assert [f"the label {key} " in text for text in texts] == ([True] if intended else [])
+    if intended:
+        assert_replayed("policy-label-misspelled", WARNING, host.supervisor.component.warnings())

@@ -7,11 +7,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.services.host import PEER, Host
 from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec, count_backends
+from weave.api.severity import BROKEN
 from weave.controllers.lww import VersionedValue
 from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S, RETAIN_S
 from weave.errors import EnvironmentFailure, LocalError
@@ -188,6 +190,7 @@ async def test_a_table_that_cannot_be_loaded_is_reported_and_retried(host: Host,
         await host.services.add(replace(SHOP, ports=(ServicePort(100, 100, port_count=10),)))
     await trio.sleep(30)
     assert "nft is broken" in str([*host.services.component.warnings()])
+    assert_replayed("service-table-failed", BROKEN, host.services.component.warnings())
     host.load_error = ""
     await trio.sleep(30)
     assert await host.backends_in("client") == {Frontend(SERVICE_IP, "tcp", 100, 109): {LOCAL, REMOTE}}

@@ -6,12 +6,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.services.host import PEER, Host
 from weave.address_ranges import parse_ranges
 from weave.addresses import parse_address, parse_ip_interface
 from weave.api import codes
 from weave.api.errors import Conflict
 from weave.api.services import parse_service_label
+from weave.api.severity import BROKEN
 from weave.controllers.lww import VersionedValue
 from weave.features.services.gossip import DEFINITIONS, Service
 from weave.features.services.port_conflicts import lost_port_conflicts
@@ -87,6 +89,7 @@ async def test_a_conflict_after_a_partition_is_reported_until_the_command_is_rep
     await host.services.add(SHOP)
     receive(host, "blog 80")
     assert len(faults(host)) == 1
+    assert_replayed("service-fault", BROKEN, host.services.component.warnings())
     await host.services.add(SHOP)
     assert (external_ip_of_shop(host), faults(host)) == (SECOND, [])
 

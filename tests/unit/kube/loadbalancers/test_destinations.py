@@ -1,8 +1,10 @@
 import json
 from ipaddress import ip_network
 
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.kube.loadbalancers.services import service
 from weave.address_ranges import parse_ranges
+from weave.api.severity import WARNING
 from weave.cni.reading import decode_cni_config
 from weave.features.load_balancers.spec import parse_service, pending_service_findings, vip_requests
 from weave.kube.informer import Informer
@@ -148,4 +150,5 @@ def test_a_pending_service_is_a_finding_and_requests_no_vip():
     documents = pending_services_json(services, OFFER).values()
     parsed = [parse_service(decode_cni_config(json.dumps(document).encode())) for document in documents]
     [finding] = pending_service_findings(parsed)
+    assert_replayed("load-balancer-pending", WARNING, [finding])
     assert (finding.code, "shop/new" in finding.cause, vip_requests(parsed, {})) == ("load-balancer-pending", True, {})

@@ -1,0 +1,432 @@
+"""The codes of the router's components. The tests of some components call `assert_replayed` themselves."""
+
+import socket
+from collections.abc import Sequence
+from contextlib import nullcontext
+from dataclasses import fields, replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from store import MemoryStore
+from tests.unit.codes.assertions import assert_checked, assert_replayed, case
+from tests.unit.codes.simulated_hosts import h1, run_check
+from tests.unit.codes.test_connection_check import LOST, TO_C2
+from tests.unit.controllers import test_disk
+from tests.unit.controllers.host import ME, fake_host, spec
+from tests.unit.controllers.links.test_direct import NAME, peer
+from tests.unit.features.clusters import test_findings as clusters
+from tests.unit.features.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
+from tests.unit.features.external_ips import test_dnat
+from tests.unit.features.networks import test_pods
+from tests.unit.features.services.host import Host as ServiceHost
+from tests.unit.features.services.test_controller import SHOP
+from tests.unit.features.sites import test_controller as sites
+from tests.unit.features.sites.builders import SETTINGS, member, table_of
+from tests.unit.features.sites.test_table import LOGIN, SITE
+from tests.unit.nft.test_managed import FakeKernel
+from weave.addresses import ip_address, ip_interface, ip_network
+from weave.api.control import ContainerAttachment
+from weave.api.egress import parse_egress_rule
+from weave.api.errors import RouterNotReady
+from weave.api.findings import Finding
+from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.cni.netavark import PortMapping
+from weave.config.settings import parse_settings
+from weave.controllers.component import Component, restore_component_states, start_component_tasks
+from weave.controllers.containers.address_claims import AddressClaimController
+from weave.controllers.containers.range_watch import RouteOverlapMonitor
+from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.controllers.disk import WriteErrorTrackingStore
+from weave.controllers.links.direct import DirectRoutingController
+from weave.controllers.lww import VersionedValue
+from weave.controllers.names.name_servers import DnsServerController
+from weave.controllers.networks.isolation import NetworkIsolation
+from weave.controllers.synced import InitialGossipSync
+from weave.dns import RecordStore
+from weave.errors import DiskFull
+from weave.features.balancing.pools import Frontend, Pool
+from weave.features.clusters.findings import explain_isolated_client_subnet
+from weave.features.docker.controller import DockerIntegration
+from weave.features.docker.events import ContainerEvent
+from weave.features.docker.service_labels import ServiceLabelController
+from weave.features.egress.controller import EgressController
+from weave.features.egress.gossip import RULES
+from weave.features.exports.findings import explain_missing_backends
+from weave.features.external_ips.dnat import OVERFLOW
+from weave.features.hosts import controller as hosts
+from weave.features.networks.pods import PodNetworkSelectionStore
+from weave.features.podman import ports as podman_ports
+from weave.features.policy_guard import controller as policy_guard
+from weave.features.policy_set import gossip as policy_gossip
+from weave.features.policy_set.controller import PolicySetController
+from weave.features.policy_set.hosts import PolicyHostsClient
+from weave.features.policy_set.state import Author, PolicySet, apply_change
+from weave.features.policy_set.storage import ReplicaStorage
+from weave.features.sites import provider
+from weave.features.sites.controller import FIRST_POLL_S
+from weave.features.sites.report import list_sites
+from weave.mesh.gossip.entries import ChannelChange
+from weave.net import Endpoint, ForeignRoute
+from weave.netlink.replies import Address
+from weave.networks import NetworkMap
+from weave.nft import conntrack, managed
+from weave.router.components import _core_components
+from weave.wire import pack
+
+RANGE = ip_network("10.32.0.0/12")
+SETTINGS_OF_ROUTER = parse_settings([], {})
+OLD_PEER = peer()
+"""A router that advertises no capability."""
+
+
+def endpoint(container: str, *addresses: str, **more: Any) -> Endpoint:
+    return Endpoint("02:00:00:00:00:09", tuple(map(ip_interface, addresses)), container, "ethwe", NAME, **more)
+
+
+def core_warnings(name: str, **controllers: object) -> list[Finding]:
+    """Return the warnings of a component that the router builds around one of its controllers."""
+    core = MagicMock(settings=SETTINGS_OF_ROUTER, external_names=None, **controllers)
+    core.foreign_interfaces.component = core.synced.component = core.presence.component = Component(name="other")
+    parts = (part for stage in _core_components(core) for part in stage.parts)
+    return [warning for part in parts if part.name == name for warning in part.warnings()]
+
+
+# -- the core ---------------------------------------------------------------------------------------------------------
+
+
+async def test_a_full_disk() -> None:
+    store = WriteErrorTrackingStore(test_disk.FullStore())
+    with pytest.raises(DiskFull):
+        await store.commit([test_disk.ROW])
+    assert_replayed("state-not-stored", BROKEN, core_warnings("disk", state_store=store))
+
+
+async def test_a_vpn_route_inside_the_range(nursery: trio.Nursery) -> None:
+    datapath: Any = SimpleNamespace(overlapping_routes=lambda _: [ForeignRoute(ip_network("10.40.0.0/16"), "tun0", ())])
+    monitor = RouteOverlapMonitor(datapath, [RANGE], tuple)
+    await nursery.start(monitor.reconciler.run)
+    assert_replayed("range-overlaps-route", WARNING, core_warnings("routes", range_watch=monitor))
+
+
+def test_the_errors_of_the_sleeve_and_of_direct_links() -> None:
+    sleeve = MagicMock(failure="the sleeve process does not respond")
+    assert_replayed("sleeve-failed", WARNING, core_warnings("sleeve", sleeve=sleeve))
+    links = MagicMock(host_wide_error="container traffic uses VXLAN instead of direct links: nft failed")
+    assert_replayed("direct-routing-failed", WARNING, DirectRoutingController([], [RANGE], links).component.warnings())
+
+
+async def test_a_dns_server_that_cannot_bind(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    settings = replace(SETTINGS_OF_ROUTER, resolv_conf=tmp_path / "resolv.conf")
+    controller = DnsServerController(settings, RecordStore(me=ME), MagicMock(), ME, tuple, MagicMock(), MagicMock())
+    controller.server.listen([ip_address("192.0.2.1")])  # no interface has this address
+    await nursery.start(controller.server.run)
+    while not controller.server.problems:  # noqa: ASYNC110 - no event signals this value
+        await trio.sleep(1)
+    assert_replayed("dns-not-listening", WARNING, controller.component.warnings())
+
+
+async def test_an_ip_from_a_solo_ring_that_another_host_uses(autojump_clock: MockClock) -> None:
+    async with fake_host() as host, trio.open_nursery() as nursery:
+        [address] = (await host.containers.attach(spec("blue"))).addresses
+        allocator: Any = SimpleNamespace(unconfirmed_addresses=lambda: {address: ("blue", "")})
+        claims = AddressClaimController(
+            store=host.store,
+            allocators=lambda: [allocator],
+            address_manager=host.address_manager,
+            containers=host.containers,
+            exposure=host.exposure,
+            remote_endpoints=RemoteConflictChecker(lambda: [endpoint("db", str(address))], lambda: {NAME: "h2"}),
+        )
+        await start_component_tasks(nursery, [claims.component])
+        assert_replayed("address-lost", BROKEN, claims.component.warnings())
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_host_with_too_many_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+    addresses = [Address(1, ip_interface(f"10.0.{n >> 8}.{n & 255}/16"), 0) for n in range(hosts.MAX_ADDRESSES + 1)]
+    monkeypatch.setattr(hosts, "Netlink", nullcontext)
+    monkeypatch.setattr(hosts.inspection, "list_addresses", lambda _netlink: addresses)
+    unused = (
+        "targets",
+        "store",
+        "persister",
+        "synced",
+        "ring_owners",
+        "on_changed",
+        "protect_addresses",
+        "stop_dialling",
+    )
+    controller = hosts.HostAddressController(MagicMock(), ME, "weave", **dict.fromkeys(unused, MagicMock()))
+    assert_replayed("too-many-host-addresses", WARNING, controller.component.warnings())
+
+
+# -- runtimes ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "update"),
+    [
+        case("cni-config-overridden", BROKEN, "overridingConfig", "05-cilium.conflist"),
+        case("pods-not-attached", BROKEN, "unattached", [f"shop/web-{number}" for number in range(20)]),
+    ],
+)
+async def test_pods_that_bypass_weave(code: str, verdict: Severity, update: Sequence[Any]) -> None:
+    pods = PodNetworkSelectionStore(MemoryStore())
+    await test_pods.report(pods, **dict([update]))
+    assert_replayed(code, verdict, pods.component.warnings())
+
+
+async def test_a_service_label_without_a_port() -> None:
+    labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), AsyncMock())
+    await labels.handle_event(ContainerEvent("start", CONTAINER))
+    docker = DockerIntegration(
+        **{**{field.name: MagicMock() for field in fields(DockerIntegration)}, "service_labels": labels}
+    )
+    assert_replayed("service-label-invalid", BROKEN, docker.component.warnings())
+
+
+async def test_a_podman_port_without_ipv6_forwarding(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    monkeypatch.setattr(managed, "host_nftables", FakeKernel)
+    monkeypatch.setattr(conntrack, "delete_stale_on_host", lambda _is_stale: None)
+    monkeypatch.setattr(podman_ports, "sysctl", MagicMock(is_forwarding=lambda _version: False))
+    publisher: Any = SimpleNamespace(local_endpoints=lambda: [endpoint("web", "10.32.0.9/12", "fd00::9/64")])
+    datapath: Any = SimpleNamespace(host_addresses=lambda: [ip_address("2001:db8::1")], bridge_addresses=list)
+    ports = podman_ports.PublishedPortController(MemoryStore(), publisher, datapath, SETTINGS_OF_ROUTER)
+    await start_component_tasks(nursery, [ports.component])
+    await ports.publish("web", "ethwe", [PortMapping("tcp", None, 8080, 80)])
+    assert_replayed("published-port-ipv6-unreachable", WARNING, ports.component.warnings())
+
+
+# -- why a component keeps c1 from an address -------------------------------------------------------------------------
+
+
+def isolation() -> Component:
+    registry = MagicMock(network_map=NetworkMap({ip_network("10.40.0.0/24"): "shop"}))
+    return NetworkIsolation(registry, MagicMock(), "weave", ME, MagicMock(), (RANGE,)).component
+
+
+def explaining(explain: Any) -> Component:
+    return Component(name="explanation", explain_unreachable=explain)
+
+
+JOINED = explaining(lambda _client, address: clusters.healthy().explain_unreachable_address(address, None))
+OTHER_SUBNET = explaining(
+    lambda client, address: explain_isolated_client_subnet(client, address, [clusters.EAST], [ip_network("10.0.0.0/8")])
+)
+NO_BACKENDS = explaining(
+    lambda _client, address: explain_missing_backends("shop/web", ["east"], {Frontend(address, "tcp", 80): Pool(())})
+)
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "inputs"),
+    [
+        case("networks-isolated", BROKEN, TO_C2, isolation()),
+        case("cluster-address-unknown", BROKEN, "c1 10.40.0.77 80", JOINED),
+        case("cluster-ignored", BROKEN, "c1 10.44.0.1 80", JOINED),
+        case("address-in-no-cluster", BROKEN, "c1 10.60.0.1 80", JOINED),
+        case("cluster-subnet-isolated", BROKEN, "c1 10.40.0.77 80", OTHER_SUBNET),
+        case("imported-service-down", BROKEN, "c1 10.32.0.3 80", NO_BACKENDS),
+    ],
+)
+def test_a_component_explains_lost_probes(code: str, verdict: Severity, inputs: Sequence[Any]) -> None:
+    command, component = inputs
+    assert_checked(code, verdict, run_check(command, LOST, h1(component=component)))
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "peers"),
+    [
+        # The reachable peers, and those without a data path.
+        case("clusters-joined", OK, {clusters.W1, clusters.E1, clusters.E2}, ()),
+        case("cluster-unreachable", BROKEN, {clusters.W1}, ()),
+        case("cluster-hosts-unreachable", WARNING, {clusters.W1, clusters.E1}, ()),
+        case("cluster-link-down", BROKEN, {clusters.W1, clusters.E1, clusters.E2}, {clusters.E1}),
+    ],
+)
+def test_the_health_of_joined_clusters(code: str, verdict: Severity, peers: Sequence[Any]) -> None:
+    health = replace(clusters.healthy(), reachable_peers=peers[0], peers_with_link_down=peers[1])
+    assert_replayed(code, verdict, health.findings())
+
+
+# -- services, external IPs and egress IPs ----------------------------------------------------------------------------
+
+
+async def test_services_that_some_containers_cannot_use(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    host = ServiceHost(monkeypatch)
+    await host.start(nursery)
+    await host.services.add(SHOP)
+    host.attachments.append(replace(host.attach("client", "10.32.0.1"), container="adopted", netns=None))
+    assert_replayed("service-netns-unknown", BROKEN, host.services.component.warnings())
+    host.attachments.pop()
+    host.services._mesh.core.peers = lambda: [replace(OLD_PEER, name=NAME)]
+    assert_replayed("service-version-mismatch", WARNING, host.services.component.warnings())
+
+
+async def test_a_full_return_path(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    host = test_dnat.Host(monkeypatch)
+    await host.start(nursery)
+    host.reach(test_dnat.OWNER)
+    host.dnat.set_pools("test", test_dnat.POOLS)
+    await host.transactions()
+    assert not list(host.dnat.component.warnings())
+    host.kernel.stored[OVERFLOW] = ["tcp"]
+    assert_replayed("return-path-full", BROKEN, host.dnat.component.warnings())
+
+
+async def test_an_egress_rule_for_a_container_on_an_old_router(tmp_path: Path) -> None:
+    unused = ("synced", "exposure", "containers", "gateways", "rerouter", "foreign_interfaces")
+    egress = EgressController(
+        replace(SETTINGS_OF_ROUTER, socket=tmp_path / "weave.sock"),
+        mesh=MagicMock(core=MagicMock(peers=lambda: [OLD_PEER], nicknames=lambda: {ME: "h1", NAME: "h2"})),
+        me=ME,
+        store=MemoryStore(),
+        datapath=MagicMock(bridge_mac=ME),
+        endpoint_publisher=MagicMock(local_endpoints=list),
+        remote_endpoints=lambda: [endpoint("bank", "10.40.0.1/12", labels={"app": "bank"})],
+        vips=MagicMock(owner=lambda _address: ME),
+        is_state_outdated=False,
+        **dict.fromkeys(unused, MagicMock()),
+    )
+    rule = parse_egress_rule("192.0.2.60", ["label:app=bank"])
+    change = ChannelChange(NAME, RULES.encode_key(rule.egress_ip), RULES.encode(VersionedValue(1, rule)))
+    egress.component.gossip_handlers[RULES.channel]([change])
+    assert_replayed("egress-fault", WARNING, egress.component.warnings())
+
+
+# -- policy -----------------------------------------------------------------------------------------------------------
+
+
+def policy_set(directory: Path, *peers: object, has_lost_state: bool = False) -> PolicySetController:
+    mesh = MagicMock(core=MagicMock(peers=lambda: peers))
+    storage = ReplicaStorage(MemoryStore(), directory / "weave.sock", is_outdated=has_lost_state)
+    return PolicySetController(
+        mesh,
+        ME,
+        Author(1, "h1"),
+        storage,
+        InitialGossipSync(ME, expects_peers=True),
+        set,
+        expects_peers=True,
+        has_lost_state=has_lost_state,
+        creates_ring_alone=False,
+        is_kubernetes_node=False,
+    )
+
+
+async def test_a_host_that_has_lost_the_policies(tmp_path: Path, autojump_clock: MockClock) -> None:
+    replica = policy_set(tmp_path, has_lost_state=True)
+    await restore_component_states(replica.component.parts)
+    with pytest.raises(RouterNotReady):
+        await replica.wait_before_attach()
+    assert_replayed("policy-set-unknown", BROKEN, replica.component.warnings())
+
+
+async def test_a_router_that_is_older_than_the_policies(tmp_path: Path) -> None:
+    replica = policy_set(tmp_path, OLD_PEER)
+    await replica.change({"default/db": "{}"})
+    assert_replayed("policy-router-too-old", BROKEN, replica.component.warnings())
+
+
+async def test_concurrent_edits_of_a_policy(tmp_path: Path, nursery: trio.Nursery) -> None:
+    replica, chunks = policy_set(tmp_path), policy_gossip.CHUNKS
+    await replica.change({"default/db": "{}"})
+    remote = apply_change(PolicySet(), {"default/db": '{"spec": {}}'}, Author(2, "h2"), time=1)
+    for index, chunk in policy_gossip.split_into_chunks(remote.digest, policy_gossip.encode_set(remote)).items():
+        change = ChannelChange(NAME, chunks.encode_key(index), chunks.encode(chunk))
+        replica.component.gossip_handlers[chunks.channel]([change])
+    await nursery.start(replica.component.tasks[0])
+    assert_replayed("policy-edit-lost", WARNING, replica.component.warnings())
+
+
+async def test_a_policy_file_that_another_host_lacks(tmp_path: Path) -> None:
+    def answer(sender: Any, kind: str, _request: bytes) -> None:
+        client.component.message_handlers[kind](sender, pack({"a": 1, "open": [0]}))
+
+    remote = peer(**{policy_gossip.FEATURE: policy_gossip.ReplicaSummary(0, b"", True, False).encode()})
+    subject = {
+        "address": "10.40.0.1",
+        "direction": "ingress",
+        "container": "db",
+        "files": ["default/db"],
+        "local": False,
+    }
+    npc = MagicMock(query=AsyncMock(return_value={"subjects": [subject]}))
+    mesh = MagicMock(core=MagicMock(peers=lambda: [remote]), send=answer)
+    client = PolicyHostsClient(mesh, policy_set(tmp_path), MagicMock(), npc, dict, tuple)
+    assert_replayed("policy-file-missing", WARNING, await client.component.query_findings())
+
+
+async def test_a_boot_without_the_rules_of_weave_npc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    load = AsyncMock()
+    monkeypatch.setattr(policy_guard, "load", load)
+    monkeypatch.setattr(policy_guard, "has_policy_admission_table", lambda: load.called)
+    monkeypatch.setattr(policy_guard, "has_policy_table", lambda: False)
+    monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo")])
+    (tmp_path / "weave.db.policy").touch()
+    guard = policy_guard.PolicyFailClosedGuard(tmp_path / "weave.db", MagicMock(unrelated_ports=()), AsyncMock())
+    await restore_component_states([guard.component])
+    assert_replayed("policy-not-loaded", BROKEN, guard.component.warnings())
+
+
+# -- sites ------------------------------------------------------------------------------------------------------------
+
+OTHER_LOGIN = {**LOGIN, "http.middlewares.login.basicauth.users": "b:hash"}
+BACK_NETWORK = ((ip_interface("10.40.1.2/24"), "shop_default"),)
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "containers"),
+    [
+        case("site-label-invalid", WARNING, member(2, "shop", {"weave.site": "a..example.com"})),
+        case("site-not-allowed", WARNING, member(2, "shop", {"http.routers.x.service": "api@internal"})),
+        case("site-name-taken", WARNING, member(2, "shop", SITE), member(3, "blog", SITE)),
+        case("site-object-renamed", OK, member(2, "shop", LOGIN), member(3, "blog", OTHER_LOGIN)),
+        case("site-definitions-differ", WARNING, member(2, "shop", LOGIN), member(3, "shop", OTHER_LOGIN)),
+        case("site-reference-missing", WARNING, member(2, "shop", {"http.routers.web.middlewares": "login"})),
+        case("site-no-shared-network", WARNING, member(2, "shop", SITE, addresses=BACK_NETWORK)),
+    ],
+)
+def test_the_labels_of_sites(code: str, verdict: Severity, containers: Sequence[Any]) -> None:
+    problems = list_sites(table_of(member(1, "edge", {}), *containers), SETTINGS, {}).problems
+    assert_replayed(code, verdict, [problem.finding for problem in problems])
+
+
+class SiteHost(sites.Host):
+    """A host whose containers have a network namespace."""
+
+    def _list_attachments(self) -> list[ContainerAttachment]:
+        return [replace(attachment, netns=Path("netns")) for attachment in super()._list_attachments()]
+
+    def warnings(self) -> list[Finding]:
+        return [warning for component in self.sites.components for warning in component.warnings()]
+
+
+async def test_a_proxy_that_is_missing_or_never_polls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    monkeypatch.setattr(provider, "namespace", nullcontext)
+    monkeypatch.setattr(provider, "namespace_identity", lambda _descriptor: (0, 0))
+    monkeypatch.setattr(
+        provider, "run_in_netns_async", AsyncMock(side_effect=lambda *_: socket.create_server(("127.0.0.1", 0)))
+    )
+    host = SiteHost(tmp_path)
+    await start_component_tasks(nursery, host.sites.components)
+    await host.sites.add_proxy("proxy", "traefik")
+    await host.settle()
+    assert_replayed("site-proxy-missing", WARNING, host.warnings())
+    await host.start(1, "proxy", {})
+    await trio.sleep(FIRST_POLL_S)
+    assert_replayed("site-proxy-silent", WARNING, host.warnings())
