@@ -1,25 +1,33 @@
 """Queries per second for the address of a Kubernetes service: weave DNS, dnsmasq and unbound, each with one thread.
 
-All three know the same 1,000 services and listen on the loopback interface; dnsperf asks them in turns, with 100
-queries outstanding from 4 sockets. What a reply costs in processor time, and how long a lonely query takes, is shown
-too.
+All three know the same 1,000 services and listen on the loopback interface. They are pinned to one core, and the
+clients to the other cores. Each server is measured under three loads:
+
+* saturated by `dns_load.c`, with 100 queries outstanding. The goal applies to this rate. The server's CPU usage shows
+  whether the server was the bottleneck.
+* dnsperf, with 100 queries outstanding from 4 sockets. dnsperf can be the bottleneck.
+* dnsperf, with one query at a time.
 """
 
 import argparse
 import os
 import re
+import struct
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from bench.harness import REPOSITORY, CannotMeasure, need_program, run, scratch
+from bench.processes import cpu_seconds
 from bench.report import Result, Row, Verdict
 from bench.stats import interleaved, paired_ratio
+from weave.lab import kernel
 
 NAME = "dns"
 MEASURED = "queries/s for the address of a service ÷ dnsmasq; ÷ unbound (one thread each)"
@@ -30,7 +38,13 @@ HOST = "127.0.0.1"
 DNS_PORT = 53
 PORTS = {"weave": 15353, "dnsmasq": 15354, "unbound": 15355}
 DOMAIN = "cluster.local"
-NAMES = {f"s{number}.shop.svc.{DOMAIN}": f"10.96.{number // 250}.{number % 250 + 1}" for number in range(1000)}
+NAMES = {f"s{number:03}.shop.svc.{DOMAIN}": f"10.96.{number // 250}.{number % 250 + 1}" for number in range(1000)}
+"""The names have the same length, because `dns_load.c` sends them with GSO."""
+RIVALS = {"dnsmasq": "ratio", "unbound": "ratio-unbound"}
+"""The label of the verdict against each server."""
+GOAL_RATIO = 1.5
+WARM_UP_S = 0.2
+LATENCY_S = 0.3
 READY_DEADLINE_S = 15.0
 END_DEADLINE_S = 5.0
 SLACK_S = 15.0
@@ -39,13 +53,62 @@ MICRO = 1e6
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What dnsperf saw of one server in one round."""
+    """The results of one server in one round."""
 
     rate: float
-    cpu_us: float
-    """Processor time of the server for each query."""
-    lonely_us: float
-    """How long a query takes when it is the only one."""
+    """Queries per second of the saturated server."""
+    cpu_percent: float
+    """CPU usage of the saturated server."""
+    dnsperf_rate: float
+    latency_us: float
+    """The latency with one query at a time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Clients:
+    """The two load generators."""
+
+    program: Path
+    """The compiled `dns_load.c`."""
+    queries: Path
+    """The input file of dnsperf."""
+    taskset: Sequence[str]
+
+    @staticmethod
+    def build(directory: Path, cpus: Sequence[int]) -> "Clients":
+        """Compile the client, and write the queries for dnsperf."""
+        clients = Clients(directory / "dns_load", directory / "queries", _taskset(cpus))
+        source = Path(__file__).with_name("dns_load.c")
+        kernel.run(need_program("cc", "gcc"), "-O2", "-o", str(clients.program), str(source))
+        clients.queries.write_text("".join(f"{name} A\n" for name in NAMES))
+        return clients
+
+    def measure(self, port: int, pid: int, seconds: float) -> Sample:
+        """Measure one server under each load."""
+        before = cpu_seconds(pid)
+        replies, elapsed_s = self.saturate(port, seconds)
+        cpu_s = cpu_seconds(pid) - before
+        loaded = perf(HOST, port, self.queries, seconds / 2, inside=self.taskset)
+        serial = perf(HOST, port, self.queries, LATENCY_S, "-q", "1", "-c", "1", inside=self.taskset)
+        return Sample(replies / elapsed_s, cpu_s / elapsed_s * 100, loaded["rate"], serial["latency"] * MICRO)
+
+    def saturate(self, port: int, seconds: float) -> tuple[int, float]:
+        """Run `dns_load.c`; return the number of replies and the elapsed seconds."""
+        queries = [_encode_query(query_id, name) for query_id, name in enumerate(NAMES)]
+        command = [*self.taskset, str(self.program), str(port), str(seconds), str(len(queries[0]))]
+        done = subprocess.run(
+            command, input=b"".join(queries), capture_output=True, check=False, timeout=seconds + SLACK_S
+        )
+        if done.returncode:
+            raise CannotMeasure(f"dns_load at port {port}: {done.stderr.decode().strip()}")
+        replies, elapsed_s = done.stdout.split()
+        return int(replies), float(elapsed_s)
+
+
+def _encode_query(query_id: int, name: str) -> bytes:
+    """Return a recursive query for an A record, without EDNS, as dnsperf sends it."""
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    return struct.pack("!6H", query_id, 0x0100, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
 
 
 def main(argv: Sequence[str]) -> int:
@@ -55,33 +118,50 @@ def main(argv: Sequence[str]) -> int:
 
 def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=5, help="times that every server is asked")
-    parser.add_argument("--seconds", type=float, default=2.0, help="length of one round of one server")
+    parser.add_argument("--seconds", type=float, default=1.0, help="time that a server is saturated in each round")
 
 
 def measure(args: argparse.Namespace) -> Result:
-    """Start the servers, let dnsperf ask them in turns, compare."""
+    """Start the servers, and measure them in turns."""
     need_program("dnsperf", "dnsperf")
-    with scratch(NAME, "/run") as place, ExitStack() as stack:
-        queries = place / "queries"
-        queries.write_text("".join(f"{name} A\n" for name in NAMES))
-        sides: dict[str, Callable[[], Sample]] = {}
+    *client_cpus, server_cpu = sorted(os.sched_getaffinity(0))
+    if not client_cpus:
+        raise CannotMeasure("the server and the client need a core each, but only one core is available")
+    with scratch(NAME) as place, ExitStack() as stack:
+        clients = Clients.build(place, client_cpus)
+        sides = {}
         for name, command in _commands(place).items():
-            process = stack.enter_context(_server(name, command))
-            sides[name] = lambda name=name, pid=process.pid: _ask(  # type: ignore[misc]
-                PORTS[name], pid, queries, args.seconds
-            )
-            perf(HOST, PORTS[name], queries, 0.3)
+            process = stack.enter_context(_server(name, [*_taskset([server_cpu]), *command]))
+            clients.saturate(PORTS[name], WARM_UP_S)
+            sides[name] = partial(clients.measure, PORTS[name], process.pid, args.seconds)
         samples = interleaved(sides, args.rounds)
-    rows, verdicts = [], []
-    for name, taken in samples.items():
-        rows.append(Row.of(name, [sample.rate for sample in taken], "queries/s"))
-        rows.append(Row.of(f"{name}, processor", [sample.cpu_us for sample in taken], "µs/query"))
-        rows.append(Row.of(f"{name}, one query at a time", [sample.lonely_us for sample in taken], "µs"))
-    measured = [sample.rate for sample in samples["weave"]]
-    for name, label in (("dnsmasq", "ratio"), ("unbound", "ratio-unbound")):
-        if name in samples:
-            verdicts.append(Verdict(label, paired_ratio(measured, [sample.rate for sample in samples[name]]), 1.5))
-    return Result(NAME, rows, verdicts, [f"{args.rounds} rounds of {args.seconds:g} s in turns"])
+    return _result(samples, f"{args.rounds} rounds of {args.seconds:g} s in turns, each server pinned to the same core")
+
+
+def _taskset(cpus: Sequence[int]) -> list[str]:
+    return ["taskset", "-c", ",".join(map(str, cpus))]
+
+
+def _result(samples: Mapping[str, Sequence[Sample]], note: str) -> Result:
+    rates = {name: [sample.rate for sample in rounds] for name, rounds in samples.items()}
+    dnsperf_rates = {name: [sample.dnsperf_rate for sample in rounds] for name, rounds in samples.items()}
+    rows = []
+    for name, rounds in samples.items():
+        rows += [
+            Row.of(f"saturated, {name}", rates[name], "queries/s"),
+            Row.of(f"CPU usage while saturated, {name}", [sample.cpu_percent for sample in rounds], "%"),
+            Row.of(f"with dnsperf, {name}", dnsperf_rates[name], "queries/s"),
+            Row.of(f"latency of a single query, {name}", [sample.latency_us for sample in rounds], "µs"),
+        ]
+    rows += [
+        Row(f"with dnsperf, weave ÷ {name}", paired_ratio(dnsperf_rates["weave"], dnsperf_rates[name]))
+        for name in RIVALS
+    ]
+    verdicts = [
+        Verdict(label, paired_ratio(rates["weave"], rates[name]), GOAL_RATIO, what=f"saturated, weave ÷ {name}")
+        for name, label in RIVALS.items()
+    ]
+    return Result(NAME, rows, verdicts, [note])
 
 
 def _commands(place: Path) -> dict[str, list[str]]:
@@ -89,7 +169,7 @@ def _commands(place: Path) -> dict[str, list[str]]:
     hosts.write_text("".join(f"{address} {name}\n" for name, address in NAMES.items()))
     unbound = place / "unbound.conf"
     unbound.write_text(_unbound_conf(place))
-    commands = {
+    return {
         "weave": [sys.executable, "-c", "from bench.dns import serve; serve()"],
         "dnsmasq": [
             need_program("dnsmasq", "dnsmasq-base"),
@@ -106,12 +186,8 @@ def _commands(place: Path) -> dict[str, list[str]]:
             "--user=root",
             "--log-facility=/dev/null",
         ],
+        "unbound": [need_program("unbound", "unbound"), "-d", "-c", str(unbound)],
     }
-    try:
-        commands["unbound"] = [need_program("unbound", "unbound"), "-d", "-c", str(unbound)]
-    except CannotMeasure as exc:
-        print(f"without unbound: {exc}", file=sys.stderr)
-    return commands
 
 
 def _unbound_conf(place: Path) -> str:
@@ -162,14 +238,6 @@ def _wait_answering(name: str, process: subprocess.Popen[bytes]) -> None:
     raise CannotMeasure(f"{name} does not answer on port {PORTS[name]}")
 
 
-def _ask(port: int, pid: int, queries: Path, seconds: float) -> Sample:
-    before = _cpu_seconds(pid)
-    output = perf(HOST, port, queries, seconds)
-    spent = _cpu_seconds(pid) - before
-    lonely = perf(HOST, port, queries, min(0.3, seconds), "-q", "1", "-c", "1")
-    return Sample(output["rate"], spent / output["count"] * MICRO, lonely["latency"] * MICRO)
-
-
 def perf(
     server: str, port: int, queries: Path, seconds: float, *options: str, inside: Sequence[str] = ()
 ) -> dict[str, float]:
@@ -201,11 +269,6 @@ def perf(
     if output.keys() != patterns.keys() or output["good"] != output["count"]:
         raise CannotMeasure(f"dnsperf at {server}, port {port}: {done.stderr.strip() or done.stdout.strip()[-400:]}")
     return output
-
-
-def _cpu_seconds(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def serve() -> None:
