@@ -23,13 +23,20 @@ class Path:
     address: str
     congestion: str | None = None
 
-    def bits_per_second(self, seconds: int, *, cpu_time: bool = False) -> float:
-        """Send one TCP stream, and return the received rate; with `cpu_time`, per second of both ends' CPU time."""
-        words = ["iperf3", "-J", "-c", self.address, "-t", str(seconds)]
+    def bits_per_second(self, seconds: int, *, cpu_time: bool = False, omit_s: int = 0) -> float:
+        """Send one TCP stream, and return the received rate; with `cpu_time`, per second of both ends' CPU time.
+
+        The stream starts `omit_s` seconds before the measurement.
+        """
+        words = ["iperf3", "-J", "-c", self.address, "-t", str(seconds), "-O", str(omit_s)]
         if self.congestion is not None:
             words += ["-C", self.congestion]
         done = subprocess.run(
-            kernel.inside(self.client, *words), capture_output=True, text=True, check=False, timeout=seconds + SLACK_S
+            kernel.inside(self.client, *words),
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=omit_s + seconds + SLACK_S,
         )
         try:
             end = json.loads(done.stdout)["end"]

@@ -248,6 +248,10 @@ class MeshCore(MeshStatus):
 
     # --- connections -----------------------------------------------------------------------------------------
 
+    def set_wan_neighbours(self, peers: frozenset[PeerName]) -> None:
+        """Set the neighbours whose connections cross a WAN; they get fewer heartbeats."""
+        self._heartbeats.set_wan_neighbours(peers)
+
     def on_inbound_connection(self, host: str, now: float) -> None:
         """Record that a host has opened a connection to this peer."""
         self._dial_planner.on_inbound_dial(host, now)

@@ -7,6 +7,7 @@ barely grows with the number of neighbours. New connections with no measured RTT
 A peer with many neighbours skips those that are in sync, as in the Trickle algorithm (RFC 6206). Every
 `IDLE_HEARTBEAT_INTERVAL_S`, it sends to all neighbours in one batch, which costs less CPU time than many small rounds.
 After a lost gossip entry, the peer that has the entry is out of sync, so the repair does not wait for that batch.
+Neighbours across a WAN are skipped also in a small mesh, because their traffic may be metered.
 """
 
 from heapq import nsmallest
@@ -18,6 +19,7 @@ from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.messages import Heartbeat
+from weave.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random
@@ -36,9 +38,14 @@ class HeartbeatScheduler:
         self.next_round_at = now + rng.uniform(0, limits.HEARTBEAT_INTERVAL_S)
         """When the next round starts."""
         self._next_full_round_at = now
+        self._wan_neighbours: frozenset[PeerName] = frozenset()
         self._connections = connections
         self._gossip = gossip
         self._sender = sender
+
+    def set_wan_neighbours(self, peers: frozenset[PeerName]) -> None:
+        """Set the neighbours whose connections cross a WAN."""
+        self._wan_neighbours = peers
 
     def schedule_round_within(self, delay: float, now: float) -> None:
         """Start the next round of heartbeats within `delay` seconds."""
@@ -51,12 +58,17 @@ class HeartbeatScheduler:
         count = max(limits.HEARTBEATS_PER_ROUND, ceil(len(self._connections) / limits.HEARTBEAT_ROUNDS))
         ready = [connection for connection in self._connections if not connection.is_congested]
         root_hashes = dict(self._gossip.root_hashes())
-        if len(self._connections) > limits.FEW_CONNECTIONS:
-            if now >= self._next_full_round_at:
-                self._next_full_round_at = _next_full_round_at(now)
-                count = len(ready)
-            else:
-                ready = [connection for connection in ready if not _is_in_sync(connection, root_hashes)]
+        has_many = len(self._connections) > limits.FEW_CONNECTIONS
+        batched = {connection for connection in ready if has_many or connection.peer in self._wan_neighbours}
+        if batched and now >= self._next_full_round_at:
+            self._next_full_round_at = _next_full_round_at(now)
+            count = len(ready)
+        else:
+            ready = [
+                connection
+                for connection in ready
+                if not (connection in batched and _is_in_sync(connection, root_hashes))
+            ]
         for connection in nsmallest(count, ready, key=_heartbeat_sort_key):
             self._send(connection, root_hashes, now)
 

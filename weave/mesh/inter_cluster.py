@@ -18,7 +18,6 @@ from weave.mesh import limits
 from weave.mesh.core import MeshCore
 from weave.mesh.gossip import rows
 from weave.mesh.handshake.exchange import Handshake
-from weave.mesh.keepalive import KeepaliveMonitor
 from weave.mesh.link import ConnectionTransport
 from weave.mesh.service import MeshService
 
@@ -46,7 +45,8 @@ class InterClusterService(MeshService):
     def _configure_keepalive(self, link: ConnectionTransport, *, outbound: bool) -> None:
         """Use one-sided keep-alive, which needs less than half the packets."""
         link.keepalive_idle_s = limits.ONE_SIDED_IDLE_S
-        link.keepalive_monitor = None if outbound else KeepaliveMonitor()
+        if not outbound:
+            link.rely_on_remote_keepalive()
 
     def _previous_psks(self) -> tuple[bytes, ...]:
         """Return no keys, because other clusters never shared this cluster's previous password."""

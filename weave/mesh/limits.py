@@ -10,7 +10,7 @@ KEEPALIVE_IDLE_S = 3
 KEEPALIVE_INTERVAL_S = 1
 """TCP keep-alive: the kernel sends the first probe after 3 s without data, then one each second. Five may be lost."""
 ONE_SIDED_IDLE_S = 4
-"""One-sided keep-alive: the end that dialled sends the first probe after 4 s without data. Four may be lost."""
+"""Between clusters, the end that dialled sends the first probe after 4 s without data. Four may be lost."""
 ONE_SIDED_OVERDUE_S = 5.0
 """One-sided keep-alive: the end that accepted sends its own probes after this long without a TCP segment."""
 ONE_SIDED_POLL_S = 1.0
@@ -26,8 +26,8 @@ HEARTBEAT_ROUNDS = 10
 IDLE_HEARTBEAT_INTERVAL_S = ALIGNMENT_S
 """The interval of heartbeats to neighbours that are in sync. It is half of `DEAD_AFTER_S`."""
 FEW_CONNECTIONS = 2 * HEARTBEATS_PER_ROUND
-"""Up to this number of connections, each gets a heartbeat within `HOST_DEAD_AFTER_S` even if it is in sync. That keeps
-a lossy connection up better than TCP keep-alive, and a small mesh has few other routes."""
+"""Up to this number of connections, each LAN connection gets a heartbeat within `HOST_DEAD_AFTER_S` even if it is in
+sync. That keeps a lossy connection up better than TCP keep-alive, and a small mesh has few other routes."""
 REACH_HEARTBEAT_DELAY_S = 0.5
 """The delay of the next heartbeat round after a change of peer reachability, which changes the root hashes."""
 REWIRED_HEARTBEAT_DELAY_S = 1.0

@@ -56,11 +56,8 @@ class ConnectionTransport:
     on_bytes_received: Callable[[int], None]
     on_malformed: Callable[[int, RemoteError], None]
     keepalive_idle_s: int = limits.KEEPALIVE_IDLE_S
-    keepalive_monitor: KeepaliveMonitor | None = None
-    """Set if this end relies on the keep-alive probes of the other end.
-
-    `seconds_since_received` must then be polled.
-    """
+    relies_on_remote_keepalive: bool = False
+    """Whether this end counts the other end's keep-alive probes; `seconds_since_received` must then be polled."""
     cancel_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     close_reason: ConnectionFailure | None = None
     sent_bytes: int = 0
@@ -69,6 +66,7 @@ class ConnectionTransport:
     _queued_bytes: int = 0
     _wakeup: trio.Event = field(default_factory=trio.Event)
     _is_congested: bool = False
+    _keepalive_monitor: KeepaliveMonitor | None = None
 
     def send(self, message: Message) -> None:
         """Queue a message; report congestion when too many bytes are queued."""
@@ -91,21 +89,26 @@ class ConnectionTransport:
         self.close_reason = self.close_reason or failure
         self.cancel_scope.cancel()
 
+    def rely_on_remote_keepalive(self) -> None:
+        """Send keep-alive probes only while the other end's probes are overdue, for the rest of the connection."""
+        self.relies_on_remote_keepalive = True
+
     def seconds_since_received(self) -> float:
         """Return the seconds since TCP data or an ACK was last received from the remote host.
 
-        With a `keepalive_monitor`, received keep-alive probes count too, and local probes are sent only if those are
-        overdue.
+        With `relies_on_remote_keepalive`, received keep-alive probes count too.
         """
         info = self.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         assert isinstance(info, bytes), "getsockopt returns bytes when it gets a size"
         data_ms, ack_ms, segments = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
         silence_s = float(min(data_ms, ack_ms)) / 1000
-        if self.keepalive_monitor is None:
+        if not self.relies_on_remote_keepalive:
             return silence_s
-        silence_s = min(silence_s, self.keepalive_monitor.seconds_since_last_segment(segments, trio.current_time()))
-        if self.keepalive_idle_s != self.keepalive_monitor.keepalive_idle_s:
-            self.keepalive_idle_s = self.keepalive_monitor.keepalive_idle_s
+        now = trio.current_time()
+        monitor = self._keepalive_monitor = self._keepalive_monitor or KeepaliveMonitor(segments, now - silence_s)
+        silence_s = min(silence_s, monitor.seconds_since_last_segment(segments, now))
+        if self.keepalive_idle_s != monitor.keepalive_idle_s:
+            self.keepalive_idle_s = monitor.keepalive_idle_s
             _enable_keepalive(self.stream, self.keepalive_idle_s)
         return silence_s
 

@@ -165,6 +165,7 @@ class MeshService:
         self._config = config
         self._refusal_reason = refusal_reason
         self._transports_by_connection_id: dict[int, ConnectionTransport] = {}
+        self._wan_neighbours: frozenset[PeerName] = frozenset()
         self._next_connection_id = 1
         self._pending_handshake_count = 0
         self._timer = DeadlineTimer(self.core.deadline)
@@ -227,6 +228,18 @@ class MeshService:
     def advertise_underlay_addresses(self, addresses: Sequence[str]) -> None:
         """Publish the underlay addresses of this peer."""
         self._apply_effects(self.core.advertise_underlay_addresses(tuple(addresses), trio.current_time()))
+
+    def set_wan_neighbours(self, peers: frozenset[PeerName]) -> None:
+        """Set the neighbours whose connections cross a WAN: they get fewer heartbeats, and one-sided keep-alive."""
+        self._wan_neighbours = peers
+        self.core.set_wan_neighbours(peers)
+        self._use_one_sided_keepalive_on_wan()
+
+    def _use_one_sided_keepalive_on_wan(self) -> None:
+        for view in self.core.connections() if self._wan_neighbours else ():
+            link = self._transports_by_connection_id.get(view.connection_id)
+            if link is not None and not view.outbound and view.peer in self._wan_neighbours:
+                link.rely_on_remote_keepalive()
 
     def set_feature(self, name: str, value: Plain) -> None:
         """Set one of the capabilities that this peer advertises, and gossip the change."""
@@ -344,7 +357,8 @@ class MeshService:
 
     def _dead_host_check_interval_s(self) -> float:
         """Return the maximum interval between two checks for dead hosts."""
-        return limits.HOST_DEAD_AFTER_S
+        needs_polling = any(link.relies_on_remote_keepalive for link in self._transports_by_connection_id.values())
+        return limits.ONE_SIDED_POLL_S if needs_polling else limits.HOST_DEAD_AFTER_S
 
     def _configure_keepalive(self, link: ConnectionTransport, *, outbound: bool) -> None:
         """Set the keep-alive options of a new connection. By default, both ends send probes."""
@@ -475,6 +489,7 @@ class MeshService:
                     now=trio.current_time(),
                 )
             )
+            self._use_one_sided_keepalive_on_wan()
             self.on_connections_changed()
             reason = await link.run(established.unread_bytes, self._on_message)
         finally:

@@ -3,8 +3,8 @@
  *
  *   u16 datagram size, u16 total length, u8 prefix length, then that many bytes for the start of each datagram
  *
- * The rest of each datagram is zero, so small inputs reach the largest sizes. The cipher is replaced by a copy, so the
- * fuzzer also reaches the code that handles authenticated frames.
+ * The prefix length is also the read's TOS. The rest of each datagram is zero, so small inputs reach the largest
+ * sizes. The cipher is replaced by a copy, so the fuzzer also reaches the code that handles authenticated frames.
  */
 #define recvmsg fake_recvmsg
 #define sendmsg fake_sendmsg
@@ -45,10 +45,9 @@ ssize_t fake_recvmsg(int descriptor, struct msghdr *message, int flags)
 	for (uint32_t start = 0; start < length && input < input_end; start += step)
 		for (uint32_t at = 0; at < prefix && at < step && start + at < length; at++)
 			out[start + at] = (uint8_t)take(1);
-	struct cmsghdr *head = CMSG_FIRSTHDR(message);
-	*head = (struct cmsghdr){ .cmsg_len = CMSG_LEN(sizeof size), .cmsg_level = IPPROTO_UDP, .cmsg_type = UDP_GRO_OPTION };
-	memcpy(CMSG_DATA(head), &size, sizeof size);
-	message->msg_controllen = size ? CMSG_SPACE(sizeof size) : 0;
+	uint8_t *control = message->msg_control, tos = (uint8_t)prefix;
+	uint32_t filled = size ? write_control(control, IPPROTO_UDP, UDP_GRO_OPTION, &size, sizeof size) : 0;
+	message->msg_controllen = filled + write_control(control + filled, IPPROTO_IP, IP_TOS, &tos, sizeof tos);
 	return length;
 }
 
@@ -87,7 +86,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 		evp.update = copy_text;
 		evp.finish = accept_tag;
 		add_socket(path, SOCKET);
-		if (!open_slot(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, MIN_DATAGRAM, pktinfo, 0) ||
+		if (!open_slot(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, MIN_DATAGRAM, pktinfo, 0, true) ||
 		    !add_route(path, relay_header, name, NAME, SOCKET, name, NAME, pktinfo, PKTINFO))
 			abort();
 	}

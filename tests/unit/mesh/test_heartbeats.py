@@ -52,9 +52,25 @@ def test_few_neighbours_get_heartbeats_before_the_host_timeout() -> None:
         assert len(hub.spoke) == len(others)
 
 
+def test_a_wan_neighbour_in_sync_gets_one_heartbeat_per_idle_interval() -> None:
+    wiring, hub, (remote, local) = star(2)
+    hub.core.set_wan_neighbours(frozenset({remote.me.name}))
+    wiring.run(limits.IDLE_HEARTBEAT_INTERVAL_S)
+    neighbours_by_round = []
+    for _ in range(limits.HEARTBEAT_ROUNDS):
+        hub.spoke.clear()
+        wiring.run(limits.HEARTBEAT_INTERVAL_S)
+        neighbours_by_round.append(len(hub.spoke))
+    assert sorted(neighbours_by_round) == [1] * 9 + [2]
+    assert {view.peer for view in hub.core.connections()} == {remote.me.name, local.me.name}
+
+
 @pytest.mark.parametrize("delay_s", [4, 11, 18])
-def test_lost_gossip_is_repaired_before_the_next_batch(delay_s: int) -> None:
-    wiring, hub, others = star(limits.FEW_CONNECTIONS + 1)
+@pytest.mark.parametrize("is_wan", [False, True])
+def test_lost_gossip_is_repaired_before_the_next_batch(delay_s: int, is_wan: bool) -> None:
+    wiring, hub, others = star(1 if is_wan else limits.FEW_CONNECTIONS + 1)
+    for peer in (hub, *others) if is_wan else ():
+        peer.core.set_wan_neighbours(frozenset({hub.me.name, others[0].me.name}))
     wiring.run(delay_s)
     wiring.lose = True
     wiring.publish(hub, "dns", b"lost", b"v")

@@ -49,6 +49,18 @@ async def test_connection_has_tcp_keepalive():
             assert kept.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == limits.KEEPALIVE_IDLE_S
 
 
+async def test_on_a_wan_only_the_end_that_dialled_sends_keepalives():
+    async with linked() as services:
+        idle_s_by_outbound = {}
+        for service in services:
+            [view] = service.core.connections()
+            service.set_wan_neighbours(frozenset({view.peer}))
+            link = service.connection_transport(view.connection_id)
+            assert link.seconds_since_received() < limits.HOST_DEAD_AFTER_S
+            idle_s_by_outbound[view.outbound] = link.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+        assert idle_s_by_outbound == {True: limits.KEEPALIVE_IDLE_S, False: limits.DEAD_AFTER_S}
+
+
 async def test_silence_of_a_host_is_that_of_its_kernel():
     async with linked() as (a, b):
         [view] = a.core.connections()

@@ -41,6 +41,7 @@ from weave.controllers.links.underlay import (
     upgrade_to_tunnel,
     wants_encrypted_tunnel,
 )
+from weave.controllers.links.wan import WanLinks
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
@@ -134,6 +135,7 @@ class LinkManager:
         self._last_reconcile_duration_s = 0.0
         """Duration of the last pass that programmed the kernel."""
         self._standby_relays = StandbyRelaySessions()
+        self._wan_links = WanLinks()
         self.segment_mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
         self._sleeve_capable_peers: set[PeerName] = set()
         """Peers to which the sleeve can be used."""
@@ -272,9 +274,10 @@ class LinkManager:
         self._has_datapath_drifted = False
         if self.direct_routing is not None:
             self.direct_routing.direct_links.check()
-        if (self._last_underlay_addresses, self._last_connected_peer_addresses) != (
+        if (self._last_underlay_addresses, self._last_connected_peer_addresses, self._wan_links) != (
             self._underlay_addresses(),
             self._read_connected_addresses(),
+            self._mesh.find_wan_links(),
         ):
             self._reconciler.trigger()
 
@@ -293,6 +296,7 @@ class LinkManager:
     async def _program_datapath(self) -> None:
         started = trio.current_time()
         self._choose_link_modes()
+        self._update_wan_links()
         self._prune_adopted_entries()
         open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
@@ -330,6 +334,17 @@ class LinkManager:
         self._reconciler.trigger_at(self._next_reconcile_time())
         if self._datapath.device_error is not None:
             raise EnvironmentFailure(self._datapath.device_error)
+
+    def _update_wan_links(self) -> None:
+        """Find the links that cross a WAN, and make the mesh reduce its idle traffic on them."""
+        wan_links = self._mesh.find_wan_links()
+        if wan_links.neighbours != self._wan_links.neighbours:
+            self._mesh.set_wan_neighbours(wan_links.neighbours)
+        self._wan_links = wan_links
+
+    def _on_demand_peers(self) -> frozenset[PeerName]:
+        """Return the hosts of this cluster and of joined clusters to which the sleeve link may become idle."""
+        return self._wan_links.on_demand_peers | self._mesh.on_demand_link_peers
 
     def _add_joined_cluster_endpoints(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
         """Add the endpoints of joined clusters, except those with a MAC or an IP of another host in this cluster."""
@@ -392,14 +407,15 @@ class LinkManager:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peer_configs}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
-        on_demand = self._mesh.on_demand_link_peers - standby
+        on_demand = self._on_demand_peers() - standby
+        rendezvous_relays = self._wan_links.rendezvous_relays | self._mesh.rendezvous_relays
         desired = [
             replace(
                 config,
                 standby=peer not in peers,
                 on_demand=peer in on_demand,
                 other_cluster=peer in self._mesh.joined_cluster_peers,
-                rendezvous=peer in self._mesh.rendezvous_relays,
+                rendezvous=peer in rendezvous_relays,
             )
             for peer, config in sorted(self._sleeve_peer_configs.items())  # a peer may have left during the pass
             if peer in peers or peer in standby
@@ -443,6 +459,8 @@ class LinkManager:
             for peer in self._mesh.peers()
             if peer.name in needing_relay
         }
+        # A standby session would keep an on-demand link active. That link wakes by itself without a rendezvous relay.
+        able -= by_sleeve & self._on_demand_peers()
         for helper in self._standby_relays.choose_relays(cut_off, able, now):
             self._mesh.send(helper, STANDBY_KIND, b"")
         return self._standby_relays.peers_needing_session(now)

@@ -6,6 +6,7 @@ components see only the local cluster's mesh.
 
 from collections.abc import Sequence
 
+from weave.controllers.links.wan import WanLinks, find_wan_links
 from weave.mesh.service import MeshService
 from weave.mesh.views import ConnectionView, PeerView
 from weave.names import PeerName
@@ -31,6 +32,19 @@ class MultiClusterMeshView:
         """Set the rendezvous relays, and the peers to which the sleeve link may therefore become idle."""
         self.rendezvous_relays = relays
         self.on_demand_link_peers = on_demand
+
+    def find_wan_links(self) -> WanLinks:
+        """Return the links that cross a WAN, according to the current topology."""
+        inter = self._mesh.inter_cluster_mesh
+        return find_wan_links(
+            self._mesh.core.peers(), () if inter is None else inter.core.peers(), self.rendezvous_relays
+        )
+
+    def set_wan_neighbours(self, peers: frozenset[PeerName]) -> None:
+        """Set the neighbours whose control connections cross a WAN, in both meshes."""
+        self._mesh.set_wan_neighbours(peers)
+        if self._mesh.inter_cluster_mesh is not None:
+            self._mesh.inter_cluster_mesh.set_wan_neighbours(peers)
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""

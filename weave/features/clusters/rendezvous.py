@@ -5,15 +5,13 @@ selection depends only on the topology of the inter-cluster mesh, so all hosts s
 disagree, the link between them stays active (`weave.net.sleeve.idle`).
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
 from weave.clusters import Cluster
+from weave.controllers.links.wan import select_rendezvous_relays
 from weave.mesh.views import PeerView
 from weave.names import PeerName
-
-RENDEZVOUS_RELAYS = 2
-"""The number of rendezvous relays, so that one may fail."""
 
 
 def rendezvous_relays(peers: Iterable[PeerView], members: Mapping[PeerName, Cluster]) -> frozenset[PeerName]:
@@ -21,14 +19,13 @@ def rendezvous_relays(peers: Iterable[PeerView], members: Mapping[PeerName, Clus
 
     These are usually the `--cluster-peer` hosts. `members` maps the hosts of all joined clusters to their cluster.
     """
-    accepted = Counter(
+    return select_rendezvous_relays(
         peer.name
         for peer in peers
         if peer.reachable and peer.name in members
         for link in peer.links
         if link.established and not link.outbound and members.get(link.peer) not in (None, members[peer.name])
     )
-    return frozenset(sorted(accepted, key=lambda name: (-accepted[name], name))[:RENDEZVOUS_RELAYS])
 
 
 def on_demand_link_peers(

@@ -24,6 +24,7 @@ from weave.net.sleeve.protocol import handshake
 from weave.net.sleeve.protocol.handshake import PendingInitiation
 from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, HandshakeVerdict, decrypt_cookie
 from weave.net.sleeve.protocol.keys import derive_auth_tag_key, find_auth_tag_key_index
+from weave.net.sleeve.protocol.repair_limiter import DELAY_PROBE
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
     COOKIE_HEAD,
@@ -48,8 +49,6 @@ from weave.net.sleeve.protocol.wire import (
 from weave.net.sleeve.relaying import SleeveRelayRouter
 from weave.net.sleeve.trials import PathQualityProber, direct_addresses
 from weave.noise.keys import KeyPair
-
-_LARGEST_NUMBER = 0xFFFF_FFFF
 
 
 class SleeveCore:
@@ -134,6 +133,8 @@ class SleeveCore:
                 case DatagramType.COOKIE:
                     self._handle_cookie(data, now)
                     return False  # a cookie reply can be replayed
+                case DatagramType.NAT_KEEPALIVE:
+                    return False
                 case _:
                     self.drop_counts["unknown kind of datagram"] += 1
                     return False
@@ -184,6 +185,7 @@ class SleeveCore:
     def _run_peer_timers(self, peer: Peer, now: float) -> None:
         self._expire_sessions(peer, now)
         if peer.is_idle:
+            self.idle_links.send_nat_keepalive_if_due(peer, now)
             return
         if peer.needs_handshake(now) and peer.next_handshake_at <= now:
             if peer.is_waking_from_idle and not peer.handshake_attempts:
@@ -222,9 +224,14 @@ class SleeveCore:
             ) or number not in self.receive_states:
                 del self.sessions_with_missing_data[number]
                 continue
-            batches = receive_state.recovery.due_nacks(now, receive_state.peer.probe_stats.rtt_s or 0.0)
+            peer = receive_state.peer
+            peer.repair_limiter.refill(peer.received_bytes, now)
+            batches = receive_state.recovery.due_nacks(now, peer.probe_stats.rtt_s or 0.0)
+            # The delay probe goes first, so that its echo does not queue behind the retransmissions.
+            if (sequence := peer.repair_limiter.congestion.take_probe(now)) is not None:
+                self._send_control(peer, Probe(0, sequence, 0), receive_state)
             if batches:
-                self._send_control(receive_state.peer, Nack(tuple(batches)), receive_state)
+                self._send_control(peer, Nack(tuple(batches)), receive_state)
 
     def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
@@ -234,7 +241,7 @@ class SleeveCore:
         return min(
             due,
             *(
-                min(receive_state.recovery.next_nack_due_at(), receive_state.reorder_buffer.flush_deadline)
+                min(receive_state.recovery.next_nack_due_at(), receive_state.reorder_buffer.next_release_at)
                 for receive_state in self.sessions_with_missing_data.values()
             ),
         )
@@ -412,9 +419,11 @@ class SleeveCore:
         self, receive_state: SessionReceiveState, message: Control, size: int, address: Address, now: float
     ) -> None:
         peer = receive_state.peer
+        if isinstance(message, Probe | ProbeReply):
+            peer.supports_quality_probes = message.supports_quality_probes
+            peer.supports_ecn = message.supports_ecn
         match message:
             case Probe():
-                peer.supports_quality_probes = message.supports_quality_probes
                 receive_state.reassembly.peer_reported_batch_count = max(
                     receive_state.reassembly.peer_reported_batch_count, message.batches_sent
                 )
@@ -434,9 +443,13 @@ class SleeveCore:
                 assert_never(other)
 
     def _handle_probe_reply(self, peer: Peer, echo: ProbeReply, now: float) -> None:
-        peer.supports_quality_probes = echo.supports_quality_probes
-        peer.probe_stats.record_reply(echo.sequence, now)
+        if echo.sequence & DELAY_PROBE:
+            peer.repair_limiter.congestion.record_reply(echo.sequence, now)
+        elif (rtt_s := peer.probe_stats.record_reply(echo.sequence, now)) is not None:
+            peer.repair_limiter.congestion.record_rtt(rtt_s, now)
         peer.mtu_search.record_success(echo.probe_size)
+        if echo.observed_address is not None:
+            self.idle_links.record_observed_address(peer, echo.observed_address, now)
 
     def _start_hole_punching(self, requester: Peer, key: Key, receive_state: SessionReceiveState) -> None:
         """Start NAT hole punching between two peers: send each peer the other peer's address."""
@@ -473,17 +486,18 @@ class SleeveCore:
     def _send_probe(self, peer: Peer, now: float) -> None:
         """Send a liveness probe (echo request).
 
-        Every second probe is padded to the full datagram size, to detect a path that drops large datagrams.
+        While the link sends large datagrams, every second probe is padded, to detect a path that drops them.
         """
         assert peer.current_session is not None, "only established peers are probed"
-        peer.last_probe_sequence = peer.last_probe_sequence + 1 & _LARGEST_NUMBER
-        size = peer.mtu_search.datagram_size if peer.last_probe_sequence % 2 == 0 else 0
+        peer.last_probe_sequence = (peer.last_probe_sequence + 1) % DELAY_PROBE
+        peer.mtu_search.record_traffic(peer.sent_bytes, now)
         was_lost = peer.probe_stats.consecutive_losses
         peer.probe_stats.record_sent(peer.last_probe_sequence, now)
         peer.last_probe_at = now
-        if peer.probe_stats.consecutive_losses > was_lost and peer.last_probe_sequence % 2 == 1:
-            # the lost probe is the previous one, which had full size
+        if peer.probe_stats.consecutive_losses > was_lost and peer.is_last_probe_padded:
             peer.mtu_search.record_loss(now)
+        peer.is_last_probe_padded = not peer.is_last_probe_padded and peer.mtu_search.needs_verification(now)
+        size = peer.mtu_search.datagram_size if peer.is_last_probe_padded else 0
         self._send_control(
             peer, Probe(size, peer.last_probe_sequence, peer.current_session.session.batches_sent), size=size
         )

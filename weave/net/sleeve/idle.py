@@ -5,7 +5,8 @@
     waking -> active   a handshake succeeds, directly or through a relay; the queued frames are sent
     idle   -> active   the peer initiates a handshake
 
-An idle link sends nothing, so its NAT mappings expire, and a failure of its path is not detected.
+An idle link is not probed, so a failure of its path is not detected. Between clusters, it sends nothing, and its NAT
+mappings expire. Within a cluster, it sends NAT keepalives, so that it also wakes directly after the relay has failed.
 
 Invariant: a link is idle only while both peers have a probed, direct path to the same rendezvous relay. The idle
 request and its confirmation prove that path, because they travel through the relay. So either peer can always wake the
@@ -17,7 +18,15 @@ from collections.abc import Callable, Mapping
 
 from weave.net.sleeve import limits
 from weave.net.sleeve.peer import Peer, SessionReceiveState
-from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_name_of, relay_pseudo_address
+from weave.net.sleeve.protocol.wire import (
+    NAT_KEEPALIVE_DATAGRAM,
+    Address,
+    Key,
+    Probe,
+    encode_control,
+    relay_name_of,
+    relay_pseudo_address,
+)
 from weave.net.sleeve.relaying import SleeveRelayRouter
 
 QUEUE_FULL = "frames dropped: the queue of a waking link is full"
@@ -81,6 +90,12 @@ class IdleLinkManager:
             and not self._relay_router.is_in_use_as_relay(peer)
         )
 
+    def send_nat_keepalive_if_due(self, peer: Peer, now: float) -> None:
+        """Refresh the NAT mappings of an idle link. The peer does not answer."""
+        if peer.address is not None and peer.next_probe_at(now) <= now:
+            peer.last_probe_at = now
+            self._send_datagram(peer, NAT_KEEPALIVE_DATAGRAM, peer.address)
+
     # -- waking ---------------------------------------------------------------------------------------------------
 
     def wake(self, peer: Peer, now: float) -> None:
@@ -98,6 +113,15 @@ class IdleLinkManager:
         for peer in self._peers.values():
             if peer.idle_rendezvous_relay not in relays:
                 self.wake(peer, now)
+
+    def record_observed_address(self, observer: Peer, address: Address, now: float) -> None:
+        """Record this host's address as a peer sees it. After a new public IP, idle links must traverse NAT again."""
+        has_changed = observer.observed_local_address not in (None, address)
+        observer.observed_local_address = address
+        if has_changed and observer.config.rendezvous:
+            for peer in self._peers.values():
+                if peer.needs_nat_keepalives:
+                    self.wake(peer, now)
 
     def wake_and_enqueue(self, peer: Peer, batch: memoryview | bytes, now: float) -> bool:
         """Wake an idle link, and queue a frame batch until the handshake ends; return False if the link is down."""

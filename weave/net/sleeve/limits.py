@@ -126,6 +126,8 @@ SIZE_REPEAT_S = 0.5
 """Delay before sizes are probed a second time, in case the first probes were lost by chance."""
 SIZE_RETRY_S = 60.0
 """Interval at which larger sizes are probed again."""
+SIZE_RETRY_UNUSED_S = 600.0
+"""The same interval for a link that sends no large datagrams. Padded probes would be most of its traffic."""
 SIZE_PROBES_LOST = 3
 MAX_FRAGMENTS = 160
 """The maximum number of fragments per frame batch: 64 KiB in datagrams of the smallest size."""
@@ -157,10 +159,34 @@ HOLD_S = 0.004
 """The reorder buffer's timeout, in addition to 1.5 RTT: long enough for one retransmission."""
 HOLD_MAX_S = 0.1
 HOLD_BYTES = 2 << 20
+RELEASE_SPEEDUP = 1.5
+"""Held frame batches leave this much faster than they arrived, so that the buffer drains under constant traffic."""
+RELEASE_QUANTUM_S = 0.002
+"""Held frame batches that are due within this time leave together. The loop's timer has a resolution of 1 ms."""
 RESEND_SMALL = 2048
 """Single-datagram frame batches kept for retransmission: 3 MiB."""
 RESEND_RING = 128
 """Larger frame batches kept for retransmission: 8 MiB, or 60 ms at 1 Gb/s."""
+
+# --- repair limits ----------------------------------------------------------------------------------------------
+REPAIR_SHARE = 0.02
+"""The share of a peer's datagrams that may be requested again. Random loss is rarely higher; a policer's loss is."""
+REPAIRS_PER_S = 2.0
+"""Additional repairs for sparse traffic, such as a shell or DNS, which cannot congest a path."""
+REPAIR_BURST = 8.0
+"""The number of datagrams that may be requested in a row."""
+DELAY_PROBE_INTERVAL_S = 0.02
+"""The minimum interval between two delay probes. One queue overflow usually drops several datagrams."""
+QUEUE_DELAY_SHARE = 0.25
+"""A loss counts as congestion if the RTT exceeds the path's minimum by this share, within the next two limits."""
+QUEUE_DELAY_MIN_S = 0.004
+"""A busy host adds this much delay without any queue in the network."""
+QUEUE_DELAY_MAX_S = 0.015
+"""On a long path, a full queue may be short relative to the RTT."""
+LOW_DELAYS_TO_RESUME = 3
+"""The number of delay probes in a row without a queue after which repairs resume. The queue drains after a loss."""
+MIN_RTT_WINDOW_S = 600.0
+"""The minimum RTT covers one to two windows of this length, so that it follows a route change."""
 
 # --- control socket ---------------------------------------------------------------------------------------------
 ORPHAN_S = 1800.0

@@ -20,53 +20,10 @@ from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
 from weave.net.sleeve.protocol.handshake import PendingInitiation
 from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.recovery import LossRecovery
+from weave.net.sleeve.protocol.reorder_buffer import ReorderBuffer
+from weave.net.sleeve.protocol.repair_limiter import RepairLimiter
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, relay_id_of, relay_name_of
-
-
-class ReorderBuffer:
-    """Buffers out-of-order frame batches until the missing batch is retransmitted or times out.
-
-    Without this buffer, the containers' TCP connections would treat the late frames as lost and halve their rate.
-    """
-
-    __slots__ = ("_queued_bytes", "flush_deadline", "gaps_skipped_up_to_counter", "waiting_batches")
-
-    def __init__(self) -> None:
-        self.flush_deadline = float("inf")
-        """The deadline at which all buffered frame batches are delivered, even with gaps."""
-        self.gaps_skipped_up_to_counter = -1
-        """Missing frame batches up to this counter are no longer waited for."""
-        self.waiting_batches: dict[int, bytes] = {}
-        """The waiting frame batches, by counter."""
-        self._queued_bytes = 0
-
-    def add(self, counter: int, plaintext: bytes, now: float, rtt_s: float) -> None:
-        """Buffer an out-of-order frame batch."""
-        if not self.waiting_batches:
-            self.flush_deadline = now + min(limits.HOLD_MAX_S, limits.HOLD_S + 1.5 * rtt_s)
-        self.waiting_batches[counter] = plaintext
-        self._queued_bytes += len(plaintext)
-        if self._queued_bytes > limits.HOLD_BYTES:
-            self.flush_deadline = now
-
-    def pop_deliverable_batches(self, oldest_missing: int | None, now: float) -> list[bytes]:
-        """Return the frame batches that can now be delivered in sequence order."""
-        is_over = now >= self.flush_deadline
-        ready = [
-            counter
-            for counter in sorted(self.waiting_batches)
-            if is_over or oldest_missing is None or counter < oldest_missing
-        ]
-        if is_over and ready:
-            self.gaps_skipped_up_to_counter = ready[-1]
-        released = [self.waiting_batches.pop(counter) for counter in ready]
-        self._queued_bytes -= sum(map(len, released))
-        if not self.waiting_batches:
-            self.flush_deadline = float("inf")
-        elif released:
-            self.flush_deadline = max(self.flush_deadline, now + limits.HOLD_S)
-        return released
 
 
 class SessionReceiveState:
@@ -80,7 +37,7 @@ class SessionReceiveState:
         self.last_source: Address | None = None
         """The source address of the session's newest datagram."""
         self.reassembly = BatchReassembler(session.replay_window)
-        self.recovery = LossRecovery(session.replay_window, self.reassembly)
+        self.recovery = LossRecovery(session.replay_window, self.reassembly, peer.repair_limiter)
         self.reorder_buffer = ReorderBuffer()
 
 
@@ -98,6 +55,7 @@ class Peer:
         "current_session",
         "handshake_attempts",
         "idle_rendezvous_relay",
+        "is_last_probe_padded",
         "is_waking_from_idle",
         "last_frame_at",
         "last_probe_at",
@@ -106,6 +64,7 @@ class Peer:
         "mtu_search",
         "next_handshake_at",
         "next_quality_probe_at",
+        "observed_local_address",
         "path_selector",
         "pending_initiations",
         "pending_sessions",
@@ -113,8 +72,10 @@ class Peer:
         "probe_stats",
         "received_bytes",
         "relay_id",
+        "repair_limiter",
         "retry_direct_path_at",
         "sent_bytes",
+        "supports_ecn",
         "supports_quality_probes",
         "timer_fires_at",
         "unanswered_since",
@@ -145,15 +106,22 @@ class Peer:
         self.unanswered_since: float | None = None
         """The send time of the first frame since the last datagram from the peer."""
         self.last_probe_at = NEVER
+        """When the last liveness probe or NAT keepalive was sent."""
         self.last_probe_sequence = 0
+        self.is_last_probe_padded = False
+        self.observed_local_address: Address | None = None
+        """This host's address as the peer last saw it."""
         self.timer_fires_at = FAR
         """When the core handles this peer's timers next."""
         self.probe_stats = ProbeStats()
+        self.repair_limiter = RepairLimiter()
         self._max_udp_payload_bytes = max_payload
         self.mtu_search = PathMtuSearch(max_payload)
         self.path_selector = DirectOrRelaySelector()
         self.supports_quality_probes = False
         """Whether the peer answers trials; an earlier version would mistake them for ordinary probes."""
+        self.supports_ecn = False
+        """Whether the peer applies ECN marks. Datagrams to other peers are Not-ECT (RFC 6040, compatibility mode)."""
         self.next_quality_probe_at = FAR
         """When to compare the direct and the relayed path next."""
         self.idle_rendezvous_relay = ""
@@ -172,6 +140,11 @@ class Peer:
     def is_idle(self) -> bool:
         """Return whether the link needs no session and no probes until the next frame."""
         return bool(self.idle_rendezvous_relay)
+
+    @property
+    def needs_nat_keepalives(self) -> bool:
+        """Return whether the link is idle, and keeps the NAT mappings of its direct path."""
+        return self.is_idle and not self.config.other_cluster and self.relay_name is None
 
     @property
     def is_queueing_until_handshake(self) -> bool:
@@ -277,6 +250,7 @@ class Peer:
             return False
         before = self.relay_name
         self.address = address
+        self.repair_limiter.reset_path()
         if before != self.relay_name:
             # the relay header takes some room in each datagram
             self.mtu_search = PathMtuSearch(
@@ -299,7 +273,9 @@ class Peer:
         return now - self.last_frame_at < limits.BUSY_FOR_S
 
     def next_probe_at(self, now: float) -> float:
-        """Return the time to send the next probe."""
+        """Return the time to send the next probe or NAT keepalive."""
+        if self.needs_nat_keepalives:
+            return self.last_probe_at + limits.PROBE_IDLE_S
         if not self.is_established:
             return FAR
         suspect_at = FAR if self.unanswered_since is None else self.unanswered_since + limits.UNANSWERED_AFTER_S
@@ -312,7 +288,7 @@ class Peer:
     def next_timer_at(self, now: float) -> float:
         """Return the time at which this peer's next timer is due."""
         if self.is_idle:
-            return min((receive_state.session.expires_at for receive_state in self.receive_states()), default=FAR)
+            return min([self.next_probe_at(now), *(state.session.expires_at for state in self.receive_states())])
         due = min(self.next_probe_at(now), self.mtu_search.next_probe_at() if self.is_established else FAR)
         if self.is_established:
             due = min(due, self.next_quality_probe_at)

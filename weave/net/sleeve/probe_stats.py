@@ -37,16 +37,17 @@ class ProbeStats:
                 self.consecutive_losses += 1
         self.pending_probe_sent_at[number] = now
 
-    def record_reply(self, number: int, now: float) -> None:
-        """Record an echo reply, unless the probe has timed out."""
+    def record_reply(self, number: int, now: float) -> float | None:
+        """Record an echo reply, and return its RTT; return None if the probe has timed out."""
         at = self.pending_probe_sent_at.pop(number, None)
         if at is None:
-            return
+            return None
         self.reset_after_outage()
         self._add_loss_sample(0.0)
         self._loss_ratio_at_last_reply = self.loss_ratio
         sample = self.latest_rtt_s = max(now - at, 1e-6)
         self.rtt_s = sample if self.rtt_s is None else self.rtt_s + limits.RTT_WEIGHT * (sample - self.rtt_s)
+        return sample
 
     def reset_after_outage(self) -> None:
         """Reset the loss tracking, because the path is responding again."""
@@ -67,13 +68,17 @@ class PathMtuSearch:
 
     On a relayed path, each size is reduced by the length of the relay header. Datagrams then have the same size on the
     wire on the direct and the relayed path, so the same receive buffers fit both.
+
+    The current size is verified only while the link sends enough to fill a datagram.
     """
 
     __slots__ = (
         "_all_probe_sizes",
+        "_in_use_until",
         "_initial_datagram_size",
         "_next_probe_at",
         "_pending_probe_sizes",
+        "_sent_bytes",
         "consecutive_losses",
         "datagram_size",
         "max_datagram_size",
@@ -88,21 +93,34 @@ class PathMtuSearch:
         self.consecutive_losses = 0
         self._pending_probe_sizes: list[int] = []
         self._next_probe_at = 0.0
+        self._sent_bytes = 0
+        self._in_use_until = 0.0
+
+    def record_traffic(self, sent_bytes: int, now: float) -> None:
+        """Record the total bytes of frames sent to the peer. Call this before each liveness probe."""
+        if sent_bytes - self._sent_bytes >= self._all_probe_sizes[0]:
+            self._in_use_until = now + limits.BUSY_FOR_S
+        self._sent_bytes = sent_bytes
+
+    def needs_verification(self, now: float) -> bool:
+        """Return whether the link may have sent large datagrams recently, or has lost a full-size probe."""
+        return now < self._in_use_until or self.consecutive_losses > 0
 
     def sizes_to_probe(self, now: float) -> list[int]:
-        """Return the datagram sizes to probe now. Each size is probed twice, then retried after `SIZE_RETRY_S`."""
+        """Return the datagram sizes to probe now. Each size is probed twice, and again in the next search."""
         if now < self._next_probe_at:
             return []
+        retry_s = limits.SIZE_RETRY_S if self.needs_verification(now) else limits.SIZE_RETRY_UNUSED_S
         if not self._pending_probe_sizes:
             larger = [size for size in self._all_probe_sizes if self.datagram_size < size <= self.max_datagram_size]
             self._pending_probe_sizes = larger * 2
             if not larger:
-                self._next_probe_at = now + limits.SIZE_RETRY_S
+                self._next_probe_at = now + retry_s
                 return []
         half = len(self._pending_probe_sizes) // 2 or 1
         tried = self._pending_probe_sizes[:half]
         self._pending_probe_sizes = self._pending_probe_sizes[half:]
-        self._next_probe_at = now + (limits.SIZE_REPEAT_S if self._pending_probe_sizes else limits.SIZE_RETRY_S)
+        self._next_probe_at = now + (limits.SIZE_REPEAT_S if self._pending_probe_sizes else retry_s)
         return tried
 
     def next_probe_at(self) -> float:

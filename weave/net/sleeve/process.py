@@ -135,7 +135,7 @@ class SleeveProcess:
                 receiver.flush_partial_batches(now)
 
     def _release_reordered_batches(self, core: SleeveCore, now: float) -> None:
-        """Deliver the frame batches whose reorder timeout has expired."""
+        """Deliver the frame batches that are due in the reorder buffers."""
         receiver = next(iter(self._receivers.values()))
         for receive_state in core.sessions_with_missing_data.values():
             if receive_state.reorder_buffer.waiting_batches:
@@ -276,12 +276,10 @@ class SleeveProcess:
         total = self._core.drop_counts + self._sender.counters
         for receiver in self._receivers.values():
             total += receiver.counters
-        total["units asked for again"] = sum(
-            receive_state.recovery.nacked_batch_count for receive_state in self._core.receive_states.values()
-        )
-        total["units lost"] = sum(
-            receive_state.recovery.lost_batch_count for receive_state in self._core.receive_states.values()
-        )
+        recoveries = [receive_state.recovery for receive_state in self._core.receive_states.values()]
+        total["units asked for again"] = sum(recovery.nacked_batch_count for recovery in recoveries)
+        total["units lost"] = sum(recovery.lost_batch_count for recovery in recoveries)
+        total["repairs declined"] = sum(recovery.declined_batch_count for recovery in recoveries)
         return dict(total)
 
     def _udp_descriptors(self) -> list[int]:

@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.controllers.links.test_wan import topology
 from weave.addresses import ip_address, mac_bytes, parse_ip_interface
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import parse_settings
@@ -53,6 +54,10 @@ class FakeMesh:
         self.core = self
         self.views: list[PeerView] = []
         self.advertised: tuple[str, ...] = ()
+        self.wan_neighbours: frozenset[PeerName] = frozenset()
+
+    def set_wan_neighbours(self, peers: frozenset[PeerName]) -> None:
+        self.wan_neighbours = peers
 
     def peers(self) -> list[PeerView]:
         return self.views
@@ -321,6 +326,19 @@ async def test_a_relay_request_opens_a_standby_session(autojump_clock: MockClock
         await host.set_peers(h2())
         assert [(peer.name, peer.standby) for peer in host.sleeve.peers] == [(H2, True)]
         assert host.datapath.needs_sleeve
+
+
+async def test_a_link_between_sites_is_on_demand_and_is_no_standby_relay(autojump_clock: MockClock) -> None:
+    vps, home, office = (f"02:00:00:00:01:0{number}" for number in (1, 2, 3))
+    connections = ((home, vps, "198.51.100.101"), (office, vps, "198.51.100.102"))
+    views = topology(office, connections, {vps: "192.0.2.9", home: "192.168.1.2", office: "192.168.1.2"})
+    async with Host().running() as host:
+        requested = []
+        host.mesh.send = lambda peer, _kind, _payload: requested.append(peer)
+        await host.set_peers(*(replace(view, features={"sleeve": True, "vxlan": view.name == vps}) for view in views))
+        assert (host.mesh.wan_neighbours, requested) == ({vps}, [vps])
+        roles = [(peer.name, peer.on_demand, peer.rendezvous) for peer in host.sleeve.peers]
+        assert roles == [(vps, False, True), (home, True, False)]
 
 
 async def test_an_active_relay_keeps_its_session_while_its_router_is_down(autojump_clock: MockClock) -> None:

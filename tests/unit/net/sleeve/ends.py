@@ -20,6 +20,7 @@ from weave.net.sleeve.effects import RetransmitBatches, SendDatagram, SendQueued
 from weave.net.sleeve.io import fast_path
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, UDP_SEGMENT
 from weave.net.sleeve.io.fast_path import FastPath
+from weave.net.sleeve.io.pktinfo import CONTROL_BYTES
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
@@ -106,6 +107,8 @@ class End:
         else:
             self.fast_path.forward_queued_frames(now)
         self.core.tick(now)
+        for receive_state in self.core.sessions_with_missing_data.values():
+            self.receiver.deliver_in_order_batches(receive_state, now)
         if self.receiver.partial_batch_deadline <= now:
             self.receiver.flush_partial_batches(now)
         effects, self.core.pending_effects = self.core.pending_effects, []
@@ -135,7 +138,7 @@ class End:
         found = []
         while True:
             try:
-                datagram, controls, _, _ = self.sock.recvmsg(FRAME_MOST, 64)
+                datagram, controls, _, _ = self.sock.recvmsg(FRAME_MOST, CONTROL_BYTES)
             except BlockingIOError:
                 break
             size = next(

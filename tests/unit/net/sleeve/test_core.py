@@ -225,6 +225,17 @@ def test_idle_path_costs_one_probe_in_twenty_seconds() -> None:
     assert len(net.seen) - before <= 2 * 2 * (100 / limits.PROBE_IDLE_S) + 16
 
 
+def test_a_link_without_large_frames_sends_no_padded_probes() -> None:
+    net = Net("ab")
+    net.drop = lambda _, __, datagram: len(datagram) > 1464  # PPPoE: the search for a larger size never succeeds
+    net.run(30.0)
+    net.seen.clear()
+    for _ in range(10):
+        net.unit("a", "b", bytes(100))
+        net.run(30.0)
+    assert max(len(datagram) for _, _, datagram in net.seen) < 200
+
+
 def test_peers_behind_nat_are_introduced_by_a_third() -> None:
     net = Net("abc")
     reached: set[tuple[object, object]] = set()
@@ -272,7 +283,7 @@ def test_a_size_that_stops_getting_through_is_left() -> None:
     assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1472
     net.drop = lambda _, __, datagram: len(datagram) > 1300
     for _ in range(40):
-        net.unit("a", "b", b"x")
+        net.unit("a", "b", bytes(1400))
         net.unit("b", "a", b"x")
         net.run(0.5)
     assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1232
@@ -283,7 +294,7 @@ def test_a_size_that_stops_getting_through_is_left() -> None:
 def test_lost_fragments_are_retransmitted(seed: int) -> None:
     net = Net("ab", seed)
     net.run(1.0)
-    net.drop = lambda *_: net.rng.random() < 0.05
+    net.drop = lambda *_: net.rng.random() < 0.01
     sent = []
     for number in range(200):
         sent.append(b"%d." % number * (1 if number % 3 else 8000))
@@ -292,7 +303,7 @@ def test_lost_fragments_are_retransmitted(seed: int) -> None:
     net.drop = lambda *_: False
     net.run(1.0)
     missing = set(sent) - set(net.hosts["b"].received)
-    assert len(missing) <= 4
+    assert len(missing) <= 1
     assert len(net.hosts["b"].received) == len(set(net.hosts["b"].received))
 
 

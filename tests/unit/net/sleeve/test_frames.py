@@ -139,6 +139,7 @@ def test_what_is_lost_is_asked_for_and_comes_in_order(pair: tuple[End, End], clo
     payload = os.urandom(60_000)
     datagrams = sealed(a, b, payload, clock.now)
     lose(b)
+    b.core.peers["a"].probe_stats.rtt_s = 2 * limits.NACK_TAIL_S  # a first fragment waits for the following ones
     for number, datagram in enumerate(datagrams):
         if number not in lost:
             a.sockets.send(datagram, b.address)
@@ -148,6 +149,7 @@ def test_what_is_lost_is_asked_for_and_comes_in_order(pair: tuple[End, End], clo
         a.turn(clock.now)
     clock.run([a, b], lambda: len(b.frames) == 3)
     assert b.frames == [a.frame(b, each) for each in (payload, *rest)]
+    assert a.sender.counters["units sent again"] == 1
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""On-demand links: `a` and `b` are in different clusters, and `r` and `s` are rendezvous relays."""
+"""On-demand links: `a` and `b` are at different sites, and `r` and `s` are rendezvous relays."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -15,7 +15,7 @@ from weave.net.sleeve.control.messages import MessageReader, PeerListChunk, Slee
 from weave.net.sleeve.idle import QUEUE_FULL, WAKE_FAILED
 from weave.net.sleeve.peer import Peer
 from weave.net.sleeve.protocol.cluster_scope import is_cluster_local_batch
-from weave.net.sleeve.protocol.wire import RECORD_LENGTH, Address
+from weave.net.sleeve.protocol.wire import NAT_KEEPALIVE_DATAGRAM, RECORD_LENGTH, Address
 
 A, B, R = place("a"), place("b"), place("r")
 SETTLE_S = limits.IDLE_AFTER_S + 2 * limits.PROBE_IDLE_S
@@ -25,10 +25,15 @@ SOLICITATION = bytes(12) + b"\x86\xdd" + bytes(6) + b"\x3a" + bytes(33) + b"\x85
 BOTH_DIRECTIONS = pytest.mark.parametrize(("source", "target"), ["ab", "ba"])
 
 
-def configure(net: Net, name: str, *, relays: str = "rs", on_demand: str = "ab") -> None:
+def configure(net: Net, name: str, *, relays: str = "rs", on_demand: str = "ab", other_cluster: bool = True) -> None:
     net.hosts[name].core.set_peers(
         [
-            replace(net.config(other), on_demand=name in on_demand and other in on_demand, rendezvous=other in relays)
+            replace(
+                net.config(other),
+                on_demand=name in on_demand and other in on_demand,
+                rendezvous=other in relays,
+                other_cluster=other_cluster,
+            )
             for other in net.hosts
             if other != name
         ],
@@ -124,6 +129,44 @@ def test_expired_nat_mappings_are_bypassed_and_then_opened_again(source: str, ta
     assert net.hosts[target].received == [b"first"]
     net.run(10)
     assert link(net).is_directly_reachable
+
+
+def idle_in_one_cluster() -> tuple[Net, set[Address]]:
+    """Return an idle link between two NATs that forget mappings after 30 s, and the set of hosts that are off."""
+    net, sent_at, off = Net("abr"), dict[tuple[Address, Address], float](), set[Address]()
+
+    def is_dropped(sender: Address, to: Address, _datagram: bytes) -> bool:
+        sent_at[sender, to] = net.now
+        return not off.isdisjoint((sender, to)) or (to != R and net.now - sent_at.get((to, sender), 0.0) > 30)
+
+    net.drop = is_dropped
+    for name in "abr":
+        configure(net, name, other_cluster=False)
+    net.run(600)
+    assert are_idle(net) == [True, True]
+    return net, off
+
+
+def test_an_idle_link_in_one_cluster_sends_only_nat_keepalives() -> None:
+    net, _ = idle_in_one_cluster()
+    net.seen.clear()
+    net.run(10 * limits.PROBE_IDLE_S)
+    assert [datagram for source, to, datagram in net.seen if R not in (source, to)] == [NAT_KEEPALIVE_DATAGRAM] * 20
+    assert not net.hosts["a"].core.drop_counts
+
+
+@BOTH_DIRECTIONS
+@pytest.mark.parametrize("has_new_public_ip", [False, True])
+def test_an_idle_link_in_one_cluster_wakes_without_its_relay(source: str, target: str, has_new_public_ip: bool) -> None:
+    net, off = idle_in_one_cluster()
+    if has_new_public_ip:
+        net.hosts["b"].address = ("198.51.100.9", 6783)
+        net.run(600)
+        assert are_idle(net) == [True, True]
+    off.add(R)
+    net.unit(source, target, b"first")
+    net.run(PROMPT_S)
+    assert net.hosts[target].received == [b"first"]
 
 
 def test_a_relayed_link_becomes_idle_too() -> None:
@@ -280,7 +323,10 @@ def ends(request: pytest.FixtureRequest) -> Iterator[list[End]]:
 
 
 @pytest.mark.slow
-def test_frames_from_the_bridge_wake_the_link_but_multicast_queries_do_not(ends: list[End]) -> None:
+@pytest.mark.parametrize("other_cluster", [False, True])
+def test_frames_from_the_bridge_wake_the_link_but_multicast_queries_do_not(
+    ends: list[End], other_cluster: bool
+) -> None:
     (a, b, r), clock = ends, Clock()
     for end in ends:
         end.meet([other for other in ends if other is not end], clock.now)
@@ -288,7 +334,7 @@ def test_frames_from_the_bridge_wake_the_link_but_multicast_queries_do_not(ends:
             [
                 replace(
                     peer.config,
-                    other_cluster=end is not r and name != "r",
+                    other_cluster=other_cluster and end is not r and name != "r",
                     rendezvous=name == "r",
                     on_demand=end is not r and name != "r",
                 )

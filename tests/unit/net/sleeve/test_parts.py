@@ -25,12 +25,13 @@ from weave.net.sleeve.control.messages import (
 )
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
-from weave.net.sleeve.peer import ReorderBuffer
 from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
 from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, HandshakeVerdict, TokenBucket, decrypt_cookie
 from weave.net.sleeve.protocol.keys import compute_auth_tag, derive_auth_tag_key, sleeve_psk
 from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.recovery import LossRecovery
+from weave.net.sleeve.protocol.reorder_buffer import ReorderBuffer
+from weave.net.sleeve.protocol.repair_limiter import RepairLimiter
 from weave.net.sleeve.protocol.replay import ReplayWindow
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
@@ -120,10 +121,15 @@ def test_a_unit_longer_than_any_is_thrown_away() -> None:
 # -- recovery ------------------------------------------------------------------------------------------------------
 
 
-def recovery() -> tuple[LossRecovery, BatchReassembler, ReplayWindow]:
+class UnlimitedRepairs(RepairLimiter):
+    def admit(self, datagram_count: int, now: float) -> bool:
+        return True
+
+
+def recovery(limiter: RepairLimiter | None = None) -> tuple[LossRecovery, BatchReassembler, ReplayWindow]:
     window = ReplayWindow()
     reassembly = BatchReassembler(window)
-    return LossRecovery(window, reassembly), reassembly, window
+    return LossRecovery(window, reassembly, limiter or UnlimitedRepairs()), reassembly, window
 
 
 def arrive(it: LossRecovery, window: ReplayWindow, counter: int, now: float) -> None:
@@ -164,6 +170,31 @@ def test_of_an_incomplete_unit_only_what_lacks_is_asked_for() -> None:
     assert it.due_nacks(1.0 + limits.NACK_TAIL_S, 0.0) == [MissingBatch(1, 0b1010)]
 
 
+def test_the_fragments_of_a_batch_on_a_slow_link_are_not_requested() -> None:
+    it, reassembly, _ = recovery()
+    for index in range(10):
+        now = 0.8 * limits.NACK_TAIL_S * index
+        assert it.due_nacks(now, 0.0) == []
+        reassembly.add(0, 20, index, b"a", now)
+
+
+@pytest.mark.parametrize("is_only_late", [False, True])
+def test_a_declined_batch_blocks_no_later_batch_and_may_still_complete(is_only_late: bool) -> None:
+    limiter = RepairLimiter()
+    assert limiter.admit(limits.MAX_FRAGMENTS, 1.0)
+    it, reassembly, window = recovery(limiter)
+    reassembly.add(1, 2, 0, b"a", 1.0)
+    arrive(it, window, 2, 1.0)
+    assert it.due_nacks(1.1, 0.01) == []
+    assert (it.first_missing_counter_after(-1), it.declined_batch_count) == (None, 2)
+    assert it.next_nack_due_at() == 1.0 + limits.NACK_TIMEOUT_S
+    if is_only_late:
+        assert reassembly.add(1, 2, 1, b"b", 1.2) == b"ab"
+    assert it.due_nacks(1.0 + limits.NACK_TIMEOUT_S, 0.01) == []
+    assert it.has_no_missing_batches
+    assert it.lost_batch_count == (1 if is_only_late else 2)
+
+
 def test_a_long_hole_is_an_outage_and_not_asked_for_as_a_whole() -> None:
     it, _, window = recovery()
     arrive(it, window, 0, 1.0)
@@ -200,6 +231,29 @@ def test_units_are_delivered_in_order() -> None:
     reorder_buffer.add(1, b"1", 0.002, 0.0)
     assert reorder_buffer.pop_deliverable_batches(None, 0.002) == [b"1", b"2", b"3"]
     assert not reorder_buffer.waiting_batches
+
+
+def test_held_batches_leave_at_a_multiple_of_their_pace() -> None:
+    reorder_buffer = ReorderBuffer()
+    for counter in range(1, 31):
+        reorder_buffer.add(counter, bytes([counter]), counter / 1000, 0.03)
+    reorder_buffer.add(0, b"\0", 0.031, 0.03)
+    now, bursts = 0.031, []
+    while reorder_buffer.waiting_batches:
+        bursts.append(reorder_buffer.pop_deliverable_batches(None, now))
+        finished_at, now = now, reorder_buffer.next_release_at
+    assert [batch[0] for burst in bursts for batch in burst] == list(range(31))
+    assert max(map(len, bursts)) <= 5
+    assert finished_at - 0.031 == pytest.approx(0.029 / limits.RELEASE_SPEEDUP, abs=limits.RELEASE_QUANTUM_S)
+
+
+def test_a_second_gap_gets_a_whole_round_trip_too() -> None:
+    reorder_buffer = ReorderBuffer()
+    reorder_buffer.add(1, b"1", 0.0, 0.03)
+    reorder_buffer.add(3, b"3", 0.028, 0.03)
+    reorder_buffer.add(0, b"0", 0.03, 0.03)
+    assert reorder_buffer.pop_deliverable_batches(2, 0.03) == [b"0", b"1"]
+    assert reorder_buffer.next_release_at > 0.028 + 0.03
 
 
 def test_no_unit_waits_for_ever_nor_do_too_many() -> None:

@@ -136,7 +136,7 @@ def test_what_is_asked_for_is_sent_again_at_once(trio: Trio, clock: Clock, size:
     trio.c.core.send_nacks(clock.now)
     for end in (trio.c, trio.b, trio.a):
         end.turn(clock.now)
-    assert trio.b.waiting() == sent
+    assert [datagram for datagram in trio.b.waiting() if datagram[RELAY_BYTES] == DatagramType.DATA] == sent
 
 
 # -- who sends -----------------------------------------------------------------------------------------------------

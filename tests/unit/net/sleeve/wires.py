@@ -68,6 +68,7 @@ class Host:
             session.fragment_header(counter, total, index) + sealed[index * room : (index + 1) * room]
             for index in range(total)
         ]
+        there.sent_bytes += len(plain)
         self.kept[session.remote_index, counter] = datagrams
         if there.record_frames_sent(now):
             self.core.schedule_timer(there, now)
@@ -106,6 +107,7 @@ class Host:
                 inbox.recovery.record_auth_failure(counter, now)
             return
         self.received.append(plain)
+        inbox.peer.received_bytes += len(plain)
         self.core.on_batch_authenticated(inbox, counter, before, source, now)
 
 

@@ -35,11 +35,13 @@ PAIR_BYTES = 8 * PAIR_WORDS
 class SocketAddress:
     """A socket address in memory that the kernel can read."""
 
-    __slots__ = ("length", "pktinfo", "pointer", "raw")
+    __slots__ = ("control", "length", "pktinfo", "pointer", "raw")
 
-    def __init__(self, raw: bytes, pktinfo: bytes = b"") -> None:
+    def __init__(self, raw: bytes, pktinfo: bytes = b"", tos: bytes = b"") -> None:
         self.pktinfo = pktinfo
         """The control message with the source IP of datagrams to this address; empty if routing chooses the source."""
+        self.control = pktinfo + tos
+        """The control messages of each send: `pktinfo`, and the control message with the ECN field."""
         self.raw = ctypes.create_string_buffer(raw, len(raw))
         self.pointer = ctypes.addressof(self.raw)
         self.length = len(raw)
@@ -65,9 +67,9 @@ class GsoSender:
         message = self._msghdr
         message.name = socket_address.pointer
         message.namelen = socket_address.length
-        offset = len(socket_address.pktinfo)
+        offset = len(socket_address.control)
         if offset:
-            self._cmsg_buffer[:offset] = socket_address.pktinfo
+            self._cmsg_buffer[:offset] = socket_address.control
         _SEGMENT.pack_into(self._cmsg_buffer, offset, 18, SOL_UDP, UDP_SEGMENT, size)
         if count <= limits.MAX_SEGMENTS and length <= limits.MAX_DATAGRAM:
             return self._send(descriptor, iovec_pointer, count, offset)
@@ -78,11 +80,11 @@ class GsoSender:
                 return error
         return 0
 
-    def _send(self, descriptor: int, iovec_pointer: int, count: int, pktinfo_bytes: int) -> int:
+    def _send(self, descriptor: int, iovec_pointer: int, count: int, control_bytes: int) -> int:
         message = self._msghdr
         message.iov = iovec_pointer
         message.iovlen = self._iovecs_per_fragment * count
-        message.controllen = pktinfo_bytes + _SEGMENT_BYTES if count > 1 else pktinfo_bytes
+        message.controllen = control_bytes + _SEGMENT_BYTES if count > 1 else control_bytes
         return ctypes.get_errno() if _sendmsg(descriptor, self._msghdr_pointer, MSG_DONTWAIT) < 0 else 0
 
 

@@ -34,7 +34,11 @@ enum { MAX_BATCH = 66000, MAX_FRAGMENTS = 160, MAX_SEGMENTS = 63, MAX_DATAGRAM =
 enum { PEER_SLOTS = 64, MACS = 1024, MAX_SOCKETS = 2, MAX_FRAME = 65600, NAME = 28, EVENTS = 8,
        UDP_GSO = 103, UDP_GRO_OPTION = 104 };
 /* The room for the control messages of a datagram, and for the pktinfo among them; see pktinfo.py. */
-enum { CONTROL = 64, PKTINFO = 40 };
+enum { CONTROL = 88, PKTINFO = 40 };
+/* Where the IP header is in a record: after the record length, the virtio header and Ethernet. */
+enum { ETHERNET_AT = RECORD + VIRTIO, IP_AT = ETHERNET_AT + 14 };
+/* The values of the ECN field. A mark is ECT_1, CE or 0; see protocol/ecn.py. */
+enum { NOT_ECT, ECT_1, ECT_0, CE };
 /* The largest batch with its headers; the smallest full datagram, with which a batch still has less than MAX_FRAGMENTS; and
  * how many datagrams are received before the other direction is served, about one burst of large batches. */
 enum { MAX_SEALED = MAX_BATCH + MAX_FRAGMENTS * HEADER, MIN_DATAGRAM = 512, BURST_DATAGRAMS = 512 };
@@ -72,6 +76,7 @@ struct peer_slot {
 	uint32_t serial;  /* changes with every session, so that entries of `macs` expire */
 	uint32_t remote, size;
 	bool is_reordering;  /* batches wait for a missing one, so newer ones must queue behind them */
+	bool supports_ecn;
 	int descriptor;
 	socklen_t name_length;
 	uint8_t name[NAME];
@@ -110,6 +115,7 @@ struct rx_state {
 	uint32_t held;            /* fragments of an incomplete batch, all of them full, at the start of `datagrams` */
 	double held_until;
 	uint32_t length, part;    /* the last read, after the held fragments: total and per-datagram length */
+	uint32_t mark, held_mark; /* the ECN mark of the last read, and of the held fragments */
 	uint32_t opened;          /* bytes of joined batches before it that were opened; then nothing is held */
 	uint32_t uncoalesced;     /* relayed fragments since the last GRO batch, without the last one of each batch */
 	uint8_t name[NAME];
@@ -122,8 +128,9 @@ struct deferred_event {
 	uint8_t *data;
 	uint32_t length;
 	uint32_t size;       /* DATAGRAMS: the length of each but the last */
-	int32_t descriptor;  /* the socket that it came from */
-	uint8_t name[NAME];  /* and its sender */
+	uint16_t descriptor; /* the socket that it came from */
+	uint16_t mark;       /* its ECN mark */
+	uint8_t name[NAME];  /* its sender */
 };
 
 struct path {
@@ -207,6 +214,77 @@ static struct peer_slot *slot_for_session(struct path *path, uint32_t number)
 	return NULL;
 }
 
+/* -- ECN ------------------------------------------------------------------------------------------------------ */
+
+static uint32_t read_be16(const uint8_t *at)
+{
+	return (uint32_t)at[0] << 8 | at[1];
+}
+
+static void write_be16(uint8_t *at, uint32_t value)
+{
+	at[0] = (uint8_t)(value >> 8);
+	at[1] = (uint8_t)value;
+}
+
+static uint32_t fold_checksum(uint32_t sum)
+{
+	sum = (sum & 0xFFFF) + (sum >> 16);
+	return (sum & 0xFFFF) + (sum >> 16);
+}
+
+/* Return the length of the record at the start of `left` bytes, with its length field; 0 if it is incomplete. */
+static uint32_t record_stride(const uint8_t *record, uint32_t left)
+{
+	uint32_t length;
+	if (left < RECORD)
+		return 0;
+	memcpy(&length, record, RECORD);
+	return le32toh(length) > left - RECORD ? 0 : RECORD + le32toh(length);
+}
+
+/* Return the position of the ECN field in the second byte of a record's IP header; -1 if the frame is not IP. */
+static int ecn_shift(const uint8_t *record, uint32_t stride)
+{
+	uint32_t type = stride < IP_AT + 20 ? 0 : read_be16(record + IP_AT - 2);
+	if (type == 0x0800)
+		return 0;
+	return type == 0x86DD ? 4 : -1;
+}
+
+/* Return the ECN field for the datagrams of a batch: that of its frames if they agree, and otherwise NOT_ECT. */
+static int outer_ecn(const uint8_t *batch, uint32_t length)
+{
+	int common = NOT_ECT;
+	for (uint32_t at = 0, stride; (stride = record_stride(batch + at, length - at)); at += stride) {
+		int shift = ecn_shift(batch + at, stride), ecn = shift < 0 ? NOT_ECT : batch[at + IP_AT + 1] >> shift & CE;
+		if (ecn == NOT_ECT || (at && ecn != common))
+			return NOT_ECT;
+		common = ecn;
+	}
+	return common;
+}
+
+/* Apply a mark to the frames of a batch. Return false at the first frame that must be dropped. */
+static bool apply_mark(uint8_t *batch, uint32_t length, uint32_t mark)
+{
+	for (uint32_t at = 0, stride; (stride = record_stride(batch + at, length - at)); at += stride) {
+		int shift = ecn_shift(batch + at, stride);
+		if (shift < 0)
+			continue;
+		uint8_t *ip = batch + at + IP_AT;
+		uint32_t previous_word = read_be16(ip), inner = ip[1] >> shift & CE;
+		if (inner == NOT_ECT && mark == CE)
+			return false;
+		if (inner == NOT_ECT || inner == CE || inner == mark)
+			continue;
+		ip[1] ^= (uint8_t)((inner ^ mark) << shift);
+		if (!shift)  /* the incremental update of the IPv4 checksum (RFC 1624) */
+			write_be16(ip + 10, ~fold_checksum((read_be16(ip + 10) ^ 0xFFFF) + (previous_word ^ 0xFFFF) + read_be16(ip)));
+	}
+	return true;
+}
+
 /* -- sending -------------------------------------------------------------------------------------------------- */
 
 static void write_header(uint8_t *header, uint32_t total, uint32_t index, uint32_t receiver, uint64_t counter)
@@ -218,31 +296,42 @@ static void write_header(uint8_t *header, uint32_t total, uint32_t index, uint32
 	memcpy(header + 8, &order, 8);
 }
 
+/* Write a control message, and return the room that it takes. */
+static uint32_t write_control(uint8_t *at, int level, int type, const void *value, size_t length)
+{
+	struct cmsghdr head = { .cmsg_len = CMSG_LEN(length), .cmsg_level = level, .cmsg_type = type };
+	memcpy(at, &head, sizeof head);
+	memcpy(at + CMSG_LEN(0), value, length);
+	return (uint32_t)CMSG_SPACE(length);
+}
+
 /* Send datagrams of `size` bytes, the last of which may be shorter, in as few calls as the kernel allows. */
-static bool send_burst(int descriptor, uint8_t *name, socklen_t name_length, const struct pktinfo *pktinfo,
+static bool send_burst(int descriptor, uint8_t *name, socklen_t name_length, const struct pktinfo *pktinfo, int ecn,
                        uint8_t *datagrams, uint32_t length, uint32_t size)
 {
 	_Alignas(struct cmsghdr) uint8_t control[CONTROL] = { 0 };
 	uint16_t value = (uint16_t)size;
-	struct cmsghdr segment = { .cmsg_len = CMSG_LEN(sizeof value), .cmsg_level = IPPROTO_UDP, .cmsg_type = UDP_GSO };
+	uint32_t without_gso = pktinfo->length;
 	memcpy(control, pktinfo->message, pktinfo->length);
-	memcpy(control + pktinfo->length, &segment, sizeof segment);
-	memcpy(control + pktinfo->length + CMSG_LEN(0), &value, sizeof value);
+	if (ecn && name_length == sizeof(struct sockaddr_in))
+		without_gso += write_control(control + without_gso, IPPROTO_IP, IP_TOS, &ecn, sizeof ecn);
+	else if (ecn)
+		without_gso += write_control(control + without_gso, IPPROTO_IPV6, IPV6_TCLASS, &ecn, sizeof ecn);
+	uint32_t with_gso = without_gso + write_control(control + without_gso, IPPROTO_UDP, UDP_GSO, &value, sizeof value);
 	uint32_t most = size * (MAX_DATAGRAM / size < MAX_SEGMENTS ? MAX_DATAGRAM / size : MAX_SEGMENTS);
 	if (length <= MAX_DATAGRAM && length <= size * MAX_SEGMENTS)
 		most = length;
 	for (uint32_t at = 0; at < length; at += most) {
 		struct iovec part = { datagrams + at, length - at < most ? length - at : most };
 		struct msghdr message = { .msg_name = name, .msg_namelen = name_length, .msg_iov = &part,
-			.msg_iovlen = 1, .msg_control = control,
-			.msg_controllen = pktinfo->length + (part.iov_len > size ? CMSG_SPACE(sizeof value) : 0) };
+			.msg_iovlen = 1, .msg_control = control, .msg_controllen = part.iov_len > size ? with_gso : without_gso };
 		if (sendmsg(descriptor, &message, MSG_DONTWAIT) < 0)
 			return false;
 	}
 	return true;
 }
 
-static bool send_small(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length)
+static bool send_small(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length, int ecn)
 {
 	struct sent_datagram *kept =
 		(struct sent_datagram *)(path->sent_datagrams + (size_t)path->next_small * path->small_bytes);
@@ -251,14 +340,15 @@ static bool send_small(struct path *path, struct peer_slot *slot, uint64_t count
 	kept->length = HEADER + length + TAG;
 	if (!seal(path, slot, counter, length, kept->datagram, slot->size))
 		return false;
-	if (slot->pktinfo.length)
-		return send_burst(slot->descriptor, slot->name, slot->name_length, &slot->pktinfo, kept->datagram, kept->length,
-		                  slot->size);
+	if (slot->pktinfo.length || ecn)
+		return send_burst(slot->descriptor, slot->name, slot->name_length, &slot->pktinfo, ecn, kept->datagram,
+		                  kept->length, slot->size);
 	return sendto(slot->descriptor, kept->datagram, kept->length, MSG_DONTWAIT, (struct sockaddr *)slot->name,
 	              slot->name_length) >= 0;
 }
 
-static bool send_large(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length, uint32_t total)
+static bool send_large(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length, uint32_t total,
+                       int ecn)
 {
 	struct sent_batch *kept = &path->sent_batches[path->next_large];
 	path->next_large = (path->next_large + 1) % RESEND_RING;
@@ -267,7 +357,7 @@ static bool send_large(struct path *path, struct peer_slot *slot, uint64_t count
 	for (uint32_t index = 0; index < total; index++)
 		write_header(kept->datagrams + index * kept->size, total, index, slot->remote, counter);
 	return seal(path, slot, counter, length, kept->datagrams, kept->size) &&
-	       send_burst(slot->descriptor, slot->name, slot->name_length, &slot->pktinfo, kept->datagrams, kept->length,
+	       send_burst(slot->descriptor, slot->name, slot->name_length, &slot->pktinfo, ecn, kept->datagrams, kept->length,
 	                  kept->size);
 }
 
@@ -281,8 +371,9 @@ static void send_batch(struct path *path, struct peer_slot *slot, uint32_t lengt
 	path->sent++;
 	if (activity->unanswered_since == 0)
 		activity->unanswered_since = now;
+	int ecn = slot->supports_ecn ? outer_ecn(path->plain, length) : NOT_ECT;
 	errno = 0;
-	if (total == 1 ? send_small(path, slot, counter, length) : send_large(path, slot, counter, length, total))
+	if (total == 1 ? send_small(path, slot, counter, length, ecn) : send_large(path, slot, counter, length, total, ecn))
 		return;
 	activity->unsent++;
 	activity->unsent_error = errno;
@@ -335,32 +426,13 @@ static enum slow_path send_frames(struct path *path, double now)
 
 /* -- delivering ------------------------------------------------------------------------------------------------ */
 
-/* Where fields are in a record with a UDP frame: record length, virtio header, Ethernet, IPv4 or IPv6, UDP. */
-enum { ETHERNET_AT = RECORD + VIRTIO, IP_AT = ETHERNET_AT + 14, UDP_BYTES = 8, UDP = 17 };
-enum { NEEDS_CHECKSUM = 1, GSO_UDP = 5, CHECKSUM_AT = 6, MAX_MERGED = 65000 };
-
-static uint32_t read_be16(const uint8_t *at)
-{
-	return (uint32_t)at[0] << 8 | at[1];
-}
-
-static void write_be16(uint8_t *at, uint32_t value)
-{
-	at[0] = (uint8_t)(value >> 8);
-	at[1] = (uint8_t)value;
-}
+enum { UDP_BYTES = 8, UDP = 17, NEEDS_CHECKSUM = 1, GSO_UDP = 5, CHECKSUM_AT = 6, MAX_MERGED = 65000 };
 
 static uint32_t add_words(uint32_t sum, const uint8_t *data, uint32_t length)
 {
 	for (uint32_t at = 0; at < length; at += 2)
 		sum += read_be16(data + at);
 	return sum;
-}
-
-static uint32_t fold_checksum(uint32_t sum)
-{
-	sum = (sum & 0xFFFF) + (sum >> 16);
-	return (sum & 0xFFFF) + (sum >> 16);
 }
 
 static void write_virtio(uint8_t *at, uint32_t gso_type, uint32_t header, uint32_t segment, uint32_t udp_at)
@@ -440,19 +512,18 @@ static uint32_t write_frames(struct path *path, struct peer_slot *slot, uint8_t 
 	return count * stride;
 }
 
-/* Deliver the frames of a batch that was opened. If a record is incomplete, leave the rest to Python, which counts it. */
-static enum slow_path deliver(struct path *path, struct peer_slot *slot, uint32_t length)
+/* Deliver the frames of a batch that was opened. Leave incomplete records and ECN drops to Python, which counts them. */
+static enum slow_path deliver(struct path *path, struct peer_slot *slot, uint32_t length, uint32_t mark)
 {
-	for (uint32_t at = 0, record; at < length;) {
-		uint32_t left = length - at;
-		if (left >= RECORD)
-			memcpy(&record, path->opened + at, RECORD);
-		if (left < RECORD || le32toh(record) > left - RECORD) {
+	bool has_drop = mark && !apply_mark(path->opened, length, mark);
+	for (uint32_t at = 0; at < length;) {
+		uint32_t left = length - at, stride = record_stride(path->opened + at, left);
+		if (!stride || has_drop) {
 			path->deferred = (struct deferred_event){ .data = path->opened + at, .length = left,
-				.descriptor = slot->descriptor };
+				.descriptor = (uint16_t)slot->descriptor, .mark = (uint16_t)mark };
 			return FRAMES;
 		}
-		at += write_frames(path, slot, path->opened + at, RECORD + le32toh(record), left);
+		at += write_frames(path, slot, path->opened + at, stride, left);
 	}
 	return NOTHING;
 }
@@ -476,15 +547,19 @@ static void adapt_datagram_size(const struct path *path, struct rx_state *rx)
 		set_datagram_size(rx, rx->part);
 }
 
-static uint32_t gro_segment_size(struct msghdr *message)
+/* Take the GRO segment size and the ECN mark of the last read from its control messages. */
+static void read_control(struct rx_state *rx, struct msghdr *message)
 {
+	int size = 0, tos = 0;
 	for (struct cmsghdr *head = CMSG_FIRSTHDR(message); head; head = CMSG_NXTHDR(message, head))
-		if (head->cmsg_level == IPPROTO_UDP && head->cmsg_type == UDP_GRO_OPTION) {
-			int size;
+		if (head->cmsg_level == IPPROTO_UDP && head->cmsg_type == UDP_GRO_OPTION)
 			memcpy(&size, CMSG_DATA(head), sizeof size);
-			return size > 0 ? (uint32_t)size : 0;
-		}
-	return 0;
+		else if (head->cmsg_level == IPPROTO_IP && head->cmsg_type == IP_TOS)
+			tos = *CMSG_DATA(head);
+		else if (head->cmsg_level == IPPROTO_IPV6 && head->cmsg_type == IPV6_TCLASS)
+			memcpy(&tos, CMSG_DATA(head), sizeof tos);
+	rx->part = size > 0 ? (uint32_t)size : 0;
+	rx->mark = tos & ECT_1 ? (uint32_t)tos & CE : 0;
 }
 
 /* Receive a datagram, or several that the kernel coalesced, after the held ones. Return false if none is queued. */
@@ -497,16 +572,17 @@ static bool receive_next(struct rx_state *rx)
 	if (got < 0)
 		return false;
 	rx->length = (uint32_t)got;
-	rx->part = gro_segment_size(&message);
+	read_control(rx, &message);
 	if (!rx->part)
 		rx->part = rx->length ? rx->length : 1;
 	return true;
 }
 
 static enum slow_path defer(struct path *path, const struct rx_state *rx, uint8_t *data, uint32_t length, uint32_t size,
-                            enum slow_path what)
+                            uint32_t mark, enum slow_path what)
 {
-	path->deferred = (struct deferred_event){ .data = data, .length = length, .size = size, .descriptor = rx->descriptor };
+	path->deferred = (struct deferred_event){ .data = data, .length = length, .size = size,
+		.descriptor = (uint16_t)rx->descriptor, .mark = (uint16_t)mark };
 	memcpy(path->deferred.name, rx->name, NAME);
 	memcpy(path->deferred_control, rx->control, CONTROL);
 	return what;
@@ -519,7 +595,7 @@ static enum slow_path defer_held(struct path *path, struct rx_state *rx)
 	memcpy(path->copied, rx->datagrams, length);
 	memmove(rx->datagrams, rx->datagrams + length, rx->length);
 	rx->held = 0;
-	return defer(path, rx, path->copied, length, rx->size, DATAGRAMS);
+	return defer(path, rx, path->copied, length, rx->size, rx->held_mark, DATAGRAMS);
 }
 
 /* Return whether two headers are those of fragments of one batch. */
@@ -543,11 +619,11 @@ static enum slow_path defer_unexpected(struct path *path, struct rx_state *rx)
 {
 	uint32_t length = rx->length;
 	rx->length = 0;
-	return defer(path, rx, rx->datagrams, length, rx->part, DATAGRAMS);
+	return defer(path, rx, rx->datagrams, length, rx->part, rx->mark, DATAGRAMS);
 }
 
 /* Leave a batch to Python, without the headers between its parts. */
-static enum slow_path defer_batch(struct path *path, struct rx_state *rx, uint8_t *datagrams, uint32_t length)
+static enum slow_path defer_batch(struct path *path, struct rx_state *rx, uint8_t *datagrams, uint32_t length, uint32_t mark)
 {
 	uint8_t *out = path->copied;
 	for (uint32_t at = 0; at < length; at += rx->size) {
@@ -555,14 +631,14 @@ static enum slow_path defer_batch(struct path *path, struct rx_state *rx, uint8_
 		memcpy(out, datagrams + at + HEADER, some - HEADER);
 		out += some - HEADER;
 	}
-	defer(path, rx, path->copied, (uint32_t)(out - path->copied), length, BATCH);
+	defer(path, rx, path->copied, (uint32_t)(out - path->copied), length, mark, BATCH);
 	path->deferred.header = datagrams;
 	return BATCH;
 }
 
 /* Open the batch that `count` datagrams contain, if it is the next one of a slot; leave it to Python otherwise. */
 static enum slow_path open_batch(struct path *path, struct rx_state *rx, uint8_t *datagrams, uint32_t count, uint32_t length,
-                                 double now)
+                                 uint32_t mark, double now)
 {
 	uint32_t receiver, sealed = length - count * HEADER;
 	uint64_t counter;
@@ -575,14 +651,14 @@ static enum slow_path open_batch(struct path *path, struct rx_state *rx, uint8_t
 	if (sealed <= TAG || sealed > MAX_BATCH || !slot || slot->is_reordering || slot->descriptor != rx->descriptor ||
 	    counter != (uint64_t)(slot->counters->highest_received + 1) || memcmp(slot->name, rx->name, slot->name_length) ||
 	    !aes_gcm_open(slot->opener, nonce, datagrams, rx->size, sealed - TAG, path->opened))
-		return defer_batch(path, rx, datagrams, length);
+		return defer_batch(path, rx, datagrams, length, mark);
 	slot->counters->highest_received++;
 	struct activity *activity = mark_active(path, slot, now);
 	activity->received += sealed - TAG;
 	path->received++;
 	activity->received_at = now;
 	activity->unanswered_since = 0;
-	return deliver(path, slot, sealed - TAG);
+	return deliver(path, slot, sealed - TAG, mark);
 }
 
 /* Return whether the kernel has coalesced small batches, each in a datagram of its own, such as TCP ACKs. */
@@ -605,8 +681,8 @@ static enum slow_path open_coalesced_batches(struct path *path, struct rx_state 
 			some = rx->length;
 		rx->opened += some;
 		rx->length -= some;
-		left = is_batch ? open_batch(path, rx, datagram, 1, some, now)
-		               : defer(path, rx, datagram, some, rx->part, DATAGRAMS);
+		left = is_batch ? open_batch(path, rx, datagram, 1, some, rx->mark, now)
+		               : defer(path, rx, datagram, some, rx->part, rx->mark, DATAGRAMS);
 	}
 	if (!rx->length)
 		rx->opened = 0;
@@ -649,7 +725,8 @@ static bool relay(struct path *path, struct rx_state *rx)
 	else if (datagrams[RELAY + 2] + 1 < datagrams[RELAY + 1] && ++rx->uncoalesced > UNCOALESCED)
 		return false;
 	write_hops(rx, datagrams, route->header[HOPS_AT] - 1);
-	if (!send_burst(route->descriptor, route->name, route->name_length, &route->pktinfo, datagrams, rx->length, rx->part)) {
+	if (!send_burst(route->descriptor, route->name, route->name_length, &route->pktinfo, NOT_ECT, datagrams, rx->length,
+	                rx->part)) {
 		write_hops(rx, datagrams, route->header[HOPS_AT]);
 		return false;
 	}
@@ -684,6 +761,7 @@ static enum slow_path receive(struct path *path, struct rx_state *rx, double now
 		if (!fits)
 			return defer_unexpected(path, rx);
 		uint32_t length = rx->held * rx->size + rx->length;
+		rx->held_mark = rx->mark | (rx->held ? rx->held_mark : 0);
 		rx->held += count;
 		rx->length = 0;
 		datagrams += count;
@@ -694,13 +772,13 @@ static enum slow_path receive(struct path *path, struct rx_state *rx, double now
 		}
 		if (!first[2] && rx->held == last[1]) {
 			rx->held = 0;
-			enum slow_path left = open_batch(path, rx, rx->datagrams, last[1], length, now);
+			enum slow_path left = open_batch(path, rx, rx->datagrams, last[1], length, rx->held_mark, now);
 			if (left)
 				return left;
 			continue;
 		}
 		rx->held = 0;
-		return defer(path, rx, rx->datagrams, length, rx->size, DATAGRAMS);
+		return defer(path, rx, rx->datagrams, length, rx->size, rx->held_mark, DATAGRAMS);
 	}
 	return NOTHING;
 }
@@ -768,7 +846,7 @@ void add_socket(struct path *path, int descriptor)
 /* Set up a slot to a peer; return false if its datagram size or keys are unusable. */
 bool open_slot(struct path *path, uint32_t at, struct counters *counters, uint32_t local, uint32_t remote,
                const uint8_t *seals, const uint8_t *opens, int descriptor, const uint8_t *name, uint32_t name_length,
-               uint32_t size, const uint8_t *pktinfo, uint32_t pktinfo_length)
+               uint32_t size, const uint8_t *pktinfo, uint32_t pktinfo_length, bool supports_ecn)
 {
 	struct peer_slot *slot = &path->slots[at];
 	if (size < MIN_DATAGRAM || size > path->max_datagram || !aes_gcm_set_key(slot->sealer, seals, true) ||
@@ -778,6 +856,7 @@ bool open_slot(struct path *path, uint32_t at, struct counters *counters, uint32
 	slot->remote = remote;
 	slot->size = size;
 	slot->is_reordering = false;
+	slot->supports_ecn = supports_ecn;
 	slot->descriptor = descriptor;
 	slot->name_length = name_length;
 	memcpy(slot->name, name, name_length);
@@ -856,7 +935,7 @@ void split_batch(struct path *path)
 		struct rx_state *rx = &path->rx_states[at];
 		if (rx->descriptor != path->deferred.descriptor)
 			continue;
-		defer(path, rx, path->deferred.header, path->deferred.size, rx->size, DATAGRAMS);
+		defer(path, rx, path->deferred.header, path->deferred.size, rx->size, path->deferred.mark, DATAGRAMS);
 		return;
 	}
 }

@@ -65,7 +65,8 @@ class _SlowPathEvent(ctypes.Structure):
         ("data", ctypes.c_void_p),
         ("length", ctypes.c_uint32),
         ("size", ctypes.c_uint32),
-        ("descriptor", ctypes.c_int32),
+        ("descriptor", ctypes.c_uint16),
+        ("ecn_mark", ctypes.c_uint16),
         ("name", ctypes.c_uint8 * 28),
         ("active", ctypes.c_uint64),
         ("control", ctypes.c_uint8 * CONTROL_BYTES),
@@ -96,6 +97,7 @@ class _PeerCacheSlot:
     receive_state: SessionReceiveState
     address: Address
     datagram_size: int
+    supports_ecn: bool
     socket_fd: int
     """The socket that the peer slot uses."""
 
@@ -200,7 +202,7 @@ class FastPath:
             case _SlowPathReason.DATAGRAMS:
                 self._split_slow_path_gro_batch(now)
             case _SlowPathReason.FRAMES:
-                self._receivers[self._slow_path_event.descriptor].deliver_batch(memoryview(self._slow_path_payload()))
+                self._deliver_slow_path_frames()
 
     def _slow_path_payload(self) -> bytes:
         return ctypes.string_at(self._slow_path_event.data, self._slow_path_event.length)
@@ -215,6 +217,12 @@ class FastPath:
         if peer_slot is not None:
             self._library.map_mac_to_slot(self._c_state_pointer, frame[_MAC], peer_slot.slot_index)
 
+    def _deliver_slow_path_frames(self) -> None:
+        receiver = self._receivers[self._slow_path_event.descriptor]
+        frames = memoryview(self._slow_path_payload())
+        ecn_mark = self._slow_path_event.ecn_mark
+        receiver.deliver_batch(receiver.apply_ecn_mark(frames, ecn_mark) if ecn_mark else frames)
+
     def _decrypt_slow_path_batch(self, now: float) -> None:
         """Decrypt a frame batch that the C code deferred; if authentication fails, process each fragment singly."""
         receiver = self._receivers[self._slow_path_event.descriptor]
@@ -223,7 +231,12 @@ class FastPath:
         if receive_state is None:
             receiver.counters["units of no session"] += 1
         elif not receiver.decrypt_batch(
-            receive_state, header, self._slow_path_payload(), self._slow_path_source_sockaddr(), now
+            receive_state,
+            header,
+            self._slow_path_payload(),
+            self._slow_path_source_sockaddr(),
+            now,
+            self._slow_path_event.ecn_mark,
         ):
             self._library.split_batch(self._c_state_pointer)
             self._split_slow_path_gro_batch(now)
@@ -234,7 +247,8 @@ class FastPath:
         receiver = self._receivers[self._slow_path_event.descriptor]
         data = self._slow_path_payload()
         sender = self._slow_path_source_sockaddr()
-        receiver.split_gro_batch(data, self._slow_path_event.size, sender, bytes(self._slow_path_event.control), now)
+        event = self._slow_path_event
+        receiver.split_gro_batch(data, event.size, sender, bytes(event.control), now, event.ecn_mark)
         # Unknown sources and probes do not set `last_relayed_fragment_at`.
         if receiver.last_relayed_fragment_at == now and not self._cache_relay_route(
             data[: RELAY_BYTES + 1], sender, now
@@ -335,15 +349,21 @@ class FastPath:
             peer.mtu_search.datagram_size,
             pktinfo,
             len(pktinfo),
+            peer.supports_ecn,
         ):
             return None
         peer_slot = self._peer_cache_slots[peer] = _PeerCacheSlot(
-            at, peer.current_session, peer.address, peer.mtu_search.datagram_size, destination.descriptor
+            at,
+            peer.current_session,
+            peer.address,
+            peer.mtu_search.datagram_size,
+            peer.supports_ecn,
+            destination.descriptor,
         )
         return peer_slot
 
     def _evict_stale_peer_cache_slots(self) -> None:
-        """Remove a peer's fast-path cache entry if the peer's session, address or datagram size has changed."""
+        """Remove a peer's fast-path cache entry if the peer's session, address, datagram size or ECN has changed."""
         if self._source_generation != self._sockets.source_generation:
             self._flush_pinned_sources()
         receive_states = self._core.receive_states
@@ -356,6 +376,7 @@ class FastPath:
                 or receive_states.get(number) is not peer_slot.receive_state
                 or peer.address != peer_slot.address
                 or peer.mtu_search.datagram_size != peer_slot.datagram_size
+                or peer.supports_ecn != peer_slot.supports_ecn
             ):
                 self._close_peer_cache_slot(peer)
             elif number in incomplete and (
@@ -425,6 +446,7 @@ def _load_library() -> ctypes.CDLL | None:
             number,
             ctypes.c_char_p,
             number,
+            ctypes.c_bool,
         ),
         ("close_slot", None, pointer, number),
         ("set_reordering_slots", None, pointer, ctypes.c_uint64),

@@ -14,7 +14,8 @@ from struct import Struct
 
 from weave.net.sleeve import limits
 from weave.net.sleeve.io.buffers import PAIR_BYTES, UDP_GRO, FragmentBuffer
-from weave.net.sleeve.io.pktinfo import CONTROL_BYTES
+from weave.net.sleeve.io.pktinfo import CONTROL_BYTES, TOS_FROM_END, decode_ecn_mark
+from weave.net.sleeve.protocol.ecn import mark_of
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES
 from weave.system.datagrams import (
     LENGTH_WORD,
@@ -30,6 +31,7 @@ from weave.system.datagrams import (
 
 _MIN_CONTROL_BYTES = 20
 """The length of the UDP_GRO control message (cmsg), which carries the segment size. It precedes the pktinfo."""
+_UNMARKED_TOS_VALUES = bytes(tos for tos in range(256) if not mark_of(tos))
 
 
 _recvmsg = libc.recvmsg
@@ -45,6 +47,7 @@ class ReceiveBuffers(FragmentBuffer):
     """Receive buffers with room for all fragments of one maximum-size frame batch."""
 
     __slots__ = (
+        "_cmsg_bytes",
         "_cmsg_lengths",
         "_cmsg_types",
         "_cmsg_words",
@@ -75,6 +78,7 @@ class ReceiveBuffers(FragmentBuffer):
         self._iovecs, self._iovecs_pointer = allocate_pinned_buffer(8 * _TRIPLE_WORDS * limits.MAX_FRAGMENTS)
         self._overflow, self._overflow_pointer = allocate_pinned_buffer(limits.SPILLS * limits.MAX_DATAGRAM)
         controls, controls_at = allocate_pinned_buffer(CONTROL_BYTES * limits.MAX_FRAGMENTS)
+        self._cmsg_bytes = controls
         self._cmsg_words = controls.cast("I")
         self._cmsg_types = self._cmsg_words[3 :: CONTROL_BYTES // 4]
         """The type of each slot's first control message."""
@@ -142,6 +146,10 @@ class ReceiveBuffers(FragmentBuffer):
         has_size = words[5] >= _MIN_CONTROL_BYTES and self._cmsg_words[3] == UDP_GRO
         return length, self._cmsg_words[4] if has_size else length
 
+    def gro_ecn_mark(self) -> int:
+        """Return the ECN mark of the last `receive_gro`. GRO coalesces only datagrams with the same TOS."""
+        return decode_ecn_mark(self._cmsg_bytes[: self._gro_msghdr_words[5]])
+
     def contiguous_gro_data(self, first: int, length: int) -> bytes:
         """Return the data of the last `receive_gro` as one contiguous buffer."""
         parts = []
@@ -174,6 +182,21 @@ class ReceiveBuffers(FragmentBuffer):
     def datagram_length(self, slot: int) -> int:
         """Return the length of a datagram."""
         return self._datagram_lengths[slot]
+
+    def ecn_mark(self, slot: int) -> int:
+        """Return the ECN mark of a datagram."""
+        start = slot * CONTROL_BYTES
+        return decode_ecn_mark(self._cmsg_bytes[start : start + self._cmsg_lengths[slot]])
+
+    def has_ecn_mark(self, first: int, end: int) -> bool:
+        """Return whether any datagram in the slots from `first` up to `end` has an ECN mark."""
+        for length in set(self._cmsg_lengths[first:end]):
+            # One strided read rules out a mark in the common case, several times faster than decoding each slot.
+            start = first * CONTROL_BYTES + length - TOS_FROM_END
+            tos_values = bytes(self._cmsg_bytes[start : end * CONTROL_BYTES : CONTROL_BYTES])
+            if tos_values.translate(None, _UNMARKED_TOS_VALUES):
+                return any(map(self.ecn_mark, range(first, end)))
+        return False
 
     def are_datagrams_full_size(self, first: int, end: int) -> bool:
         """Return whether all datagrams in the slots from `first` up to `end` have the expected datagram size."""

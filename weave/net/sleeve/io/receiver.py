@@ -2,7 +2,7 @@
 
 The fragments of a frame batch usually arrive in order, so the batch is decrypted in place. Only the first and the last
 fragment header are checked, because a wrong fragment between them makes authentication fail. Out-of-order fragments,
-and batches that fail authentication, go through `BatchReassembler` one fragment at a time.
+fragments with an ECN mark, and batches that fail authentication go through `BatchReassembler` one fragment at a time.
 """
 
 import os
@@ -21,6 +21,7 @@ from weave.net.sleeve.io.relay_forwarder import RelayForwarder
 from weave.net.sleeve.io.udp import UdpSockets
 from weave.net.sleeve.path_quality import FAR
 from weave.net.sleeve.peer import SessionReceiveState
+from weave.net.sleeve.protocol.ecn import apply_mark
 from weave.net.sleeve.protocol.session import DATA, NONCE, batch_header
 from weave.net.sleeve.protocol.wire import (
     HEADER,
@@ -36,6 +37,7 @@ from weave.net.sleeve.protocol.wire import (
 )
 
 Buffer = bytes | memoryview
+NOT_ECT_DROPPED = "frames dropped: CE mark on a frame without ECN"
 _FRAGMENT = int(DatagramType.DATA)
 _RELAYED = int(DatagramType.RELAYED)
 _record_length = RECORD_LENGTH.unpack_from
@@ -65,6 +67,8 @@ class Receiver:
         )
         self._buffered_fragment_count = 0
         """The number of fragments of an incomplete frame batch that occupy the first buffer slots."""
+        self._buffered_fragment_source = b""
+        """The raw sockaddr of their sender."""
         self._plaintext = memoryview(bytearray(limits.MAX_BATCH))
         self._uses_gro = False
         """Whether the kernel currently coalesces datagrams (UDP GRO)."""
@@ -90,13 +94,14 @@ class Receiver:
         if not held:
             return
         _, total, _, receiver, counter = buffers.unpack_header(0)
-        receive_state = self._receive_states.get(receiver)
-        if receive_state is None:
+        if receiver not in self._receive_states:
             return
-        for index in range(held):
-            piece = bytes(buffers.payload[index * buffers.room : (index + 1) * buffers.room])
-            receive_state.reassembly.add(counter, total, index, piece, now)
-        self._core.sessions_with_missing_data[receiver] = receive_state
+        address = self._sockets.decode_address(self._buffered_fragment_source)
+        for index in range(held):  # retransmitted fragments may complete their batch
+            header = HEADER.pack(_FRAGMENT, total, index, receiver, counter)
+            self._handle_fragment(
+                header + buffers.payload[index * buffers.room : (index + 1) * buffers.room], address, now
+            )
 
     # -- common case --------------------------------------------------------------------------------------------
 
@@ -109,6 +114,11 @@ class Receiver:
         came = buffers.receive_mmsg(self._udp_socket_fd, slot)
         end = slot + came
         has_room = came < buffers.max_datagrams_per_read and end < buffers.max_datagram_count
+        if came and buffers.has_ecn_mark(slot, end):
+            self.flush_partial_batches(now)
+            for marked_slot in range(slot, end):
+                self._process_buffered_datagram(marked_slot, end, now)
+            return not has_room
         if slot and came:
             slot = self._process_buffered_fragments(0, end, now)
         while slot < end:
@@ -178,7 +188,8 @@ class Receiver:
         if self._single_datagram_read_streak >= limits.SINGLES:
             self._uses_gro = False
             self._single_datagram_read_streak = 0
-        fits = size == buffers.size or (count == 1 and length < buffers.size)
+        ecn_mark = buffers.gro_ecn_mark()
+        fits = not ecn_mark and (size == buffers.size or (count == 1 and length < buffers.size))
         last = length - (count - 1) * size
         if fits and (
             self._decrypt_buffered_batch(0, held + count, last, 0, now)
@@ -188,7 +199,7 @@ class Receiver:
         arrived = buffers.contiguous_gro_data(held, length)
         sender = buffers.source_sockaddr(0)
         self.flush_partial_batches(now)
-        self.split_gro_batch(arrived, size, sender, buffers.control_messages(0), now)
+        self.split_gro_batch(arrived, size, sender, buffers.control_messages(0), now, ecn_mark)
         return True
 
     def _handle_relayed_burst(self, first: int, count: int, last_bytes: int, sender_index: int, now: float) -> bool:
@@ -233,6 +244,7 @@ class Receiver:
         if received_count < total:
             buffers.move_datagrams_to_front(start, received_count)
             self._buffered_fragment_count = received_count
+            self._buffered_fragment_source = buffers.source_sockaddr(sender_index)
             self.partial_batch_deadline = min(now + limits.NACK_TAIL_S, self._relay_forwarder.partial_batch_deadline)
             return True
         offset = start * buffers.room
@@ -254,6 +266,7 @@ class Receiver:
         header: Buffer,
         address: Address,
         now: float,
+        ecn_mark: int = 0,
     ) -> bool:
         """Decrypt and deliver a frame batch. Return False only if authentication fails."""
         if receive_state is None:
@@ -277,6 +290,8 @@ class Receiver:
         seen.mark_seen(counter)
         receive_state.peer.received_bytes += length
         self._core.on_batch_authenticated(receive_state, counter, before, address, now)
+        if ecn_mark:
+            plain = self.apply_ecn_mark(plain, ecn_mark)
         if receive_state.recovery.gaps or receive_state.reorder_buffer.waiting_batches:
             receive_state.reorder_buffer.add(counter, bytes(plain), now, receive_state.peer.probe_stats.rtt_s or 0.0)
             self.deliver_in_order_batches(receive_state, now)
@@ -285,12 +300,31 @@ class Receiver:
         return True
 
     def decrypt_batch(
-        self, receive_state: SessionReceiveState, header: bytes, ciphertext: bytes, sender: bytes, now: float
+        self,
+        receive_state: SessionReceiveState,
+        header: bytes,
+        ciphertext: bytes,
+        sender: bytes,
+        now: float,
+        ecn_mark: int,
     ) -> bool:
         """Decrypt and deliver a complete frame batch. Return False only if authentication fails."""
         return self._decrypt_and_deliver(
-            receive_state, HEADER.unpack(header)[4], ciphertext, header, self._sockets.decode_address(sender), now
+            receive_state,
+            HEADER.unpack(header)[4],
+            ciphertext,
+            header,
+            self._sockets.decode_address(sender),
+            now,
+            ecn_mark,
         )
+
+    def apply_ecn_mark(self, plaintext: memoryview, ecn_mark: int) -> memoryview:
+        """Return a frame batch with the outer header's ECN mark applied; count the frames that this drops."""
+        marked, dropped = apply_mark(plaintext, ecn_mark)
+        if dropped:
+            self.counters[NOT_ECT_DROPPED] += dropped
+        return memoryview(marked)
 
     def deliver_in_order_batches(self, receive_state: SessionReceiveState, now: float) -> None:
         """Deliver the frame batches that are now in order from the reorder buffer."""
@@ -346,10 +380,17 @@ class Receiver:
                 return
             self._uses_gro = size == buffers.size
         self.split_gro_batch(
-            buffers.datagram(slot), size, buffers.source_sockaddr(slot), buffers.control_messages(slot), now
+            buffers.datagram(slot),
+            size,
+            buffers.source_sockaddr(slot),
+            buffers.control_messages(slot),
+            now,
+            buffers.ecn_mark(slot),
         )
 
-    def split_gro_batch(self, gro_batch: bytes, size: int, sender: bytes, control: bytes, now: float) -> None:
+    def split_gro_batch(
+        self, gro_batch: bytes, size: int, sender: bytes, control: bytes, now: float, ecn_mark: int
+    ) -> None:
         """Split a GRO batch and dispatch each datagram. `sender` and `control` are the raw sockaddr and cmsgs."""
         address = self._sockets.decode_address(sender)
         for slot in range(0, max(1, len(gro_batch)), size):
@@ -363,13 +404,14 @@ class Receiver:
             if kind == _FRAGMENT and index + 1 < total and len(datagram) != self._buffers.size:
                 self._unexpected_size_count = self._unexpected_size_count + 1
                 self._last_unexpected_datagram_size = len(datagram)
-            if self._dispatch_datagram(datagram, address, now) and (local_ip := decode_local_ip(control)) is not None:
+            is_authentic_control = self._dispatch_datagram(datagram, address, now, ecn_mark)
+            if is_authentic_control and (local_ip := decode_local_ip(control)) is not None:
                 self._sockets.set_source(address, local_ip, now)
 
-    def _dispatch_datagram(self, datagram: bytes, address: Address, now: float) -> bool:
+    def _dispatch_datagram(self, datagram: bytes, address: Address, now: float, ecn_mark: int = 0) -> bool:
         """Process one datagram; return whether it is an authentic handshake or control datagram from `address`."""
         if datagram[0] == _FRAGMENT:
-            self._handle_fragment(datagram, address, now)
+            self._handle_fragment(datagram, address, now, ecn_mark)
         elif datagram[0] == _RELAYED:
             self._handle_relayed(datagram, address, now)
         else:
@@ -385,7 +427,7 @@ class Receiver:
         elif taken is not None:
             self._dispatch_datagram(*taken, now)
 
-    def _handle_fragment(self, datagram: bytes, address: Address, now: float) -> None:
+    def _handle_fragment(self, datagram: bytes, address: Address, now: float, ecn_mark: int = 0) -> None:
         if len(datagram) <= HEADER_BYTES:
             self.counters["datagrams too short"] += 1
             return
@@ -394,19 +436,15 @@ class Receiver:
         if receive_state is None:
             self.counters["units of no session"] += 1
             return
-        ciphertext = self._reassemble(receive_state, counter, total, index, datagram[HEADER_BYTES:], now)
+        ciphertext: bytes | None = datagram[HEADER_BYTES:]
+        if total != 1 or index:
+            self._core.sessions_with_missing_data[receiver] = receive_state
+            ecn_mark |= receive_state.reassembly.ecn_mark_of(counter)
+            ciphertext = receive_state.reassembly.add(counter, total, index, datagram[HEADER_BYTES:], now, ecn_mark)
         if ciphertext is not None and not self._decrypt_and_deliver(
-            receive_state, counter, ciphertext, batch_header(receiver, counter, total), address, now
+            receive_state, counter, ciphertext, batch_header(receiver, counter, total), address, now, ecn_mark
         ):
             self._record_auth_failure(receive_state, counter, now)
-
-    def _reassemble(
-        self, receive_state: SessionReceiveState, counter: int, total: int, index: int, fragment: bytes, now: float
-    ) -> bytes | None:
-        if total == 1 and index == 0:
-            return fragment
-        self._core.sessions_with_missing_data[receive_state.session.local_index] = receive_state
-        return receive_state.reassembly.add(counter, total, index, fragment, now)
 
     def _record_auth_failure(self, receive_state: SessionReceiveState | None, counter: int, now: float) -> None:
         assert receive_state is not None, "only a unit with a session can fail authentication"

@@ -19,6 +19,7 @@ from weave.net.sleeve.io.buffers import BatchSendBuffer, RelayedBatchSender
 from weave.net.sleeve.io.udp import UdpDestination, UdpSockets
 from weave.net.sleeve.peer import Peer
 from weave.net.sleeve.protocol.cluster_scope import is_cluster_local_batch
+from weave.net.sleeve.protocol.ecn import outer_ecn
 from weave.net.sleeve.protocol.session import DATA, NONCE, SleeveSession
 from weave.net.sleeve.protocol.wire import (
     HEADER,
@@ -182,7 +183,7 @@ class Sender:
             return
         is_local = is_cluster_local_batch(plaintext)
         for peer in list(self._peers.values()):
-            if not peer.config.standby and not (is_local and peer.config.other_cluster):
+            if not peer.config.standby and not (is_local and (peer.config.other_cluster or peer.is_idle)):
                 self._send_batch(peer, plaintext, now)
 
     def _send_batch(self, peer: Peer, plaintext: memoryview, now: float) -> None:
@@ -199,6 +200,9 @@ class Sender:
             if destination is None and relay_name_of(address) is None:
                 self.counters["frames for addresses of another family"] += 1
                 return
+        # A relay does not forward ECN marks, so relayed datagrams stay Not-ECT.
+        if peer.supports_ecn and destination is not None and not relay_header and (ecn := outer_ecn(plaintext)):
+            destination = destination.with_ecn(ecn)
         peer.sent_bytes += len(plaintext)
         if len(plaintext) + TAG_BYTES + HEADER_BYTES <= peer.mtu_search.datagram_size:
             self._send_unfragmented(receive_state.session, plaintext, relay_header, destination)

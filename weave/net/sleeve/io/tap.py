@@ -55,7 +55,7 @@ def has_tap() -> bool:
 
 def ensure_tap(name: str) -> None:
     """Create the persistent TAP device in the calling thread's network namespace, unless the device exists."""
-    descriptor = _open_tap(name)
+    descriptor = open_tap(name)
     try:
         fcntl.ioctl(descriptor, _TUNSETPERSIST, 1)
     finally:
@@ -64,7 +64,7 @@ def ensure_tap(name: str) -> None:
 
 def attach_tap(name: str) -> tuple[int, bool]:
     """Open the TAP device; return the descriptor and whether the kernel supports UDP segmentation offload."""
-    descriptor = _open_tap(name)
+    descriptor = open_tap(name)
     fcntl.ioctl(descriptor, _TUNSETVNETHDRSZ, struct.pack("i", TAP_HEADER))
     for offloads in _OFFLOADS:
         try:
@@ -76,7 +76,8 @@ def attach_tap(name: str) -> tuple[int, bool]:
     raise EnvironmentFailure(f"the kernel offers no segmentation offload on {name}; Linux 4.18 or newer is needed")
 
 
-def _open_tap(name: str) -> int:
+def open_tap(name: str) -> int:
+    """Open or create a TAP device without offloads, and return the descriptor."""
     try:
         descriptor = os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as exc:

@@ -18,7 +18,7 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.sleeve import limits
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SocketAddress
-from weave.net.sleeve.io.pktinfo import IP_PKTINFO, encode_source, to_ancillary_data
+from weave.net.sleeve.io.pktinfo import IP_PKTINFO, encode_ecn, encode_source, to_ancillary_data
 from weave.net.sleeve.protocol.wire import Address, DatagramType, ip_of_address, relay_name_of
 from weave.system.sockets import set_buffer_size
 
@@ -41,21 +41,38 @@ _NAME_BYTES: dict[int, int] = {socket.AF_INET: 16, socket.AF_INET6: 28}
 class UdpDestination:
     """A remote address in the forms that the send calls need."""
 
-    __slots__ = ("_address", "_sock", "_unpin_source", "descriptor", "socket_address")
+    __slots__ = ("_address", "_by_ecn", "_sock", "_source", "_unpin_source", "descriptor", "socket_address")
 
     def __init__(
-        self, sock: socket.socket, address: Address, source: IPAddress | None, unpin_source: Callable[[], None]
+        self,
+        sock: socket.socket,
+        address: Address,
+        source: IPAddress | None,
+        unpin_source: Callable[[], None],
+        ecn: int = 0,
     ) -> None:
         self.descriptor = sock.fileno()
-        self.socket_address = SocketAddress(pack_address(address), b"" if source is None else encode_source(source))
+        self.socket_address = SocketAddress(
+            pack_address(address),
+            b"" if source is None else encode_source(source),
+            encode_ecn(ecn, ip_of_address(address).version) if ecn else b"",
+        )
+        self._source = source
+        self._by_ecn: dict[int, UdpDestination] = {}
         self._unpin_source = unpin_source
         self._sock = sock
         self._address = address
 
+    def with_ecn(self, ecn: int) -> "UdpDestination":
+        """Return the same destination for datagrams with this ECN field."""
+        if ecn not in self._by_ecn:
+            self._by_ecn[ecn] = UdpDestination(self._sock, self._address, self._source, self._unpin_source, ecn)
+        return self._by_ecn[ecn]
+
     def send(self, datagram: bytes) -> None:
         """Send one datagram. A send error is treated like loss in transit."""
-        if self.socket_address.pktinfo:
-            self._send_from_pinned_source(datagram)
+        if self.socket_address.control:
+            self._send_with_control_messages(datagram)
             # The pinned source may have lost its uplink, so a handshake also tries the source of the route.
             if not datagram.startswith(_INITIATION):
                 return
@@ -71,9 +88,9 @@ class UdpDestination:
         self._unpin_source()
         return True
 
-    def _send_from_pinned_source(self, datagram: bytes) -> None:
+    def _send_with_control_messages(self, datagram: bytes) -> None:
         try:
-            self._sock.sendmsg([datagram], to_ancillary_data(self.socket_address.pktinfo), 0, self._address)
+            self._sock.sendmsg([datagram], to_ancillary_data(self.socket_address.control), 0, self._address)
         except OSError as exc:
             log.debug("cannot send a datagram", extra=fields(address=self._address, reason=exc.strerror))
             self.unpin_source_after_error(exc.errno)
@@ -216,9 +233,11 @@ def _bind_udp_socket(family: int, host: str, port: int) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_MTU_DISCOVER, _PMTUDISC_PROBE)
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVTCLASS, 1)
         else:
             sock.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PMTUDISC_PROBE)
             sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_RECVTOS, 1)
         sock.setsockopt(SOL_UDP, UDP_GRO, 1)
         sock.bind((host, port))
     except OSError:

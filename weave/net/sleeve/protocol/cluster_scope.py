@@ -1,7 +1,8 @@
-"""Recognize the periodic multicast that the sleeve does not flood to other clusters. No I/O.
+"""Recognize the periodic multicast that the sleeve floods neither to other clusters nor to idle links. No I/O.
 
 Idle containers send IGMP and MLD reports and IPv6 router solicitations, which would keep every link active. Other
-clusters do not need them: each cluster has its own querier, and group memberships are gossiped.
+clusters do not need them: each cluster has its own querier, and group memberships are gossiped. Behind an
+idle link, the bridge takes over as the querier.
 """
 
 from weave.net.sleeve import limits

@@ -16,11 +16,13 @@ class PartialBatch:
     """A frame batch with missing fragments."""
 
     fragment_count: int
-    started_at: float
+    last_fragment_at: float
     fragments: list[bytes | None]
     received_bytes: int = 0
     missing_mask: int = 0
     """A bit mask of the missing fragments."""
+    ecn_mark: int = 0
+    """The bitwise OR of the fragments' ECN marks."""
 
 
 class BatchReassembler:
@@ -35,7 +37,7 @@ class BatchReassembler:
         self._replay_window = replay_window
         self._queued_bytes = 0
 
-    def add(self, counter: int, total: int, index: int, fragment: bytes, now: float) -> bytes | None:
+    def add(self, counter: int, total: int, index: int, fragment: bytes, now: float, ecn_mark: int = 0) -> bytes | None:
         """Add a fragment; return the encrypted frame batch once it is complete."""
         batch = self.partial_batches.get(counter)
         if batch is None:
@@ -49,6 +51,8 @@ class BatchReassembler:
             self.dropped_fragments_and_batches += 1
             return None
         batch.fragments[index] = fragment
+        batch.last_fragment_at = now
+        batch.ecn_mark |= ecn_mark
         batch.missing_mask ^= 1 << index
         batch.received_bytes += len(fragment)
         self._queued_bytes += len(fragment)
@@ -61,6 +65,11 @@ class BatchReassembler:
             return b"".join(piece for piece in batch.fragments if piece is not None)
         self._evict_oldest()
         return None
+
+    def ecn_mark_of(self, counter: int) -> int:
+        """Return the ECN mark of the fragments that have arrived for an incomplete frame batch."""
+        batch = self.partial_batches.get(counter)
+        return 0 if batch is None else batch.ecn_mark
 
     def drop(self, counter: int) -> None:
         """Drop an incomplete frame batch."""

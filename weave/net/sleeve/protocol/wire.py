@@ -5,6 +5,7 @@
     response                0 kind · 4 sender · 8 receiver · 12 Noise message 2 · tag 1 (16)
     cookie                  0 kind · 4 receiver · 8 nonce (12) · sealed cookie (32)
     relayed                 0 kind · 1 hops left · 2 zeros · 4 to (8) · 12 from (8) · 20 any of the above
+    NAT keepalive           0 kind · 1 zeros (16)
 
 Each field is shown as `offset name (type, or size in bytes)`. `total` and `index` number the fragments of a frame
 batch; `sender` and `receiver` are session indexes; *sealed* means encrypted and authenticated. `tag 1` and `tag 2` are
@@ -40,6 +41,7 @@ class DatagramType(IntEnum):
     RESPONSE = 4
     COOKIE = 5
     RELAYED = 6
+    NAT_KEEPALIVE = 7
 
 
 class ControlType(IntEnum):
@@ -54,6 +56,8 @@ class ControlType(IntEnum):
 
 HEADER = Struct("<BBBxIQ")
 HEADER_BYTES = HEADER.size
+NAT_KEEPALIVE_DATAGRAM = bytes([DatagramType.NAT_KEEPALIVE]) + bytes(HEADER_BYTES)
+"""The shortest datagram that a receiver does not count as truncated."""
 INITIATION_HEAD = Struct("<B3xI")
 RESPONSE_HEAD = Struct("<B3xII")
 RELAY_HEAD = Struct("<BB2x8s8s")
@@ -76,6 +80,7 @@ _ECHO = Struct("<BBHI16sH")
 _SUPPORTS_TRIALS = 1
 _TRIAL = 2
 _IDLE = 4
+_SUPPORTS_ECN = 8
 """Flags of probes and echoes."""
 _NACK_ITEM = Struct("<QB")
 _HINT = Struct("<B32s16sH")
@@ -128,6 +133,8 @@ class Probe:
     """Whether the sender supports trials."""
     has_idle_flag: bool = False
     """Marks a trial as a request to let the link become idle."""
+    supports_ecn: bool = True
+    """Whether the sender applies the outer header's ECN marks to the frames. Earlier releases ignore the marks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +148,7 @@ class ProbeReply:
     supports_quality_probes: bool = True
     has_idle_flag: bool = False
     """Confirms a request to let the link become idle."""
+    supports_ecn: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,19 +207,10 @@ def decode_control(body: bytes) -> Control | None:
         match body[0]:
             case ControlType.PROBE:
                 _, flags, size, number, sent = _PROBE.unpack_from(body)
-                return Probe(
-                    size, number, sent, bool(flags & _TRIAL), bool(flags & _SUPPORTS_TRIALS), bool(flags & _IDLE)
-                )
+                return Probe(size, number, sent, *_unpack_flags(flags))
             case ControlType.ECHO:
                 _, flags, size, number, packed, port = _ECHO.unpack_from(body)
-                return ProbeReply(
-                    size,
-                    number,
-                    _unpack_address(packed, port),
-                    bool(flags & _TRIAL),
-                    bool(flags & _SUPPORTS_TRIALS),
-                    bool(flags & _IDLE),
-                )
+                return ProbeReply(size, number, _unpack_address(packed, port), *_unpack_flags(flags))
             case ControlType.NACK:
                 return Nack(tuple(_unpack_missing_batches(body)))
             case ControlType.LOCATE:
@@ -277,7 +276,12 @@ def _pack_flags(message: Probe | ProbeReply) -> int:
         _TRIAL * message.is_quality_probe
         | _SUPPORTS_TRIALS * message.supports_quality_probes
         | _IDLE * message.has_idle_flag
+        | _SUPPORTS_ECN * message.supports_ecn
     )
+
+
+def _unpack_flags(flags: int) -> tuple[bool, bool, bool, bool]:
+    return bool(flags & _TRIAL), bool(flags & _SUPPORTS_TRIALS), bool(flags & _IDLE), bool(flags & _SUPPORTS_ECN)
 
 
 def _pack_address(address: Address | None) -> tuple[bytes, int]:
