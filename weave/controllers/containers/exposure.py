@@ -13,6 +13,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from enum import Enum
 
 import trio
 
@@ -45,6 +46,13 @@ OUTBOUND_TABLE = "router.outbound_gateways"
 VIP_TABLE = "router.vip_gateways"
 REPLACE_TIMEOUT_S = 10.0
 """How long to wait for another host to grant the IP that replaces a conflicting IP of the bridge."""
+
+
+class GatewayPurpose(Enum):
+    """The kinds of gateway IPs, each with its table in the state file."""
+
+    OUTBOUND = OUTBOUND_TABLE
+    VIP = VIP_TABLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,9 +201,9 @@ class HostExposure:
             if exposed is not None:
                 await self.expose((DynamicIpRequest(address.network),), None, masquerade=exposed.masquerade)
             if is_snat_gateway:
-                await self.ensure_snat_gateway(address.network)
+                await self.ensure_gateway(GatewayPurpose.OUTBOUND, address.network)
             if is_vip_gateway:
-                await self.ensure_vip_gateway(address.network)
+                await self.ensure_gateway(GatewayPurpose.VIP, address.network)
 
     async def _remove_from_bridge(self, address: IPInterface) -> None:
         async with self._lock:
@@ -315,24 +323,29 @@ class HostExposure:
             [exposed] = await self._expose((DynamicIpRequest(subnet),), None, masquerade=masquerade)
             return exposed
 
-    async def ensure_snat_gateway(self, subnet: IPNetwork) -> IPInterface:
-        """Return the host's outbound gateway in a container subnet. The first call allocates the address."""
+    async def ensure_gateway(self, purpose: GatewayPurpose, subnet: IPNetwork) -> IPInterface:
+        """Return the host's gateway in a container subnet. An IP that the host already has there is reused."""
+        gateways = self._snat_gateways if purpose is GatewayPurpose.OUTBOUND else self._vip_gateways
         async with self._lock, rollback_on_error() as undo:
-            address = next((address for address in self._snat_gateways if address.network == subnet), None)
+            address = next((address for address in gateways if address.network == subnet), None)
             if address is not None:
                 return address
             undo.callback(self.publish_bridge_addresses)
-            held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
+            allocated = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
             address = self._find_exposed_address(subnet) or await self._reserve_address(
-                DynamicIpRequest(subnet), held, undo
+                DynamicIpRequest(subnet), allocated, undo
             )
             self._endpoint_publisher.check_publishable(
                 self._build_bridge_endpoint({*self._datapath.bridge_addresses(), address})
             )
             if address not in self._exposed_addresses:
-                undo.push_async_callback(self._roll_back_address, address, None, held)
-                await self._datapath.expose(address, masquerade=True)
-            await self._store_snat_gateway(address)
+                undo.push_async_callback(self._roll_back_address, address, None, allocated)
+                if purpose is GatewayPurpose.OUTBOUND:
+                    await self._datapath.expose(address, masquerade=True)
+                else:
+                    await self._datapath.add_bridge_address(address)
+            await self._store.commit([Put(purpose.value, str(address).encode(), b"")])
+            gateways.add(address)
             self.publish_bridge_addresses()
             return address
 
@@ -345,14 +358,11 @@ class HostExposure:
         async with self._lock:
             for address in self.exposed_ips_with_masquerade:
                 if address.network not in self.snat_gateway_subnets and address.network in used_subnets():
-                    await self._store_snat_gateway(address)
+                    await self._store.commit([Put(OUTBOUND_TABLE, str(address).encode(), b"")])
+                    self._snat_gateways.add(address)
             for address in sorted(self._snat_gateways, key=int):
                 if address.network not in used_subnets():
                     await self._remove_snat_gateway(address)
-
-    async def _store_snat_gateway(self, address: IPInterface) -> None:
-        await self._store.commit([Put(OUTBOUND_TABLE, str(address).encode(), b"")])
-        self._snat_gateways.add(address)
 
     async def _remove_snat_gateway(self, address: IPInterface) -> None:
         if address not in self._exposed_addresses:
@@ -360,24 +370,6 @@ class HostExposure:
         await self._store.commit([Delete(OUTBOUND_TABLE, str(address).encode())])
         self._snat_gateways.discard(address)
         self.publish_bridge_addresses()
-
-    async def ensure_vip_gateway(self, subnet: IPNetwork) -> None:
-        """Give the host a VIP gateway in a container subnet. An IP that the host already has there is reused."""
-        async with self._lock, rollback_on_error() as undo:
-            if subnet in self.vip_gateway_subnets:
-                return
-            undo.callback(self.publish_bridge_addresses)
-            held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
-            address = await self._reserve_address(DynamicIpRequest(subnet), held, undo)
-            self._endpoint_publisher.check_publishable(
-                self._build_bridge_endpoint({*self._datapath.bridge_addresses(), address})
-            )
-            if address not in held:
-                undo.push_async_callback(self._roll_back_address, address, None, held)
-            await self._datapath.add_bridge_address(address)
-            await self._store.commit([Put(VIP_TABLE, str(address).encode(), b"")])
-            self._vip_gateways.add(address)
-            self.publish_bridge_addresses()
 
     async def remove_vip_gateway(self, subnet: IPNetwork) -> None:
         """Remove the VIP gateway of a subnet. Its IP stays on the bridge if it has another purpose."""

@@ -18,7 +18,7 @@ import trio
 
 from weave.addresses import IPAddress, IPNetwork, is_subnet_of
 from weave.controllers.component import Component, Stage
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.exposure import GatewayPurpose, HostExposure
 from weave.controllers.networks.forwarded_subnets import ForwardedSubnets
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
@@ -165,7 +165,7 @@ class VipGatewayController:
         for subnet in sorted(subnets, key=str):
             try:
                 with trio.fail_after(ALLOCATION_TIMEOUT_S):
-                    await self._host_exposure.ensure_vip_gateway(subnet)
+                    await self._host_exposure.ensure_gateway(GatewayPurpose.VIP, subnet)
             except (WeaveError, trio.TooSlowError) as exc:
                 failures.append(f"cannot allocate a gateway IP in {subnet}: {str(exc) or 'timed out'}")
         if failures:

@@ -98,6 +98,13 @@ class DnatController:
         self._ingress_hosts = IngressHostTracker()
         self._last_vip_owners: Mapping[IPAddress, PeerName | None] = {}
         """The VIP owners at the last reconcile."""
+        self._needs_conntrack_repair = True
+        """Whether packets may have passed without the return path tables since the last repair of their entries."""
+        self._create_tables()
+        self._create_reconcilers()
+        self._subscribe_to_hooks()
+
+    def _create_tables(self) -> None:
         self._dnat_table = LoadBalancerTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
         self.return_path_nft_tables = ManagedTable(
             "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._build_return_path_tables, impact=IMPACT
@@ -110,6 +117,8 @@ class DnatController:
             impact="idle connections to external IPs may stall",
             debounce_s=RELAY_DEBOUNCE_S,
         )
+
+    def _create_reconcilers(self) -> None:
         self.reconciler = Reconciler("external-ips", self._reconcile, impact=IMPACT, debounce_s=DEBOUNCE_S)
         self._conntrack_reconciler = Reconciler(
             "vip-conntrack",
@@ -127,18 +136,19 @@ class DnatController:
             impact="former backends of external IPs stay in the nftables tables",
             debounce_s=FORMER_CHECK_S,
         )
-        self._needs_conntrack_repair = True
-        """Whether packets may have passed without the return path tables since the last repair of their entries."""
         self._conntrack_repair_reconciler = Reconciler(
             "vip-zones",
             self._repair_br_netfilter_entries,
             impact="connections to external IPs may hang after a firewall reload",
             debounce_s=CONNTRACK_DEBOUNCE_S,
         )
+
+    def _subscribe_to_hooks(self) -> None:
+        vips = self._vips
         self.return_path_nft_tables.on_drift.subscribe(self._on_return_path_tables_damaged)
         self.return_path_nft_tables.on_applied.subscribe(self._conntrack_repair_reconciler.trigger)
         vips.subscribe(self._owners_changed)
-        presence.on_changed.subscribe(self._owners_changed)
+        self._presence.on_changed.subscribe(self._owners_changed)
         vips.on_protected_addresses_changed.subscribe(self._set_protected_addresses)
         vips.handover.on_udp_flows_imported.subscribe(self._schedule_udp_flow_rebalance)
         vips.handover.on_inbound_handover.subscribe(self._dnat_table.briefly_drop_untracked_tcp)

@@ -21,7 +21,7 @@ from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.request import CniCall, CniCommand, RawCniRequest, cni_call_from_environment
 from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.exposure import GatewayPurpose, HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import ipam_owner_id
 from weave.controllers.containers.rollback import rollback_on_error
@@ -163,7 +163,7 @@ class NetavarkPlugin:
         self._controller.reconciler.trigger()
 
     async def _ensure_gateways(self, subnets: Sequence[IPNetwork]) -> list[IPAddress]:
-        return [(await self._host_exposure.ensure_snat_gateway(subnet)).ip for subnet in subnets]
+        return [(await self._host_exposure.ensure_gateway(GatewayPurpose.OUTBOUND, subnet)).ip for subnet in subnets]
 
     async def _attach_container(
         self, call: CniCall, request: SetupRequest, subnets: Sequence[IPNetwork], gateways: Sequence[IPAddress]

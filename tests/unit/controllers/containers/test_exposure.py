@@ -11,6 +11,7 @@ from tests.unit.controllers.host import FakeHost, cut_short, fake_host
 from weave.addresses import IPInterface, parse_ip_interface
 from weave.api.address_request import DEFAULT_REQUEST, parse_address_requests
 from weave.api.errors import Conflict
+from weave.controllers.containers.exposure import GatewayPurpose
 from weave.errors import EnvironmentFailure, LocalError
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -135,7 +136,7 @@ async def test_a_vip_gateway_opens_nothing_and_leaves_nothing(autojump_clock: Mo
     subnet = parse_ip_interface("10.32.0.129/25").network
     async with fake_host() as made:
         before = await made.state()
-        await made.exposure.ensure_vip_gateway(subnet)
+        await made.exposure.ensure_gateway(GatewayPurpose.VIP, subnet)
         assert made.exposure.bridge_subnets >= {subnet}
         assert not made.exposure.is_exposed
         assert not made.exposure.is_masquerading
@@ -148,7 +149,7 @@ async def test_an_ip_stays_while_it_is_exposed_or_a_vip_gateway(hides_first: boo
     subnet = parse_ip_interface("10.32.0.129/25").network
     async with fake_host() as made:
         await expose(made, f"net:{subnet}")
-        await made.exposure.ensure_vip_gateway(subnet)
+        await made.exposure.ensure_gateway(GatewayPurpose.VIP, subnet)
         steps = [lambda: made.exposure.unexpose(()), lambda: made.exposure.remove_vip_gateway(subnet)]
         await steps[not hides_first]()
         assert subnet in made.exposure.bridge_subnets

@@ -63,7 +63,7 @@ class Host:
         self.is_forwarding |= bool(subnets)
         self.steps.append(f"forward {len(subnets)}")
 
-    async def ensure_vip_gateway(self, subnet: IPNetwork) -> None:
+    async def ensure_gateway(self, _purpose: object, subnet: IPNetwork) -> None:
         if subnet == FULL:
             await trio.sleep_forever()
         self.vip_gateway_subnets |= {subnet}
