@@ -72,6 +72,11 @@ def unmap_ipv4(address: IPAddress) -> IPAddress:
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
+def unspecified_address(version: int) -> IPAddress:
+    """Return `0.0.0.0` or `::`."""
+    return ip_address(bytes(4 if version == 4 else 16))
+
+
 def parse_address(text: str) -> IPAddress:
     """Parse an address from a user; raise `LocalError` if it is invalid."""
     try:

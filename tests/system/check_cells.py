@@ -3,6 +3,7 @@
 A cell is named by its client, its target and its port. The clients `lan` and `remote` are not in the mesh, so another
 host sends their probes. The check opens new connections, so it cannot be compared with a connection that was opened
 before an event (`Phase.OPEN`) or during an event (`Phase.RACING`).
+The check does not test the ports that a host publishes.
 
 To save time, cells with the same FROM, TO and port share one check. A check without a port probes all ports of a
 service or all TCP ports of a container, so it stands for each port that its report lists.
@@ -86,9 +87,8 @@ def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Co
 
 def select(cases: Iterable[Case], count: int | None) -> list[Case]:
     """Return the cases of new connections: all, or a seeded sample."""
-    named = sorted(
-        (case for case in cases if case.cell.phase is Phase.NEW and (count is None or _is_sampled(case))), key=str
-    )
+    new = (case for case in cases if case.cell.phase is Phase.NEW and case.publishing_host is None)
+    named = sorted((case for case in new if count is None or _is_sampled(case)), key=str)
     return named if count is None or count >= len(named) else Random(str(named[0])).sample(named, count)
 
 

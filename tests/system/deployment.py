@@ -22,7 +22,7 @@ from tests.lab.forking import ForkingLab
 from tests.lab.releases import release
 from tests.lab.world import World
 from tests.system import agent
-from tests.system.matrix import HOSTS, JOINED_HOST, OWNER, Link, Nic, Setup
+from tests.system.matrix import HOSTS, JOINED_HOST, OWNER, PUBLISHING_HOSTS, Link, Nic, Setup
 from tests.system.policies import policies
 from tests.system.underlay import ANNOUNCED, GATEWAY, LAN, Underlay
 from weave.lab import kernel, probes
@@ -52,6 +52,7 @@ CONTAINERS = {
     "c1": "h1",
     "c2": "h2",
     "c3": "h3",
+    "m2": "h2",
     "web1": "h1",
     "web2": "h2",
     "spare1": "h2",
@@ -136,7 +137,7 @@ class Deployment:
         self._expose(OWNER)
         for host in HOSTS[1:]:
             self.weave(host, "drain", may_fail=source != Path())  # older routers are ineligible until they are exposed
-        self._add_services()
+        self._add_services(is_current=source == Path())
         for host in HOSTS[1:]:
             self._expose(host)
             self.weave(host, "drain", "--undo", may_fail=source != Path())
@@ -146,6 +147,8 @@ class Deployment:
             self.start_agent(machine, kernel.NETNS_DIR / self.underlay.netns(machine))
         for name in ("web1", "web2", "c1", "c2"):
             self.attach(name)
+        if self.setup.egress:
+            self.attach("m2")
         self._run_docker("c3") if self.setup.docker else self.attach("c3")
         if self.setup.second_cluster:
             self._join_second_cluster()
@@ -256,6 +259,8 @@ class Deployment:
     def _labels(self, name: str) -> list[str]:
         if name in ("c1", "c3", "c4"):
             return ["--label=role=friend", "--label=app=bank"]
+        if name == "m2":
+            return ["--label=app=mail"]
         return ["--label=role=other"] if name == "c2" else ["--label=role=backend", f"--label=app=shop{name[-1]}"]
 
     def _subnets(self, number: int) -> list[str]:
@@ -306,7 +311,8 @@ class Deployment:
         self.bridge_addresses[host] = self.weave(host, "expose", *subnets).split()
         self.resolvers[host] = self.lab.report(host)["DNS"]["Address"].rpartition(":")[0]
 
-    def _add_services(self) -> None:
+    def _add_services(self, *, is_current: bool) -> None:
+        """Add the services and the egress rules. Earlier releases have neither `--publish` nor `--via`."""
         ports = [
             f"{public}:{port}/{'udp' if port == agent.UDP_PORT else 'tcp'}" for port, public in SERVICE_PORTS.items()
         ]
@@ -314,6 +320,8 @@ class Deployment:
         owned = LAN.addresses(EGRESS_IP) if self.setup.egress else []
         if owned:
             self.weave(OWNER, "egress", "add", *owned, "--from=label:app=bank", may_fail=may_fail)
+        if owned and is_current:
+            self.weave(OWNER, "egress", "add", f"--via={OWNER}", "--from=label:app=mail", may_fail=may_fail)
         for number in (1, 2):
             by_arp, by_bgp = self.underlay.vip_subnet.addresses(ARP_VIP + number), ANNOUNCED.addresses(BGP_VIP + number)
             self.weave(
@@ -326,11 +334,19 @@ class Deployment:
                 f"--check=http:{agent.HEALTH_PORT}/health",
                 *(f"--outside={vip}" for vip in by_arp + by_bgp),
                 *(f"--address={subnet}" for subnet in self._subnets(number)),
+                *[f"--publish={PUBLISHING_HOSTS[number]}"] * is_current,
                 may_fail=may_fail,
             )
             owned += by_arp
         for service in self.lab.report(OWNER)["Services"]:
             self.addresses[service["Name"]] = _by_family(" ".join(service["Addresses"]))
+        self.wait(
+            OWNER,
+            lambda report: all(
+                row["State"] == "published" for service in report["Services"] for row in service.get("Published", ())
+            ),
+            "a host does not confirm its published ports",
+        )
         self.wait(
             OWNER,
             lambda report: {*owned} <= {vip["Address"] for vip in report["Outside"] if vip["Holder"] == OWNER},

@@ -43,7 +43,7 @@ def trigger(site: Deployment, event: Event) -> None:
             site.wait_for_links()
             site.wait_for_backends(*BACKENDS)
         case Event.REBOOT:
-            _reboot(site, "h2", ("web2", "c2"))
+            _reboot(site, "h2", ("web2", "c2", *["m2"] * site.setup.egress))
         case Event.FLUSH:
             for host in HOSTS:
                 site.underlay.run(host, "nft", "flush", "ruleset")

@@ -18,6 +18,8 @@ HOSTS = ("h1", "h2", "h3")
 OWNER = "h1"
 JOINED_HOST, JOINED_BACKEND = "h4", 4
 """The host of the second cluster, and the number of its backend."""
+PUBLISHING_HOSTS = {1: "h2", 2: "h3"}
+"""The host that publishes the service of each backend on its own addresses."""
 
 
 class Link(StrEnum):
@@ -47,7 +49,7 @@ class Setup:
     http_rules: bool = False
     """The HTTP port of the backends allows only GET."""
     egress: bool = False
-    """An egress rule selects c1 and c3."""
+    """An egress IP is assigned to c1 and c3. Another egress rule sends m2 through the address of h1."""
     docker: bool = False
     """c3 is a container in a Docker network, which has only IPv4."""
     second_subnet: bool = False
@@ -114,6 +116,8 @@ class Client(StrEnum):
     C3 = "c3"
     C4 = "c4"
     """Has the labels of c1, but is in the second cluster."""
+    M2 = "m2"
+    """A container on h2 that only opens outbound connections."""
     H1 = "h1"
     H3 = "h3"
     LAN = "lan"
@@ -138,8 +142,10 @@ class Target(StrEnum):
     SERVICE = "service IP"
     ARP_VIP = "external IP by ARP"
     BGP_VIP = "external IP by BGP"
+    PUBLISHED = "port on a host's address"
     MASQUERADE = "outside server by masquerading"
     EGRESS = "outside server by egress IP"
+    EGRESS_VIA = "outside server by the address of h1"
     PORT_AT_ARP_VIP = "host port at the external IP by ARP"
     PORT_AT_BGP_VIP = "host port at the external IP by BGP"
     PORT_AT_EGRESS_IP = "host port at the egress IP"
@@ -147,8 +153,9 @@ class Target(StrEnum):
 
 CONTAINER_TARGETS = (Target.ADDRESS, Target.NAME)
 EXTERNAL_IPS = (Target.ARP_VIP, Target.BGP_VIP)
-BALANCED = (Target.SERVICE, *EXTERNAL_IPS)
-OUTBOUND = (Target.MASQUERADE, Target.EGRESS)
+INGRESS_ADDRESSES = (*EXTERNAL_IPS, Target.PUBLISHED)
+BALANCED = (Target.SERVICE, *INGRESS_ADDRESSES)
+OUTBOUND = (Target.MASQUERADE, Target.EGRESS, Target.EGRESS_VIA)
 HOST_PORTS = (Target.PORT_AT_ARP_VIP, Target.PORT_AT_BGP_VIP, Target.PORT_AT_EGRESS_IP)
 
 
@@ -222,6 +229,11 @@ class Case:
         is_old_stream = self.cell.phase is Phase.OPEN and self.cell.traffic is Traffic.STREAM
         return "h2" if self.uses_spare and not is_old_stream else f"h{self.cell.backend}"
 
+    @property
+    def publishing_host(self) -> str | None:
+        """The host whose published port the client calls."""
+        return PUBLISHING_HOSTS[self.cell.backend or 1] if self.cell.target is Target.PUBLISHED else None
+
     def __str__(self) -> str:
         cell = self.cell
         backend = f", backend on {self.backend_host}" if cell.backend else ""
@@ -266,6 +278,10 @@ def _exists(setup: Setup, client: Client, target: Target, traffic: Traffic) -> b
         )
     if traffic is Traffic.POST:
         return setup.http_rules and client.is_container and target in (Target.ADDRESS, Target.SERVICE)
+    if client is Client.M2 or target is Target.EGRESS_VIA:
+        return setup.egress and client is Client.M2 and target is Target.EGRESS_VIA
+    if target is Target.PUBLISHED:
+        return client.host is None
     if target in OUTBOUND:
         return client.is_container and (target is Target.EGRESS) == (setup.egress and client is not Client.C2)
     if target is Target.NAME:

@@ -13,7 +13,9 @@ from tests.system.matrix import (
     CONTAINER_TARGETS,
     DATAGRAMS,
     EXTERNAL_IPS,
+    FINAL_EVENTS,
     HOST_PORTS,
+    INGRESS_ADDRESSES,
     JOINED_BACKEND,
     OUTBOUND,
     OWNER,
@@ -54,6 +56,7 @@ class Source(StrEnum):
     CLIENT_HOST = "the address of the client's host"
     BRIDGE = "the bridge address of a host"
     EGRESS_IP = "the egress IP"
+    VIA_HOST = "the address of the host that the egress rule names"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +73,9 @@ class Expectation:
 def expect(case: Case) -> Expectation:
     """Return the right result of a cell."""
     outcome = _at_rest(case)
-    if outcome is Outcome.ANSWER and case.cell.phase is Phase.OPEN:
+    if case.cell.target is Target.EGRESS_VIA and case.event in FINAL_EVENTS:
+        outcome = Outcome.NO_ANSWER if case.cell.phase is Phase.NEW else Outcome.ANY  # never sent directly
+    elif outcome is Outcome.ANSWER and case.cell.phase is Phase.OPEN:
         outcome = _open_connection(case)
     elif outcome is not Outcome.NO_ANSWER and not _is_reachable(case):
         outcome = Outcome.ANY
@@ -96,7 +101,7 @@ def _at_rest(case: Case) -> Outcome:
         return Outcome.NO_ANSWER
     if setup.policy and cell.client is Client.REMOTE and cell.traffic in DATAGRAMS:
         # The policy allows the bridge addresses. The docs leave open whether it applies before or after masquerading.
-        return Outcome.NO_ANSWER if cell.target in EXTERNAL_IPS else Outcome.ANY
+        return Outcome.NO_ANSWER if cell.target in INGRESS_ADDRESSES else Outcome.ANY
     if setup.second_subnet and cell.client.is_container and (cell.client is Client.C2) != (cell.backend == 2):
         return Outcome.ANY if cell.target in EXTERNAL_IPS else Outcome.NO_ANSWER
     if setup.policy and _may_be_snated_to_another_host(case):
@@ -126,7 +131,7 @@ def _is_reachable(case: Case) -> bool:
     if event is Event.PARTITION:
         if cell.target in HOST_PORTS or cell.target is Target.EGRESS:
             return False  # either side may own the address
-        ends = {cell.client.host, case.backend_host} - {None}
+        ends = {cell.client.host, case.publishing_host, case.backend_host} - {None}
         return OWNER not in ends or len(ends) == 1
     if cell.backend == JOINED_BACKEND:
         return True
@@ -139,7 +144,7 @@ def _is_reachable(case: Case) -> bool:
 def _open_connection(case: Case) -> Outcome:
     """Return what becomes of a connection that worked before the event."""
     cell, event = case.cell, case.event
-    if event is Event.REBOOT and "h2" in (cell.client.host, case.backend_host):
+    if event is Event.REBOOT and "h2" in (cell.client.host, case.publishing_host, case.backend_host):
         return Outcome.ANY
     if not _is_reachable(case):
         return Outcome.ANY
@@ -158,9 +163,11 @@ def _open_connection(case: Case) -> Outcome:
 
 def _source(case: Case) -> Source:
     cell = case.cell
+    if cell.target is Target.EGRESS_VIA:
+        return Source.VIA_HOST
     if cell.target in OUTBOUND:
         return Source.EGRESS_IP if cell.target is Target.EGRESS else Source.CLIENT_HOST
-    return Source.BRIDGE if cell.client.host is None and cell.target not in EXTERNAL_IPS else Source.CLIENT
+    return Source.BRIDGE if cell.client.host is None and cell.target not in INGRESS_ADDRESSES else Source.CLIENT
 
 
 def _servers(case: Case) -> frozenset[str]:

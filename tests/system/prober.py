@@ -5,7 +5,18 @@ from typing import Any
 
 from tests.system import agent
 from tests.system.deployment import ARP_VIP, BGP_VIP, EAST, EGRESS_IP, SERVICE_PORTS, WEST, Deployment
-from tests.system.matrix import BALANCED, JOINED_BACKEND, Case, Cell, Event, Phase, Target, Traffic
+from tests.system.matrix import (
+    BALANCED,
+    JOINED_BACKEND,
+    OWNER,
+    PUBLISHING_HOSTS,
+    Case,
+    Cell,
+    Event,
+    Phase,
+    Target,
+    Traffic,
+)
 from tests.system.model import Outcome, Source, expect
 from tests.system.replies import Reply
 from tests.system.underlay import ANNOUNCED, LAN, MACHINES, WAN
@@ -97,7 +108,9 @@ def destination(site: Deployment, cell: Cell) -> str:
             return site.underlay.vip_subnet.address(ARP_VIP + number, cell.family)
         case Target.BGP_VIP | Target.PORT_AT_BGP_VIP:
             return ANNOUNCED.address(BGP_VIP + number, cell.family)
-        case Target.MASQUERADE | Target.EGRESS:
+        case Target.PUBLISHED:
+            return LAN.address(int(PUBLISHING_HOSTS[number][1:]), cell.family)
+        case Target.MASQUERADE | Target.EGRESS | Target.EGRESS_VIA:
             return WAN.address(MACHINES["server"], cell.family)
         case Target.PORT_AT_EGRESS_IP:
             return LAN.address(EGRESS_IP, cell.family)
@@ -115,5 +128,6 @@ def _reply(site: Deployment, cell: Cell, text: str) -> Reply:
         Source.CLIENT_HOST: machines.get(cell.client.host or "", ()),
         Source.BRIDGE: [address for addresses in bridges.values() for address in addresses],
         Source.EGRESS_IP: LAN.addresses(EGRESS_IP),
+        Source.VIA_HOST: machines[OWNER],
     }
     return Reply(server, next((kind for kind, addresses in candidates.items() if source in addresses), source))

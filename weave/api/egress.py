@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.api.text.formatting import align_columns
 from weave.api.text.ids import short_id
-from weave.api.vip import ANY_OWNER, VipOwnerPolicy, check_vip, invalid_vip_error
+from weave.api.vip import ANY_OWNER, VipOwnerPolicy, check_vip, invalid_vip_error, parse_nicknames
 from weave.errors import LocalError
 from weave.labels import Labels, parse_labels
 
@@ -38,8 +38,16 @@ class EgressRule:
     """Assigns an egress IP to the containers that match any of the selectors."""
 
     egress_ip: IPAddress
+    """With `via_host`, only the key of the rule: an address that no host can own."""
     selectors: tuple[EgressSelector, ...]
     owner_policy: VipOwnerPolicy = ANY_OWNER
+    via_host: str = ""
+    """The lower-case nickname of the host that masquerades the containers to its own address."""
+
+    @property
+    def display_name(self) -> str:
+        """Return the egress IP, or the option that names the host."""
+        return f"--via {self.via_host}" if self.via_host else str(self.egress_ip)
 
     def selects(self, labels: Labels, addresses: Sequence[IPAddress]) -> bool:
         """Return whether this egress rule applies to a container with these labels and IPs."""
@@ -65,6 +73,8 @@ class EgressReport(TypedDict):
     """The nickname of the owner; empty if there is no owner, and outbound traffic is dropped."""
     Clients: list[EgressClientReport]
     Problems: list[str]
+    Via: NotRequired[str]
+    """The host of `--via`. `Address` is then only the key of the rule, and no packet has that address."""
 
 
 def parse_selector(text: str) -> EgressSelector:
@@ -87,6 +97,14 @@ def parse_egress_rule(address: str, members: Sequence[str], owners: VipOwnerPoli
     return EgressRule(
         check_egress_ip(parse_address(address)), tuple(map(parse_selector, dict.fromkeys(members))), owners
     )
+
+
+def parse_via_host(text: str) -> str:
+    """Return the nickname of `--via` in lower case; raise `LocalError` unless it names exactly one host."""
+    nicknames = parse_nicknames([text], "--via")
+    if len(nicknames) > 1:
+        raise LocalError(f"--via lists {len(nicknames)} hosts, but an egress rule has one; specify one nickname")
+    return nicknames[0]
 
 
 def check_egress_ip(address: IPAddress) -> IPAddress:
@@ -117,6 +135,11 @@ def parse_egress_label(labels: Labels) -> tuple[IPAddress, ...] | None:
         return ()
 
 
+def egress_rule_label(rule: EgressReport) -> str:
+    """Return the egress IP of a rule, or `via:HOST`."""
+    return f"via:{rule['Via']}" if "Via" in rule else rule["Address"]
+
+
 def render_egress_rules(rules: Sequence[EgressReport]) -> str:
     """Render the egress IPs and their containers as tables."""
     if not rules:
@@ -124,19 +147,24 @@ def render_egress_rules(rules: Sequence[EgressReport]) -> str:
     rows = [
         ("ADDRESS", "FROM", "HOST", "CONTAINERS"),
         *(
-            (rule["Address"], ",".join(rule["From"]) or "-", rule["Holder"] or "none", str(len(rule["Clients"])))
+            (
+                egress_rule_label(rule),
+                ",".join(rule["From"]) or "-",
+                rule["Holder"] or "none",
+                str(len(rule["Clients"])),
+            )
             for rule in rules
         ),
     ]
     clients = [
         ("ADDRESS", "CONTAINER", "INSIDE", "HOST"),
         *(
-            (rule["Address"], short_id(client["ContainerID"]), client["Address"], client["NickName"])
+            (egress_rule_label(rule), short_id(client["ContainerID"]), client["Address"], client["NickName"])
             for rule in rules
             for client in rule["Clients"]
         ),
     ]
-    problems = [f"{rule['Address']}: {problem}" for rule in rules for problem in rule["Problems"]]
+    problems = [f"{egress_rule_label(rule)}: {problem}" for rule in rules for problem in rule["Problems"]]
     lines = [
         *align_columns(rows),
         "",

@@ -220,6 +220,23 @@ class BackendReport(TypedDict):
     """The service IP in the network of this address. Present only if the service is in several networks."""
 
 
+class HostPortConflictReport(TypedDict):
+    """A port or port range that a host does not publish."""
+
+    Port: str
+    User: str
+    """What has the port instead, such as `Docker` or `the process master`."""
+
+
+class PublishReport(TypedDict):
+    """The state of a service on one host of `--publish`."""
+
+    Host: str
+    State: str
+    """`published`, `unreachable`, or `pending` until the host has confirmed the current ports."""
+    Conflicts: list[HostPortConflictReport]
+
+
 class ServiceReport(TypedDict):
     """The status of one load-balanced service: its IPs, ports, health check and backends."""
 
@@ -247,6 +264,8 @@ class ServiceReport(TypedDict):
     Via: NotRequired[list[str]]
     Site: NotRequired[str]
     Publish: NotRequired[list[str]]
+    Published: NotRequired[list[PublishReport]]
+    """The state on each host of `Publish`."""
     Changes: NotRequired[list[str]]
     """One sentence for each changed setting. Present only in the reply to a request that updates a service."""
 
@@ -479,6 +498,7 @@ def render_services(services: Sequence[ServiceReport]) -> str:
     vips = [row for service in services for row in vip_candidate_rows(service["Name"], service["Outside"])]
     lines += ["", *align_columns([("SERVICE", "OUTSIDE", "HOST", "STATE"), *vips])] if vips else []
     lines += ["", *duplicate_service_warnings(services)] if any(service["Conflicts"] for service in services) else []
+    lines += ["", *warnings] if (warnings := publish_warnings(services)) else []
     return "\n".join([*lines, ""])
 
 
@@ -526,6 +546,23 @@ def duplicate_service_warnings(services: Sequence[ServiceReport]) -> list[str]:
         for service in services
         if service["Conflicts"]
     ]
+
+
+def publish_warnings(services: Iterable[ServiceReport]) -> list[str]:
+    """Return a warning for each host that does not publish all ports of a service."""
+    warnings = []
+    for service in services:
+        for row in service.get("Published", ()):
+            name, host = service["Name"], row["Host"]
+            if row["State"] == "unreachable":
+                warnings.append(f"{host} is unreachable, so it does not publish the service {name}")
+            elif row["State"] == "pending":
+                warnings.append(f"{host} has not confirmed the ports of the service {name}; run `weave status` there")
+            warnings += (
+                f"{host} does not publish port {taken['Port']} of the service {name}: {taken['User']} has the port"
+                for taken in row["Conflicts"]
+            )
+    return warnings
 
 
 def _service_row(service: ServiceReport) -> tuple[str, ...]:

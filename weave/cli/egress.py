@@ -16,8 +16,20 @@ def egress() -> None:
     """Give outbound traffic a fixed source IP."""
 
 
+def _rule_paths(addresses: Sequence[str], via_host: str | None) -> dict[str, tuple[str, ...]]:
+    """Return the API path of each rule that a command names, by the name of the rule."""
+    if bool(addresses) == (via_host is not None):
+        raise click.UsageError("specify either an egress IP, or a host with --via")
+    if via_host is None:
+        return {address: ("egress", address) for address in addresses}
+    from weave.api.egress import parse_via_host
+
+    return {f"via:{via_host}": ("egress", "via", parse_via_host(via_host))}
+
+
 @egress.command(epilog="Example: weave egress add 192.168.1.60 --from label:app=bank")
-@click.argument("addresses", nargs=-1, required=True, metavar="ADDRESS...")
+@click.argument("addresses", nargs=-1, metavar="[ADDRESS]...")
+@click.option("--via", "via_host", metavar="NICKNAME", help="Instead of an egress IP, use this host's own address.")
 @click.option(
     "--from",
     "members",
@@ -41,19 +53,29 @@ def egress() -> None:
     help="Never make this host the owner of the egress IP. Repeatable.",
 )
 def add(
-    addresses: Sequence[str], members: Sequence[str], prefer_hosts: Sequence[str], exclude_hosts: Sequence[str]
+    addresses: Sequence[str],
+    via_host: str | None,
+    members: Sequence[str],
+    prefer_hosts: Sequence[str],
+    exclude_hosts: Sequence[str],
 ) -> None:
     """Add or change a rule that SNATs containers to an egress IP.
 
     ADDRESS is an unused IP of the hosts' LAN. One host owns the IP; if that host fails, another takes over. For
     dual-stack containers, specify one IPv4 and one IPv6 address.
+
+    With --via, the named host masquerades the containers. While that host is down, their outbound traffic is dropped.
     """
+    if via_host is not None and (prefer_hosts or exclude_hosts):
+        raise click.UsageError(
+            "--prefer-host and --exclude-host choose the owner of an egress IP; omit them with --via"
+        )
     lists = {"from": members, "prefer_hosts": prefer_hosts, "exclude_hosts": exclude_hosts}
     body = {key: list(words) for key, words in lists.items() if words}  # older routers know only the first field
-    for address in addresses:
-        report = cast("EgressReport", router_client().request_json("PUT", "egress", address, body=body))
+    for name, path in _rule_paths(addresses, via_host).items():
+        report = cast("EgressReport", router_client().request_json("PUT", *path, body=body))
         for problem in report["Problems"]:
-            click.echo(f"warning: {address}: {problem}", err=True)
+            click.echo(f"warning: {name}: {problem}", err=True)
 
 
 @egress.command(name="ls", epilog="Example: weave egress ls")
@@ -67,8 +89,9 @@ def list_egress_ips(as_json: bool) -> None:
 
 
 @egress.command(epilog="Example: weave egress rm 192.168.1.60")
-@click.argument("addresses", nargs=-1, required=True, metavar="ADDRESS...")
-def rm(addresses: Sequence[str]) -> None:
+@click.argument("addresses", nargs=-1, metavar="[ADDRESS]...")
+@click.option("--via", "via_host", metavar="NICKNAME", help="Remove the rule that uses this host's own address.")
+def rm(addresses: Sequence[str], via_host: str | None) -> None:
     """Remove egress rules. The containers use their host's IP again."""
-    for address in addresses:
-        router_client().request_or_raise("DELETE", "egress", address)
+    for path in _rule_paths(addresses, via_host).values():
+        router_client().request_or_raise("DELETE", *path)

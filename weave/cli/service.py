@@ -85,7 +85,7 @@ def service() -> None:
     "publish_hosts",
     multiple=True,
     metavar="NICKNAME,...",
-    help="Publish the ports on the own addresses of these hosts.",
+    help="Publish the ports on these hosts' own addresses. Backends see the client's IP.",
 )
 @with_output_options
 def add(
@@ -116,7 +116,7 @@ def add(
     For an existing service, the command replaces all settings: an omitted option returns to its default. The command
     lists each change on standard error.
     """
-    from weave.api.services import parse_seconds
+    from weave.api.services import parse_seconds, publish_warnings
     from weave.api.vip import vip_configuration_warnings
 
     seconds = {
@@ -152,7 +152,7 @@ def add(
     if "Changes" in report:
         for change in report["Changes"] or ["no settings changed"]:
             click.echo(f"service {name}: {change}", err=True)
-    for warning in vip_configuration_warnings(report["Outside"]):
+    for warning in (*vip_configuration_warnings(report["Outside"]), *publish_warnings([report])):
         click.echo(f"warning: {warning}", err=True)
     if as_json:
         print_json(reply)

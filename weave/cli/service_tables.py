@@ -11,6 +11,7 @@ from weave.api.services import (
     describe_backends,
     duplicate_service_warnings,
     non_default_service_options,
+    publish_warnings,
 )
 from weave.api.text.ids import short_id
 from weave.api.vip import VipReport
@@ -42,7 +43,7 @@ def render_service_tables(
     if vips:
         yield ""
         yield from _render_vips(vips, screen)
-    for text in duplicate_service_warnings(services):
+    for text in (*duplicate_service_warnings(services), *publish_warnings(services)):
         yield from screen.wrap_paragraph(text)
 
 

@@ -16,6 +16,7 @@ from weave.names import PeerName
 
 IPAM_CHANNEL = "ipam"
 POLICY_CHANNEL = "policy"
+PUBLISHED_PORTS_CHANNEL = "published_ports"
 SITE_CHANNELS = ("site_containers", "sites")
 RETENTION: Mapping[str, RetentionRule] = {IPAM_CHANNEL: peers_to_retain}
 

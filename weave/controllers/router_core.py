@@ -49,6 +49,7 @@ from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStor
 from weave.controllers.gossip_rules import (
     IPAM_CHANNEL,
     POLICY_CHANNEL,
+    PUBLISHED_PORTS_CHANNEL,
     RETENTION,
     SITE_CHANNELS,
     gossip_decoders_by_channel,
@@ -161,7 +162,9 @@ def build_mesh_core(
     """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
     public = state.identity.public
     config = MeshConfig(
-        negotiated_channels=frozenset({external_names.CHANNEL, POLICY_CHANNEL, *SITE_CHANNELS}),
+        negotiated_channels=frozenset(
+            {external_names.CHANNEL, POLICY_CHANNEL, PUBLISHED_PORTS_CHANNEL, *SITE_CHANNELS}
+        ),
         retention_by_channel=RETENTION,
         decoders_by_channel=gossip_decoders_by_channel(public.name),
         discovery=not settings.no_discovery,

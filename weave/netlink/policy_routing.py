@@ -49,6 +49,8 @@ _TO_TABLE = 1
 _IPV4_DEVCONF_RP_FILTER = 8
 _RP_FILTER_LOOSE = 2
 _IPV4_DEVCONF_SRC_VMARK = 24
+_RTNH_F_ONLINK = 4
+_PORT_RANGE = struct.Struct("=HH")
 _FAMILY = {4: nl.AF_INET, 6: nl.AF_INET6}
 
 
@@ -65,6 +67,61 @@ class Rule(NamedTuple):
     fwmark: int = 0
     fwmask: int = 0
     iif: str = ""
+
+
+class SocketRule(NamedTuple):
+    """The ip rule `from SOURCE to DESTINATION ipproto PROTOCOL sport PORTS lookup TABLE`. Any selector is optional."""
+
+    version: int
+    priority: int
+    table: int
+    source: IPAddress | None = None
+    destination: IPNetwork | None = None
+    protocol: int = 0
+    source_ports: tuple[int, int] | None = None
+    """The first and the last port."""
+
+
+def add_socket_rule(rule: SocketRule) -> Message:
+    """Add an ip rule. Fail with EEXIST if the rule exists."""
+    body = _pack_rule(
+        rule.version,
+        rule.priority,
+        rule.table,
+        0 if rule.destination is None else rule.destination.prefixlen,
+        0 if rule.source is None else rule.source.max_prefixlen,
+    )
+    if rule.source is not None:
+        body += codec.attribute(_FRA_SRC, rule.source.packed)
+    if rule.destination is not None:
+        body += codec.attribute(_FRA_DST, rule.destination.network_address.packed)
+    if rule.protocol:
+        body += codec.u8(_FRA_IP_PROTO, rule.protocol)
+    if rule.source_ports is not None:
+        body += codec.attribute(_FRA_SPORT_RANGE, _PORT_RANGE.pack(*rule.source_ports))
+    return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + codec.u8(_FRA_PROTOCOL, PROTOCOL))
+
+
+def delete_socket_rule(rule: SocketRule) -> Message:
+    """Revert `add_socket_rule`."""
+    return Message(nl.RTM_DELRULE, 0, add_socket_rule(rule).body)
+
+
+def read_socket_rule(version: int, body: bytes) -> SocketRule | None:
+    """Decode one reply to `dump_rules`; None if weave has not added the rule."""
+    rule = read_rule(body)
+    attributes = codec.read_attributes(body, ROUTE.size)
+    if not rule.is_added_by_weave:
+        return None
+    return SocketRule(
+        version,
+        rule.priority,
+        rule.table,
+        ip_address(attributes[_FRA_SRC]) if _FRA_SRC in attributes else None,
+        rule.destination,
+        int.from_bytes(attributes.get(_FRA_IP_PROTO, b"")),
+        _PORT_RANGE.unpack(attributes[_FRA_SPORT_RANGE]) if _FRA_SPORT_RANGE in attributes else None,
+    )
 
 
 def dump_rules(version: int) -> Message:
@@ -163,19 +220,24 @@ def delete_rule(version: int, priority: int, table: int, *, iif: str) -> Message
     return Message(nl.RTM_DELRULE, 0, _pack_rule(version, priority, table) + codec.string_attribute(_FRA_IIFNAME, iif))
 
 
-def _pack_default_route(version: int, table: int, scope: int, route_type: int = nl.RTN_UNICAST) -> bytes:
+def _pack_default_route(
+    version: int, table: int, scope: int, route_type: int = nl.RTN_UNICAST, flags: int = 0
+) -> bytes:
     return ROUTE.pack(
-        _FAMILY[version], 0, 0, 0, nl.RT_TABLE_UNSPEC, nl.RTPROT_STATIC, scope, route_type, 0
+        _FAMILY[version], 0, 0, 0, nl.RT_TABLE_UNSPEC, nl.RTPROT_STATIC, scope, route_type, flags
     ) + codec.u32(nl.RTA_TABLE, table)
 
 
-def set_default_route(version: int, table: int, device: int, gateway: IPAddress | None) -> Message:
-    """Add or replace the default route of a table."""
+def set_default_route(
+    version: int, table: int, device: int, gateway: IPAddress | None, *, is_on_link: bool = False
+) -> Message:
+    """Add or replace the default route of a table. With `is_on_link`, the gateway needs no route."""
+    flags = _RTNH_F_ONLINK if is_on_link else 0
     via = b"" if gateway is None else codec.attribute(nl.RTA_GATEWAY, gateway.packed)
     return Message(
         nl.RTM_NEWROUTE,
         nl.NLM_F_CREATE | nl.NLM_F_REPLACE,
-        _pack_default_route(version, table, nl.RT_SCOPE_UNIVERSE) + codec.u32(nl.RTA_OIF, device) + via,
+        _pack_default_route(version, table, nl.RT_SCOPE_UNIVERSE, flags=flags) + codec.u32(nl.RTA_OIF, device) + via,
     )
 
 

@@ -1,17 +1,22 @@
-"""List and destroy the TCP sockets of a network namespace. No I/O. Source: linux/inet_diag.h, linux/tcp.h."""
+"""List and destroy the sockets of a network namespace. No I/O. Source: linux/inet_diag.h, linux/tcp.h."""
 
 from enum import IntEnum
 from struct import Struct
 from typing import NamedTuple
 
+from weave.addresses import IPAddress, ip_address, unmap_ipv4
 from weave.netlink.codec import Message, read_attributes, read_fixed_header, read_u32
 from weave.netlink.conntrack import SOCK_DESTROY
 from weave.netlink.constants import AF_INET
 
 SOCK_DIAG_BY_FAMILY = 20
 INET_DIAG_INFO = 2
+INET_DIAG_SKV6ONLY = 11
 INET_DIAG_MARK = 15
 IPPROTO_TCP = 6
+_TCP_CLOSE = 7
+"""The state of a UDP socket that is not connected."""
+_TCP_LISTEN = 10
 _SOCKET_ID_OFFSET = 4
 _SOCKET_ID = Struct("!HH16s16s12x")
 """Local port, remote port, local IP, remote IP; then the interface and the socket's cookie."""
@@ -47,6 +52,37 @@ class TcpSocket(NamedTuple):
     retransmissions: int
     recv_and_send_queue_bytes: int
     """The bytes that the process has not read, plus the bytes that the peer has not acknowledged."""
+
+
+class Listener(NamedTuple):
+    """A TCP socket that listens, or a UDP socket that is not connected."""
+
+    protocol: int
+    address: IPAddress
+    port: int
+    inode: int
+    is_ipv6_only: bool = False
+
+    def receives(self, destination: IPAddress) -> bool:
+        """Return whether the socket receives the packets to a local address."""
+        if not self.address.is_unspecified:
+            return self.address == destination
+        return self.address.version == destination.version or (self.address.version == 6 and not self.is_ipv6_only)
+
+
+def dump_listeners(family: int, protocol: int) -> Message:
+    """Request the listeners of TCP or UDP."""
+    state = _TCP_LISTEN if protocol == IPPROTO_TCP else _TCP_CLOSE
+    return Message(SOCK_DIAG_BY_FAMILY, 0, _REQUEST.pack(family, protocol, 0, 1 << state, b""))
+
+
+def read_listener(protocol: int, body: bytes) -> Listener:
+    """Decode one reply to `dump_listeners`."""
+    family, *_, inode = read_fixed_header(_REPLY, body)
+    port, _, packed, _ = _SOCKET_ID.unpack_from(body, _SOCKET_ID_OFFSET)
+    address = unmap_ipv4(ip_address(packed[:4] if family == AF_INET else packed))
+    is_ipv6_only = read_attributes(body, _REPLY.size).get(INET_DIAG_SKV6ONLY) == b"\x01"
+    return Listener(protocol, address, port, inode, is_ipv6_only)
 
 
 def dump_sockets(family: int) -> Message:

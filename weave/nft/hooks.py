@@ -67,6 +67,8 @@ INBOUND = TableName("inet", "weave_inbound")
 VIP_DNAT = TableName("inet", "weave_outside")
 VIP_SNAT = TableName("inet", "weave_outside_nat")
 VIP_RETURN_PATH = TableName("bridge", "weave_outside")
+HOST_PORTS = TableName("inet", "weave_host_ports")
+REPLY_SOURCE = TableName("inet", "weave_replies", TableOwner.CONTAINER)
 UPLINKS = TableName("inet", "weave_uplinks")
 RELAYS = {4: TableName("ip", "weave_relay"), 6: TableName("ip6", "weave_relay")}
 PUBLISHED = TableName("inet", "weave_published")
@@ -136,6 +138,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(DNS, "prerouting", -100, "nat"),
         BaseChain(INBOUND, "dnat_prerouting", -100, "nat"),
         BaseChain(SERVICES, "dnat_prerouting", -100, "nat"),  # only in containers
+        BaseChain(HOST_PORTS, "dnat_prerouting", -98, "nat"),  # after Docker, netavark and kube-proxy, whose ports win
         BaseChain(PUBLISHED, "mark_hairpin", -95),  # after DNAT
         BaseChain(EGRESS, "learn_dnat", -95),  # after DNAT
         BaseChain(UPLINKS, "mark_prerouting", -90),  # after DNAT: the host's source routing must not see the VIP
@@ -153,6 +156,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(POLICY, "stage-host", -10),
         BaseChain(SERVICES, "filter_input", 0),
         BaseChain(VIP_DNAT, "filter_input", 0),
+        BaseChain(REPLY_SOURCE, "learn_clients", 0),  # only in containers
         BaseChain(POLICY, "receiving", 300),  # after the host's firewall and NAT
         BaseChain(DNS_PORT_REWRITE, "queries", 1000),  # after all firewalls
     ),
@@ -163,6 +167,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(EGRESS, "drop_misrouted", -20),
         BaseChain(INBOUND, "filter_forward", -15),  # rejects before a firewall drops
         BaseChain(VIP_DNAT, "filter_forward", -15),
+        BaseChain(HOST_PORTS, "filter_forward", -15),
         BaseChain(SERVICES, "filter_forward", -15),  # only in containers
         BaseChain(GUARD, "forward", -10),
         BaseChain(LINKS, "forward", -10),
@@ -172,6 +177,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     ),
     "inet output": (
         BaseChain(DNS_PORT_REWRITE, "replies", -350),  # before connection tracking
+        BaseChain(REPLY_SOURCE, "set_source", -320, "route"),  # only in containers; before connection tracking
         BaseChain(POLICY, "resent", -310),  # before connection tracking
         BaseChain(PROXY, "set_zone", -300),
         BaseChain(DNS_PORT_REWRITE, "before_dnat_output", -190, "nat"),

@@ -15,7 +15,7 @@ from weave.net import DatapathConfig
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.repairs import DriftRepairLog
 from weave.netlink.connection import Netlink
-from weave.nft.hooks import VIP_DNAT
+from weave.nft.hooks import HOST_PORTS, VIP_DNAT
 from weave.nft.runner import remove
 from weave.router.host_lock import host_lock
 
@@ -25,7 +25,7 @@ async def uninstall() -> None:
     async with host_lock():
         with Netlink() as netlink:
             end_vip_lease(netlink)  # another load balancer may take over the external IPs
-            await remove([VIP_DNAT])
+            await remove([VIP_DNAT, HOST_PORTS])
             await HostFirewall(DatapathConfig(PLACEHOLDER_PEER), netlink, None, DriftRepairLog()).wipe()
 
 

@@ -16,6 +16,7 @@ from weave.features.services.gossip import (
     encode_definition,
     encode_drain,
 )
+from weave.features.services.publish.gossip import decode_status, encode_status
 from weave.wire import WireError, pack
 
 
@@ -29,6 +30,9 @@ def target(data: bytes) -> None:
     with suppress(WireError):
         drain = decode_drain(data)
         assert decode_drain(encode_drain(drain)) == drain
+    with suppress(WireError):
+        status = decode_status(data)
+        assert decode_status(encode_status(status)) == status
 
 
 SEEDS: list[bytes] = [
@@ -59,5 +63,6 @@ SEEDS: list[bytes] = [
             Backend(parse_address("fd00::2"), BackendState.DOWN, "connection refused"),
         ]
     ),
+    pack({"p": ["25/tcp", "27000-27100/udp"], "c": [["25/tcp", "Docker"]]}),
     pack({"v": 1, "a": ["10.40.1.0/33"]}),
 ]

@@ -5,7 +5,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 from functools import partial
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 import trio
@@ -24,6 +24,7 @@ from weave.features.external_ips.ruleset import ReturnPathConfig, return_path_ta
 from weave.features.external_ips.uplinks import Uplink, uplink_fwmark_table
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.podman.ruleset import published_ports_table
+from weave.features.services.publish.ruleset import PublishedAddress, reply_source_table
 from weave.features.vip.eligibility import Nic
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.net.bridge.dns_port import port_rewrite_table
@@ -76,6 +77,8 @@ POOLS = {
     }.items()
 }
 MEMBERS = {frontend: pool.all_backends for frontend, pool in POOLS.items()}
+PUBLISHED = frozenset(frontend for frontend in POOLS if frontend.port != 80)
+UDP_PORTS = frozenset({("udp", 53, 53), ("udp", 10000, 20000)})
 SNAT = {FIRST: ip_address("192.0.2.1"), SIX: ip_address("2001:db8::1")}
 SOURCE_ROUTES = [SourceRoute(vip.version, 102, 0x100000, {vip: Nic(3, "eth1", MAC, vip + 1)}) for vip in SNAT.values()]
 TABLES = [
@@ -93,9 +96,12 @@ TABLES = [
     ),
     *(
         build_table(name, {frontend: assign_hash_slots(pool) for frontend, pool in POOLS.items()})
-        for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT)
+        for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT, hooks.HOST_PORTS)
     ),
-    *return_path_tables(ReturnPathConfig(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}))),
+    reply_source_table([PublishedAddress(ip_interface(address), MAC, address, UDP_PORTS) for address in (FIRST, SIX)]),
+    *return_path_tables(
+        ReturnPathConfig(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}), published_frontends=PUBLISHED)
+    ),
     *ingress_relay_tables(
         [
             IngressRelayConfig(frontend, targets, [target.address + 9 for target in targets], min(targets).address + 5)

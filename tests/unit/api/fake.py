@@ -194,9 +194,11 @@ class FakeEgress:
             "Clients": [],
             "Problems": [],
         }
+        if rule.via_host:
+            self.made[rule.egress_ip]["Via"] = rule.via_host
         return self.made[rule.egress_ip]
 
-    async def remove(self, address: IPAddress) -> None:
+    async def remove(self, address: IPAddress, _via_host: str = "") -> None:
         if self.made.pop(address, None) is None:
             raise NotFound(f"no rule says that containers leave by {address}")
 

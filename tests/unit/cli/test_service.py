@@ -106,3 +106,12 @@ def test_owners_can_be_chosen_only_for_an_external_ip(router: FakeControl, run: 
         "in both"
         in run("egress", "add", "192.168.1.60", "--from=label:a=b", "--prefer-host=H1", "--exclude-host=h2, h1").stderr
     )
+
+
+def test_an_egress_rule_names_either_an_address_or_a_host(router: FakeControl, run: Run) -> None:
+    assert run("egress", "add", "--via=VPS", "--from=label:app=mail").exit_code == 0
+    assert "via:vps" in run("egress", "ls").stdout
+    for argv in ((), ("192.168.1.60", "--via=vps")):
+        assert "either an egress IP, or a host" in run("egress", "add", *argv, "--from=label:app=mail").stderr
+    assert run("egress", "rm", "--via=vps").exit_code == 0
+    assert "via:vps" not in run("egress", "ls").stdout

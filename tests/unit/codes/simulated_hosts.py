@@ -162,11 +162,11 @@ def service(*, vip_owner: str = "", outdated_peers: Sequence[str] = (), **change
     return everywhere(component=component, report_rows={"Services": rows, "Outside": rows[0]["Outside"]})
 
 
-def egress_ip(owner: str, address: str = "10.0.0.60", client_ip: str = H1.container_ip) -> Change:
-    """Return an egress rule for c1."""
+def egress_ip(owner: str, address: str = "10.0.0.60", client_ip: str = H1.container_ip, **keys: str) -> Change:
+    """Return an egress rule for c1. `keys` are further keys of its report."""
     clients = [{"ContainerID": "c1", "Address": client_ip, "NickName": "h1"}]
     rule = {"Address": address, "From": ["label:app=c1"], "Holder": owner, "Problems": [], "Clients": clients}
-    return everywhere(report_rows={"Egress": [rule]})
+    return everywhere(report_rows={"Egress": [{**rule, **keys}]})
 
 
 def npc(**responses: Any) -> Change:

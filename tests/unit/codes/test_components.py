@@ -297,6 +297,8 @@ async def test_an_egress_rule_for_a_container_on_an_old_router(tmp_path: Path) -
         endpoint_publisher=MagicMock(local_endpoints=list),
         remote_endpoints=lambda: [endpoint("bank", "10.40.0.1/12", labels={"app": "bank"})],
         vips=MagicMock(owner=lambda _address: ME),
+        presence=MagicMock(),
+        peers_with_nickname=MagicMock(),
         is_state_outdated=False,
         **dict.fromkeys(unused, MagicMock()),
     )

@@ -203,6 +203,8 @@ ROUTES = [
         LOST,
         h1(report_rows={"Clusters": test_trace_steps.joined()["Clusters"]}),
     ),
+    case("egress-host-ok", OK, TO_SERVER, egress_ip("h2", "100::1", Via="h2")),
+    case("egress-host-unreachable", BROKEN, TO_SERVER, LOST, egress_ip("", "100::1", Via="h3")),
     case("egress-ip-ownerless", BROKEN, TO_SERVER, LOST, egress_ip("")),
     case("egress-owner-unreachable", BROKEN, TO_SERVER, LOST, egress_ip("h3"), h1(edit_report=test_mesh.unreachable)),
     case(

@@ -119,6 +119,13 @@ EGRESS_OWNER_UNREACHABLE = FindingType(
     fix_command="weave status connections",
 )
 EGRESS_IP_OK = FindingType("egress-ip-ok", "forward", "an egress rule assigns the egress IP {address} on {owner}")
+EGRESS_HOST_OK = FindingType("egress-host-ok", "forward", "an egress rule assigns the address of {via_host}")
+EGRESS_HOST_UNREACHABLE = FindingType(
+    "egress-host-unreachable",
+    "forward",
+    "the container must use the address of {via_host}, but that host is unreachable",
+    remedy="start {via_host}, or remove the rule: `weave egress rm --via {via_host}`",
+)
 CLIENT_BLOCKED = FindingType(
     "client-blocked",
     "packets",
@@ -227,4 +234,22 @@ VIP_WITHOUT_BACKENDS = FindingType(
     "service",
     "the external IP {address} of {service} refuses connections, because no backend is healthy over IPv{version}",
     remedy="make the backends listen on IPv{version}, or remove that external IP",
+)
+PUBLISHED_PORT_TAKEN = FindingType(
+    "published-port-taken",
+    "service",
+    "{nickname} does not publish port {port} of the service {service}: {user} has the port",
+    remedy="free the port on {nickname}, or publish another port; `ss -tulpn` and `docker ps` list the ports in use",
+)
+PUBLISH_HOST_UNKNOWN = FindingType(
+    "publish-host-unknown",
+    "service",
+    "the service {service} is not published on {nickname}: no host has that nickname",
+    remedy="add the service again, with a host from `weave status peers` as --publish",
+)
+PUBLISHED_WITHOUT_IPV6 = FindingType(
+    "published-without-ipv6",
+    "router",
+    "{nickname} does not publish the service {service} on its IPv6 addresses, because IPv6 forwarding is off",
+    remedy="set net.ipv6.conf.all.forwarding=1; a host that uses router advertisements also needs accept_ra=2",
 )

@@ -144,6 +144,7 @@ TIMEOUT = ArgumentSpec(
 )
 
 PATH_PARAMETERS = {
+    "host": ("The nickname of a host.", "vps"),
     "plugin": ("weave-net or weave-ipam.", "weave-net"),
     "container": ("Id of a container, or a reserved id such as weave:expose.", "c0ffee0c0ffe"),
     "ident": ("Id of the container that owns the address, or a reserved id such as weave:expose.", "c0ffee0c0ffe"),

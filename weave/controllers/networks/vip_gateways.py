@@ -43,6 +43,11 @@ class GatewayUser(Enum):
 
     SERVICES = auto()
     EGRESS = auto()
+    PUBLISHED_PORTS = auto()
+
+
+VIP_USERS = (GatewayUser.SERVICES, GatewayUser.EGRESS)
+"""The users whose addresses fail over. The work of the other users stays on a drained host."""
 
 
 class VipGatewayController:
@@ -60,6 +65,7 @@ class VipGatewayController:
     ) -> None:
         self.on_prepared = Hook[[]]()
         """Called when `is_prepared` has become true for further VIPs."""
+        self.on_requests_changed = Hook[[]]()
         self._bridge = bridge
         self._host_exposure = exposure
         self._isolation = isolation
@@ -102,6 +108,12 @@ class VipGatewayController:
             self._subnets_by_user[user] = requested
             self._prepared_vips |= {vip for vip, subnets in requested.items() if self._is_set_up(subnets)}
             self._reconciler.trigger()
+            self.on_requests_changed()
+
+    @property
+    def requested_ip_versions(self) -> frozenset[int]:
+        """Return the IP versions for which any feature has requested gateways."""
+        return frozenset(vip.version for request in self._subnets_by_user.values() for vip in request)
 
     def set_routed_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Replace the further subnets that the host must forward, and in which it needs no gateway IP."""
@@ -151,14 +163,19 @@ class VipGatewayController:
             for subnet in sorted(self._host_exposure.vip_gateway_subnets - gateways, key=str):
                 await self._host_exposure.remove_vip_gateway(subnet)
             await self._set_forwarded_subnets(frozenset(outermost_subnets(forwarded)))
-            if not self._is_drained:
-                await self._add_gateways(gateways - self._host_exposure.vip_gateway_subnets)
+            if self._is_drained:
+                gateways &= self._subnets_without_vip()
+            await self._add_gateways(gateways - self._host_exposure.vip_gateway_subnets)
         finally:
             before = self._prepared_vips
             requested = frozenset[IPAddress]().union(*self._subnets_by_user.values())
             self._prepared_vips = requested & before.union(*requests)
             if self._prepared_vips - before:
                 self.on_prepared()
+
+    def _subnets_without_vip(self) -> set[IPNetwork]:
+        requests = (request for user, request in self._subnets_by_user.items() if user not in VIP_USERS)
+        return {subnet for request in requests for subnets in request.values() for subnet in subnets}
 
     async def _add_gateways(self, subnets: Collection[IPNetwork]) -> None:
         failures = []

@@ -5,6 +5,7 @@
                      container forwards, such as a VPN gateway
     weave_inbound    on the host: routed clients of service IPs
     weave_outside    on the host: external IPs
+    weave_host_ports on the host: the ports that it publishes on its own addresses; it rejects nothing
 
     set or map                contents (key : value)
     vips4, vips6              the addresses of all frontends; a connection that gets no backend is rejected
@@ -46,7 +47,7 @@ from weave.features.balancing.slots import (
     STICKY_ONLY,
     HashSlotAssignment,
 )
-from weave.nft.hooks import HANDOVER_ZONE, INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
+from weave.nft.hooks import HANDOVER_ZONE, HOST_PORTS, INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
 from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, anonymous_set, base_chain
 
 SEED = 0x5747
@@ -125,7 +126,7 @@ def build_table(
     ]
     sets += [*_refused_connection_sets(), *([AFFINITY] if has_affinity else [])]
     waiting = []
-    if name != SERVICES:
+    if name in (INBOUND, VIP_DNAT):
         waiting = _expand_for_ip_versions("{ip} daddr @incoming{v} tcp flags & syn == 0 drop")
         sets += [
             NftSet(
@@ -151,7 +152,7 @@ def build_table(
                 *_backend_selection_rules(is_local=name == SERVICES, has_affinity=has_affinity),
             ],
         ),
-        Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]]),
+        *([Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]])] if name in _NO_BACKEND else ()),
     ]
     return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in base_chains.items())])
 
@@ -250,6 +251,15 @@ _BASE_CHAINS = {
         ),
     },
     INBOUND: {**_FORWARDING_CHAINS, "set_zone": [SET_HANDOVER_ZONE]},
+    HOST_PORTS: {
+        "dnat_prerouting": [
+            "meta l4proto != { tcp, udp } accept",
+            # The match fails unless a local socket would receive the packet. So it needs no running router.
+            *(f'socket transparent {flag} accept comment "a local socket wins"' for flag in (0, 1)),
+            *_DNAT,
+        ],
+        "filter_forward": [_RETRY],
+    },
     VIP_DNAT: {
         "dnat_prerouting": _DNAT,
         "dnat_output": _DNAT,

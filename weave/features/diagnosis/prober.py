@@ -531,6 +531,8 @@ def _find_conntrack_entry(outcomes: Sequence[ProbeOutcome]) -> NatEntry | None:
 def _egress_ip_owner(status: RouterStatus, src: TraceEndpoint) -> TraceEndpoint | None:
     """Return a trace endpoint for a container's egress IP on the host that owns the IP; None without an IP or owner."""
     egress = egress_ip_of(status, src)
+    if egress is not None and egress.via_host:  # only that host's kernel knows the source
+        return None
     owner = find_bridge_endpoint(status, egress.owner, src) if egress and egress.owner else None
     return replace(owner, address=egress.address) if egress and owner else None
 

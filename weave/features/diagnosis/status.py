@@ -223,6 +223,13 @@ class EgressIp:
     address: IPAddress
     owner: str
     client_ips: Sequence[str]
+    via_host: str = ""
+    """The host whose own address the containers use. `address` is then only the key of the rule."""
+
+    @property
+    def display_name(self) -> str:
+        """Return the text that follows "the egress IP" in a message."""
+        return f"of the host {self.via_host}" if self.via_host else str(self.address)
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,7 +292,12 @@ def parse_status(report: Report) -> RouterStatus:
         ipam_statuses=[parse_ipam(ipam) for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None],
         vip_owners={ip_address(vip["Address"]): vip["Holder"] for vip in report["Outside"]},
         egress_ips=[
-            EgressIp(ip_address(rule["Address"]), rule["Holder"], [client["Address"] for client in rule["Clients"]])
+            EgressIp(
+                ip_address(rule["Address"]),
+                rule["Holder"],
+                [client["Address"] for client in rule["Clients"]],
+                rule.get("Via", ""),
+            )
             for rule in report.get("Egress", ())
         ],
         bgp_routes={route for session in report.get("BGP", ()) for route in session["Routes"]},

@@ -80,7 +80,7 @@ async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpo
 
 def _egress_paths_to_probe(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
     """For each egress IP, yield the path from one local container that uses it to the egress IP's default gateway."""
-    for egress in status.egress_ips:
+    for egress in (egress for egress in status.egress_ips if not egress.via_host):
         clients = (named_endpoint_at(status, ip_address(ip)) for ip in egress.client_ips if egress.owner)
         if (client := next((endpoint for endpoint in clients if endpoint.is_local), None)) is not None:
             external = EXTERNAL[client.address.version]

@@ -16,10 +16,10 @@ from math import inf
 import trio
 
 from store import Store
-from weave.addresses import IPAddress, IPNetwork, ip_address
+from weave.addresses import IPAddress, IPNetwork, ip_address, unspecified_address
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.egress import LABEL, EgressReport, EgressRule
+from weave.api.egress import LABEL, EgressReport, EgressRule, egress_rule_label
 from weave.api.errors import Conflict, NotFound
 from weave.api.vip import vip_configuration_warnings
 from weave.api.virtual_servers import VirtualServer
@@ -34,14 +34,15 @@ from weave.controllers.containers.records import attachment_to_endpoint
 from weave.controllers.lww import LwwMap
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
+from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.client_routes import read_host_routes, sync_client_routes
 from weave.features.egress.gossip import RULES
 from weave.features.egress.inbound import InboundConnectionRestorer
-from weave.features.egress.report import duplicate_selector_warnings, egress_reports
-from weave.features.egress.reroute import ContainerRerouter
+from weave.features.egress.report import duplicate_selector_warnings, egress_reports, via_version_warnings
+from weave.features.egress.reroute import EXTERNAL_ADDRESS, ContainerRerouter
 from weave.features.egress.rule_copies import RuntimeEgressRuleCache
 from weave.features.egress.ruleset import (
     EgressBridge,
@@ -66,6 +67,7 @@ from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_th
 from weave.features.vip.controller import VipController
 from weave.features.vip.election import VipRequest
 from weave.logs import fields
+from weave.mesh.capabilities import require_capability, require_known_hosts
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -86,6 +88,10 @@ _MAC_PURPOSE = "egress"
 
 FEATURE = "egress"
 """The capability that this host advertises, and the source of its VIP requests."""
+HAS_VIA = "egress-via"
+"""The capability of a router that supports rules with `--via`."""
+HOST_ADDRESSES = tuple(map(unspecified_address, IP))
+"""Stand for the addresses of the `--via` hosts in the request for gateways."""
 TABLES = (EGRESS_REDIRECT, EGRESS)
 DEBOUNCE_S = 0.02
 RESYNC_S = 30.0
@@ -159,6 +165,8 @@ class EgressController:
         containers: AttachmentManager,
         remote_endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipController,
+        presence: PresenceController,
+        peers_with_nickname: Callable[[str], frozenset[PeerName]],
         gateways: VipGatewayController,
         rerouter: ContainerRerouter,
         foreign_interfaces: ForeignInterfaceTracker,
@@ -171,6 +179,8 @@ class EgressController:
         self._initial_sync = synced
         self._datapath = datapath
         self._vip_controller = vips
+        self._presence = presence
+        self._peers_with_nickname = peers_with_nickname
         self._endpoint_publisher = endpoint_publisher
         self._host_exposure = exposure
         self._attachment_manager = containers
@@ -215,6 +225,7 @@ class EgressController:
         self._gateways.on_prepared.subscribe(self.trigger_reconcile)
         self._foreign_interfaces.on_interfaces_changed.subscribe(self.trigger_reconcile)
         vips.handover.on_udp_flows_imported.subscribe(self._inbound_restorer.rescan_all_client_connections)
+        self._presence.on_changed.subscribe(self.trigger_reconcile)
         vips.subscribe(self.trigger_reconcile)
         vips.on_lan_changed.subscribe(self.trigger_reconcile)
         vips.on_protected_addresses_changed.subscribe(lambda _addresses: self.trigger_reconcile())
@@ -270,10 +281,12 @@ class EgressController:
             on_peers_changed=lambda _reachable: self.trigger_reconcile(),
             on_containers_changed=self.trigger_reconcile,
             before_attach=self.apply_rules_before_attach,
-            capabilities={FEATURE: True},
+            capabilities={FEATURE: True, HAS_VIA: True},
             warnings=codes.EGRESS_FAULT.make_warnings_callback(self._warnings),
             virtual_servers=lambda: [
-                VirtualServer("an egress IP", ip_address(row["Address"]), is_external_ip=True) for row in self.reports()
+                VirtualServer("an egress IP", ip_address(row["Address"]), is_external_ip=True)
+                for row in self.reports()
+                if "Via" not in row
             ],
             rejected_message_counts=lambda: (
                 +Counter({"malformed egress rule": self._replicated_rules.invalid_entry_count})
@@ -284,40 +297,50 @@ class EgressController:
 
     async def add(self, rule: EgressRule) -> EgressReport:
         """Add or change an egress rule. Wait until the egress IP has an owner, or no host is eligible."""
-        if any(rule.egress_ip in network for network in self._container_ranges):
+        if rule.via_host:
+            require_capability(self._mesh.core.peers(), HAS_VIA, "--via")
+        elif any(rule.egress_ip in network for network in self._container_ranges):
             raise LocalError(f"{rule.egress_ip} is in the container range; choose an unused address of the hosts' LAN")
         if self._rules.get(rule.egress_ip) is None:
-            if len(self._rules.live_values()) >= MAX_RULES:
-                raise Conflict(f"limit of {MAX_RULES} egress IPs reached; remove one with `weave egress rm ADDRESS`")
-            await self._vip_controller.check_address_available(rule.egress_ip)
-            if self._has_bgp and not await self._vip_controller.is_on_lan(rule.egress_ip):
-                raise LocalError(
-                    f"no host has an interface in the subnet of {rule.egress_ip}, "
-                    "and egress IPs are not advertised by BGP; choose an unused address of the hosts' LAN"
-                )
+            await self._check_new_rule(rule)
         if self._rules.get(rule.egress_ip) != rule or self._rule_cache.is_provisional(rule.egress_ip):
             await self._replicated_rules.put(rule.egress_ip, rule)
             log.info(
                 "egress rule set",
-                extra=fields(address=rule.egress_ip, selectors=" ".join(member.text for member in rule.selectors)),
+                extra=fields(address=rule.display_name, selectors=" ".join(member.text for member in rule.selectors)),
             )
-        await self._apply_tables_or_raise(f"the egress rule for {rule.egress_ip}", [rule.egress_ip])
-        await self._vip_controller.wait_for_owners([rule.egress_ip])
+        vips = [] if rule.via_host else [rule.egress_ip]
+        await self._apply_tables_or_raise(f"the egress rule for {rule.display_name}", vips or HOST_ADDRESSES)
+        await self._vip_controller.wait_for_owners(vips)
         if (report := next((row for row in self.reports() if row["Address"] == str(rule.egress_ip)), None)) is None:
-            raise Conflict(f"the egress rule for {rule.egress_ip} was removed by a concurrent command")
+            raise Conflict(f"the egress rule for {rule.display_name} was removed by a concurrent command")
         report["Problems"] += duplicate_selector_warnings(rule, self._rules.live_values().values())
         report["Problems"] += vip_configuration_warnings(
             [vip for vip in self._vip_controller.vip_reports() if vip["Address"] == report["Address"]]
         )
         return report
 
-    async def remove(self, address: IPAddress) -> None:
-        """Remove an egress rule from all hosts."""
+    async def _check_new_rule(self, rule: EgressRule) -> None:
+        if len(self._rules.live_values()) >= MAX_RULES:
+            raise Conflict(f"limit of {MAX_RULES} egress IPs reached; remove one with `weave egress rm ADDRESS`")
+        if rule.via_host:
+            require_known_hosts(self._mesh.core.peers(), [rule.via_host], "--via")
+            return
+        await self._vip_controller.check_address_available(rule.egress_ip)
+        if self._has_bgp and not await self._vip_controller.is_on_lan(rule.egress_ip):
+            raise LocalError(
+                f"no host has an interface in the subnet of {rule.egress_ip}, "
+                "and egress IPs are not advertised by BGP; choose an unused address of the hosts' LAN"
+            )
+
+    async def remove(self, address: IPAddress, via_host: str = "") -> None:
+        """Remove an egress rule from all hosts. For a rule with `via_host`, `address` is the rule's key."""
+        name = f"--via {via_host}" if via_host else str(address)
         if self._rules.get(address) is None:
-            raise NotFound(f"there is no egress rule for {address}; to list the rules, run `weave egress ls`")
+            raise NotFound(f"there is no egress rule for {name}; to list the rules, run `weave egress ls`")
         await self._replicated_rules.put(address, None)
-        log.info("egress rule removed", extra=fields(address=address))
-        await self._apply_tables_or_raise(f"the removal of the egress rule for {address}")
+        log.info("egress rule removed", extra=fields(address=name))
+        await self._apply_tables_or_raise(f"the removal of the egress rule for {name}")
 
     def reports(self) -> list[EgressReport]:
         """Return all egress IPs with their containers."""
@@ -329,16 +352,32 @@ class EgressController:
             for peer in core.peers()
             if peer.reachable and not peer.is_self and peer.features.get(FEATURE) is not True
         }
-        return egress_reports(
+        reports = egress_reports(
             self._rules.live_values().values(),
             self._find_egress_clients(),
-            self._vip_controller.owner,
+            self._find_working_owner,
             core.nicknames(),
             self._local_peer,
             outdated,
             self._bypass_detector.containers_bypassing_egress,
             self._rerouter.has_default_route,
         )
+        for report in reports:
+            if "Via" in report:
+                report["Problems"] += via_version_warnings(core.peers(), HAS_VIA, outdated)
+        return reports
+
+    def _find_working_owner(self, address: IPAddress) -> PeerName | None:
+        rule = self._rules.get(address)
+        if rule is None or not rule.via_host:
+            return self._vip_controller.owner(address)
+        peer = self._find_via_peer(rule.via_host)
+        return peer if peer in self._presence.current.carrying else None
+
+    def _find_via_peer(self, nickname: str) -> PeerName | None:
+        """Return the host of a rule, also while it is down. A rebuilt host replaces its former identity."""
+        peers = self._peers_with_nickname(nickname)
+        return min(peers & self._presence.current.carrying or peers, default=None)
 
     async def apply_rules_before_attach(self, attachment: ContainerAttachment) -> None:
         """Add a container to the egress tables before it is attached; raise `EnvironmentFailure` if that fails."""
@@ -476,18 +515,21 @@ class EgressController:
         self._source_routing.trigger()
 
     def _request_vips(self) -> None:
-        self._gateways.request(GatewayUser.EGRESS, dict.fromkeys(self._vip_requests, ()))
+        has_via_rule = any(rule.via_host for rule in self._rules.live_values().values())
+        addresses = [*self._vip_requests, *(HOST_ADDRESSES if has_via_rule else ())]
+        self._gateways.request(GatewayUser.EGRESS, dict.fromkeys(addresses, ()))
         self._vip_controller.request_vips(
             FEATURE, {vip: request for vip, request in self._vip_requests.items() if self._gateways.is_prepared(vip)}
         )
 
     def _build_table_contents(self, all_clients: Collection[EgressClient]) -> EgressTableContents:
         owned = self._vip_controller.owned_vips() | self._vip_controller.vips_kept_at_shutdown
+        via_peers = {host: self._find_via_peer(host) for host in {client.via_host for client in all_clients} if host}
 
         def gateway(client: EgressClient) -> str:
             # The owner's kernel keeps forwarding while its router restarts. A former owner drops the packets.
             owner = None if client.egress_ip is None else self._vip_controller.last_owner(client.egress_ip)
-            return derive_peer_mac(_MAC_PURPOSE, owner or self._local_peer)
+            return derive_peer_mac(_MAC_PURPOSE, via_peers.get(client.via_host, owner) or self._local_peer)
 
         all_clients = block_protected_egress_ips(all_clients, self._vip_controller.protected_addresses)
         return EgressTableContents(
@@ -505,6 +547,9 @@ class EgressController:
             exempt_networks=self._find_exempt_networks(),
             source_routes=find_source_routes(self._vip_requests, self._vip_controller.lan),
             ips_exempt_from_hold=self._find_ips_exempt_from_hold(),
+            masqueraded_clients=frozenset(
+                client.address.ip for client in all_clients if via_peers.get(client.via_host) == self._local_peer
+            ),
         )
 
     def _find_exempt_networks(self) -> frozenset[IPNetwork]:
@@ -518,11 +563,12 @@ class EgressController:
         )
 
     def _read_kernel_egress_ips(self) -> set[IPAddress]:
-        """Return the egress IPs in the kernel's tables, which the previous router process may have loaded."""
+        """Return the egress IPs and the masqueraded clients in the kernel's tables, which may predate a restart."""
         return {
             ip_address(key)
             for version in IP
-            for key in self._tables.nft_client.element_keys(EGRESS, f"egress_ips{version}")
+            for set_name in ("egress_ips", "masqueraded")
+            for key in self._tables.nft_client.element_keys(EGRESS, f"{set_name}{version}")
         }
 
     def _build_conntrack_filter(self, former_ips: frozenset[IPAddress]) -> StaleEntryFilter | None:
@@ -556,7 +602,7 @@ class EgressController:
         if self._may_have_pre_restart_routes:
             self._routed_client_ips |= await trio.to_thread.run_sync(read_host_routes, self._datapath.bridge_index)
             self._may_have_pre_restart_routes = False
-        snat_ips = self._applied_table_contents.snat_ip_by_client if self._applied_table_contents else {}
+        snat_ips = (self._applied_table_contents or EgressTableContents()).translated_clients
         clients = (
             [client for client in self._find_egress_clients() if client.address.ip in snat_ips] if snat_ips else []
         )
@@ -593,11 +639,11 @@ class EgressController:
             self._release_started_containers(attachments)
         rerouted = self._rerouter.rerouted_containers
         egress_ips = {
-            client.container: egress_ip
+            client.container: egress_ip if egress_ip.version == address.version else EXTERNAL_ADDRESS
             for client in clients
             for address in client.addresses
             if (egress_ip := state.egress_ip_by_client.get(address.ip)) is not None
-            and not (egress_ip.version == 4 and client.container in rerouted)
+            and not (address.version == 4 and client.container in rerouted)
         }
         await self._bypass_detector.detect_bypass(egress_ips, clients)
         if self._bypass_detector.containers_bypassing_egress:
@@ -660,6 +706,6 @@ class EgressController:
 
     def _warnings(self) -> Iterable[str]:
         for report in self.reports():
-            if report["Holder"]:  # the VIP controller warns of an egress IP without an owner
-                yield from (f"{report['Address']}: {problem}" for problem in report["Problems"])
+            if report["Holder"] or "Via" in report:  # the VIP controller warns of an egress IP without an owner
+                yield from (f"{egress_rule_label(report)}: {problem}" for problem in report["Problems"])
         yield from source_route_limit_warnings(self._vip_requests, self._vip_controller.lan)

@@ -7,10 +7,11 @@ from weave.controllers.router_core import RouterCore
 from weave.features.egress import routes
 from weave.features.egress.controller import EGRESS_CONTAINER, EgressController
 from weave.features.egress.reroute import ContainerRerouter
+from weave.features.hosts.controller import HostAddressController
 from weave.features.vip.feature import VipFeature
 
 
-def build(core: RouterCore, vips: VipFeature) -> Component:
+def build(core: RouterCore, vips: VipFeature, hosts: HostAddressController) -> Component:
     """Build the egress controller, which requests its egress IPs from `vips`."""
     core.address_manager.reserve_owner_id(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
     egress = EgressController(
@@ -25,6 +26,8 @@ def build(core: RouterCore, vips: VipFeature) -> Component:
         containers=core.containers,
         remote_endpoints=core.link_manager.endpoints,
         vips=vips.controller,
+        presence=core.presence,
+        peers_with_nickname=hosts.peers_with_nickname,
         gateways=core.vip_gateways,
         rerouter=ContainerRerouter(core.address_manager.ensure_bridge_ip),
         foreign_interfaces=core.foreign_interfaces,

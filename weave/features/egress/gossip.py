@@ -1,16 +1,35 @@
 """The wire format of egress rules in the gossip channel `egress`. Unknown map keys are skipped.
 
-key    the egress IP, 4 or 16 bytes
-value  map {"v": version, "f": selectors, "hp": hosts preferred as owner, "hx": hosts excluded as owner},
-       or {"v": version} for a tombstone
+key    the egress IP, 4 or 16 bytes; for a rule with `--via`, an address in `VIA_KEYS`
+value  map {"v": version, "f": selectors, "hp": hosts preferred as owner, "hx": hosts excluded as owner,
+       "h": the host of `--via`}, or {"v": version} for a tombstone
 """
 
-from weave.addresses import IPAddress
-from weave.api.egress import MAX_SELECTOR_CHARACTERS, MAX_SELECTORS, EgressRule, parse_egress_rule
+from collections.abc import Sequence
+from dataclasses import replace
+from hashlib import blake2s
+
+from weave.addresses import IPAddress, ip_network
+from weave.api.egress import MAX_SELECTOR_CHARACTERS, MAX_SELECTORS, EgressRule, parse_egress_rule, parse_via_host
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
 from weave.features.vip.gossip import decode_owner_policy, decode_vip, encode_owner_policy
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_map, expect_str, pack, unpack
+
+VIA_KEYS = ip_network("100::/64")
+"""The discard prefix (RFC 6666), which has the keys of the rules with `--via`. An older router takes such a key for an
+egress IP that no host can own, and so drops the outbound traffic of the selected containers."""
+
+
+def via_rule_key(via_host: str) -> IPAddress:
+    """Return the key of the egress rule for a lower-case nickname."""
+    return VIA_KEYS[int.from_bytes(blake2s(via_host.encode(), digest_size=8).digest())]
+
+
+def parse_via_rule(host: str, members: Sequence[str]) -> EgressRule:
+    """Parse an egress rule that uses a host's own address; raise `LocalError` if it is invalid."""
+    via_host = parse_via_host(host)
+    return replace(parse_egress_rule(str(via_rule_key(via_host)), members), via_host=via_host)
 
 
 def encode_rule(entry: VersionedValue[EgressRule]) -> bytes:
@@ -19,6 +38,8 @@ def encode_rule(entry: VersionedValue[EgressRule]) -> bytes:
     if entry.value is not None:
         body["f"] = [member.text for member in entry.value.selectors]
         body |= encode_owner_policy(entry.value.owner_policy)
+        if entry.value.via_host:
+            body["h"] = entry.value.via_host
     return pack(body)
 
 
@@ -33,9 +54,11 @@ def decode_rule(address: IPAddress, value: bytes) -> VersionedValue[EgressRule]:
         for selector in expect_list(body["f"], "selectors", max_len=MAX_SELECTORS)
     ]
     try:
-        return VersionedValue(version, parse_egress_rule(str(address), selectors, decode_owner_policy(body)))
+        rule = parse_egress_rule(str(address), selectors, decode_owner_policy(body))
+        via_host = parse_via_host(expect_str(body["h"], "the host of an egress rule")) if "h" in body else ""
     except LocalError as exc:
         raise WireError(str(exc)) from exc
+    return VersionedValue(version, replace(rule, via_host=via_host))
 
 
 RULES: ChannelCodec[IPAddress, VersionedValue[EgressRule]] = ChannelCodec(

@@ -5,7 +5,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from weave.addresses import IPAddress
 from weave.api.egress import LABEL, EgressReport, EgressRule
 from weave.api.text.ids import short_id
-from weave.features.egress.state import EgressClient, address_sort_key
+from weave.features.egress.state import EgressClient, address_sort_key, rule_precedence
+from weave.mesh.views import PeerView
 from weave.names import PeerName
 
 
@@ -21,6 +22,7 @@ def egress_reports(
 ) -> list[EgressReport]:
     """Return a report for each egress IP, sorted by address.
 
+    `owner_of` returns the owner of an egress IP, or the host of a rule with `--via` while that host is up.
     `outdated` are the hosts whose router is too old to support egress IPs. `bypassing` are the containers whose default
     route does not use the weave interface. A Docker or Podman container without any is internal on purpose.
     """
@@ -28,8 +30,10 @@ def egress_reports(
     def name(peer: PeerName) -> str:
         return nicknames.get(peer) or peer
 
-    def problems(owner: PeerName | None, users: Sequence[EgressClient]) -> Iterator[str]:
-        if owner is None and users:
+    def problems(owner: PeerName | None, users: Sequence[EgressClient], via_host: str) -> Iterator[str]:
+        if owner is None and via_host:
+            yield f"the host {via_host} is unreachable, so the outbound traffic of the selected containers is dropped"
+        elif owner is None and users:
             yield "no host owns this egress IP, so the outbound traffic of its containers is dropped"
         for host in sorted({client.endpoint.peer or me for client in users} & {*outdated}):
             yield f"containers on {name(host)} do not use this egress IP; upgrade weave on {name(host)}"
@@ -46,8 +50,10 @@ def egress_reports(
                 "it with `weave attach --default-route`"
             )  # released output of `weave egress ls`
 
+    rules = tuple(rules)
     selectors = {rule.egress_ip: [member.text for member in rule.selectors] for rule in rules}
-    reports = []
+    via_hosts = {rule.egress_ip: rule.via_host for rule in rules if rule.via_host}
+    reports = list[EgressReport]()
     for address in sorted(
         selectors.keys() | {client.egress_ip for client in clients if client.egress_ip}, key=address_sort_key
     ):
@@ -68,21 +74,37 @@ def egress_reports(
                         }
                         for client in sorted(users, key=lambda client: address_sort_key(client.address.ip))
                     ],
-                    "Problems": list(problems(owner, users)),
+                    "Problems": list(problems(owner, users, via_hosts.get(address, ""))),
                 }
             )
         )
+        if address in via_hosts:
+            reports[-1]["Via"] = via_hosts[address]
     return reports
 
 
+def via_version_warnings(peers: Iterable[PeerView], capability: str, without_egress: Collection[PeerName]) -> list[str]:
+    """Return a warning for each host that has egress IPs, but lacks the `capability` for rules with `--via`."""
+    return [
+        f"the weave version on {peer.nickname or peer.name} is too old for --via, so that host drops the outbound "
+        "traffic of the selected containers; upgrade weave there"
+        for peer in peers
+        if peer.reachable and not peer.is_self and capability not in peer.features and peer.name not in without_egress
+    ]
+
+
 def duplicate_selector_warnings(rule: EgressRule, rules: Iterable[EgressRule]) -> Iterator[str]:
-    """Yield a warning for each selector of `rule` that is also in another rule of the same IP version."""
+    """Yield a warning for each selector of `rule` that is also in another rule for the same IP version."""
     for other in rules:
-        if other.egress_ip != rule.egress_ip and other.egress_ip.version == rule.egress_ip.version:
-            winner = min(rule.egress_ip, other.egress_ip, key=address_sort_key)
+        shares_version = rule.via_host or other.via_host or other.egress_ip.version == rule.egress_ip.version
+        if other.egress_ip != rule.egress_ip and shares_version:
+            winner = min(rule, other, key=rule_precedence)
+            source = (
+                f"the address of {winner.via_host}" if winner.via_host else f"the lower egress IP, {winner.egress_ip}"
+            )
             yield from (
-                f"the rule for {other.egress_ip} also has the selector {selector.text}, so the selected containers "
-                f"use the lower egress IP, {winner}; remove the selector from one rule"
+                f"the rule for {other.display_name} also has the selector {selector.text}, so the selected containers "
+                f"use {source}; remove the selector from one rule"
                 for selector in rule.selectors
                 if any(
                     (selector.labels, selector.subnet) == (member.labels, member.subnet) for member in other.selectors

@@ -3,11 +3,20 @@
 from functools import partial
 
 from weave.addresses import parse_address
-from weave.api.egress import parse_egress_rule, render_egress_rules
+from weave.api.egress import parse_egress_rule, parse_via_host, render_egress_rules
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.features.egress.controller import EgressController
+from weave.features.egress.gossip import parse_via_rule, via_rule_key
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
+
+_FROM_FIELD = ArgumentSpec(
+    "from",
+    ArgumentType.TEXTS,
+    "The containers to SNAT: label:KEY=VALUE, or a subnet.",
+    ("label:app=bank",),
+    required=True,
+)
 
 
 async def _list_rules(controller: EgressController, _call: ApiCall) -> ApiReply:
@@ -24,6 +33,17 @@ async def _add_rule(controller: EgressController, call: ApiCall) -> ApiReply:
 
 async def _remove_rule(controller: EgressController, call: ApiCall) -> ApiReply:
     await controller.remove(parse_address(call.path_parameters["address"]))
+    return DONE
+
+
+async def _add_via_rule(controller: EgressController, call: ApiCall) -> ApiReply:
+    rule = await controller.add(parse_via_rule(call.path_parameters["host"], call.list_argument("from")))
+    return ApiReply(render_egress_rules([rule]), rule)
+
+
+async def _remove_via_rule(controller: EgressController, call: ApiCall) -> ApiReply:
+    via_host = parse_via_host(call.path_parameters["host"])
+    await controller.remove(via_rule_key(via_host), via_host)
     return DONE
 
 
@@ -45,22 +65,30 @@ def api_operations(controller: EgressController) -> tuple[Operation, ...]:
             partial(_add_rule, controller),
             "the egress IP and its containers",
             openapi_tag="egress",
-            argument_specs=(
-                ArgumentSpec(
-                    "from",
-                    ArgumentType.TEXTS,
-                    "The containers to SNAT: label:KEY=VALUE, or a subnet.",
-                    ("label:app=bank",),
-                    required=True,
-                ),
-                *OWNER_FIELDS,
-            ),
+            argument_specs=(_FROM_FIELD, *OWNER_FIELDS),
         ),
         Operation(
             "DELETE",
             "/egress/{address}",
             "Remove an egress rule",
             partial(_remove_rule, controller),
+            "nothing",
+            openapi_tag="egress",
+        ),
+        Operation(
+            "PUT",
+            "/egress/via/{host}",
+            "Add or change the egress rule of a host",
+            partial(_add_via_rule, controller),
+            "the rule and its containers",
+            openapi_tag="egress",
+            argument_specs=(_FROM_FIELD,),
+        ),
+        Operation(
+            "DELETE",
+            "/egress/via/{host}",
+            "Remove the egress rule of a host",
+            partial(_remove_via_rule, controller),
             "nothing",
             openapi_tag="egress",
         ),

@@ -10,6 +10,8 @@
 Each host has an egress MAC that only these tables accept. So a host without the tables drops the frames instead of
 masquerading them. If no host owns the egress IP, the container's host drops the packet.
 
+The host of a rule with `--via` has the role of the owner. It masquerades the clients to its own address.
+
 Replies to inbound connections are not redirected: the host that did the DNAT has to reverse it.
 
 With br_netfilter, frames in transit to the owner are tracked in `TRANSIT_ZONE`. A connection that this host DNATs, such
@@ -31,6 +33,7 @@ from ipaddress import collapse_addresses
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
+from weave.features.egress.gossip import VIA_KEYS
 from weave.features.egress.state import SourceRoute
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
@@ -53,7 +56,17 @@ from weave.nft.hooks import (
     VIA_EGRESS_IP,
     quote_ifname,
 )
-from weave.nft.table import IP, MASQUERADE, Chain, NftSet, SetUpdateMethod, Table, base_chain, element_command
+from weave.nft.table import (
+    IP,
+    MASQUERADE,
+    Chain,
+    NftSet,
+    SetUpdateMethod,
+    Table,
+    address_sets,
+    base_chain,
+    element_command,
+)
 
 NOT_ROUTABLE = tuple(
     map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"))
@@ -87,6 +100,13 @@ class EgressTableContents:
     source_routes: Sequence[SourceRoute] = ()
     ips_exempt_from_hold: frozenset[IPAddress] | None = None
     """While a Docker client starts, only these IPs may open connections through Docker's gateway. Otherwise None."""
+    masqueraded_clients: frozenset[IPAddress] = frozenset()
+    """The clients, on any host, whose rule names this host with `--via`."""
+
+    @property
+    def translated_clients(self) -> frozenset[IPAddress]:
+        """Return the clients whose outbound traffic leaves the network at this host."""
+        return self.masqueraded_clients.union(self.snat_ip_by_client)
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +165,12 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
         Table(EGRESS_REDIRECT, redirect_sets, _egress_redirect_chains(bridge)),
         Table(
             EGRESS,
-            [*snat_sets, *_hold_sets(state), *_source_route_sets(state)],
+            [
+                *snat_sets,
+                *address_sets("masqueraded", state.masqueraded_clients),
+                *_hold_sets(state),
+                *_source_route_sets(state),
+            ],
             [*_snat_chains(bridge), *_source_route_chains(state)],
         ),
     ]
@@ -196,14 +221,15 @@ def build_stale_conntrack_filter(
 ) -> Callable[[NatEntry], bool]:
     """Return the test for conntrack entries whose source is not the one that the tables would choose.
 
-    `former_ips` are the egress IPs and the local clients of earlier tables.
+    `former_ips` are the egress IPs, and the local and the masqueraded clients of earlier tables.
     Replies from one of the `external_ips` are not egress traffic.
     Only the entries of the `containers` from which `state` was derived can be stale. After a restart, the containers
     of another host may become known later, and `state` does not list their egress IPs.
     """
     egress_ips = former_ips.union(filter(None, state.egress_ip_by_client.values()))
     exempt = (*NOT_ROUTABLE, *state.exempt_networks)
-    remotely_snatted = state.gateway_mac_by_client.keys() - state.snat_ip_by_client.keys()
+    remotely_snatted = state.gateway_mac_by_client.keys() - state.translated_clients
+    has_had_via_rule = any(address in VIA_KEYS for address in former_ips)
 
     def is_stale(entry: NatEntry) -> bool:
         if entry.zone or entry.client_address not in containers:  # with a zone, it is in transit to another host
@@ -211,6 +237,8 @@ def build_stale_conntrack_filter(
         client = entry.client_address
         has_snat = entry.snat_address != client
         is_outbound = not any(entry.server_address in network for network in exempt)
+        if client in state.masqueraded_clients:
+            return entry.snat_address in egress_ips if has_snat else is_outbound
         if entry.is_dnat and is_outbound and client in remotely_snatted:
             return has_snat
         if entry.snat_address == state.egress_ip_by_client.get(client) or entry.snat_address in external_ips:
@@ -218,7 +246,8 @@ def build_stale_conntrack_filter(
         if has_snat and entry.snat_address in egress_ips:
             return True
         was_in_transit = entry.is_dnat and not has_snat and client in former_ips
-        return is_outbound and (client in state.egress_ip_by_client or was_in_transit)
+        was_masqueraded = has_had_via_rule and has_snat and client in former_ips and not entry.is_tcp_with_reply
+        return is_outbound and (client in state.egress_ip_by_client or was_in_transit or was_masqueraded)
 
     return is_stale
 
@@ -397,6 +426,8 @@ def _snat_chains(bridge: EgressBridge) -> list[Chain]:
                 f"{_IS_UNMARKED} accept",
                 *_expand_for_ip_versions(f"oifname {name} ct status dnat {to_internal}"),
                 *(f'oifname {name} snat {ip} to {ip} saddr comment "in transit"' for ip in IP.values()),
+                # The client's host decides which destinations are exempt. A server may need the source port kept.
+                *_expand_for_ip_versions("{ip} saddr @masqueraded{v} masquerade"),
                 *_expand_for_ip_versions(to_internal, "snat {ip} to {ip} saddr map @snat_to{v}"),
             ],
             "check_source": [
@@ -404,6 +435,7 @@ def _snat_chains(bridge: EgressBridge) -> list[Chain]:
                 f'oifname {{ "lo", {name} }} accept',
                 f"meta mark & {INBOUND_REPLY:#x} != 0 ct direction reply accept",
                 *_expand_for_ip_versions(to_internal, "ct original {ip} saddr . {ip} saddr @allowed{v} accept"),
+                *_expand_for_ip_versions("ct original {ip} saddr @masqueraded{v} fib saddr type local accept"),
                 'counter drop comment "source is not the egress IP"',
             ],
             "drop_misrouted": [

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network, is_address, parse_address, parse_host_ip
-from weave.api.egress import EgressRule, parse_egress_label
+from weave.api.egress import LABEL, EgressRule, parse_egress_label
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.vip.election import VipRequest
 from weave.features.vip.eligibility import LanSnapshot, Nic
@@ -28,6 +28,8 @@ class EgressClient:
     address: IPInterface
     egress_ip: IPAddress | None
     """None if the container has no egress IP of this IP version. Its outbound traffic is then dropped."""
+    via_host: str = ""
+    """The host that masquerades the container. `egress_ip` is then only the key of the rule."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,11 +78,30 @@ def find_egress_clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoin
     rules = tuple(rules)
     selected = list[EgressClient]()
     for endpoint in endpoints:
-        if endpoint.container != EXPOSE_OWNER_ID and (by_version := select_egress_ips(rules, endpoint)) is not None:
-            selected += [
-                EgressClient(endpoint, address, by_version.get(address.version)) for address in endpoint.addresses
-            ]
+        if endpoint.container == EXPOSE_OWNER_ID or (by_version := select_egress_ips(rules, endpoint)) is None:
+            continue
+        via = _select_via_rule(rules, endpoint) if by_version else None
+        selected += [
+            EgressClient(endpoint, address, by_version.get(address.version))
+            if via is None
+            else EgressClient(endpoint, address, via.egress_ip, via.via_host)
+            for address in endpoint.addresses
+        ]
     return selected
+
+
+def _select_via_rule(rules: Iterable[EgressRule], endpoint: Endpoint) -> EgressRule | None:
+    """Return the rule with `--via` that applies to a container. The container's label overrides all rules."""
+    if LABEL in endpoint.labels:
+        return None
+    addresses = [address.ip for address in endpoint.addresses]
+    matching = (rule for rule in rules if rule.via_host and rule.selects(endpoint.labels, addresses))
+    return min(matching, key=rule_precedence, default=None)
+
+
+def rule_precedence(rule: EgressRule) -> tuple[bool, str, tuple[int, bytes]]:
+    """Return a key that sorts the winning rule first: the rules with `--via` by host, then the others by egress IP."""
+    return not rule.via_host, rule.via_host, address_sort_key(rule.egress_ip)
 
 
 def block_protected_egress_ips(clients: Iterable[EgressClient], protected: Collection[IPAddress]) -> list[EgressClient]:
@@ -132,10 +153,12 @@ def vip_requests(
     rules: Iterable[EgressRule], all_clients: Iterable[EgressClient], me: PeerName
 ) -> dict[IPAddress, VipRequest]:
     """Return a VIP request for each egress IP that an egress rule or a container's label specifies."""
-    requests = {rule.egress_ip: replace(_REQUEST, owner_policy=rule.owner_policy) for rule in rules}
+    requests = {
+        rule.egress_ip: replace(_REQUEST, owner_policy=rule.owner_policy) for rule in rules if not rule.via_host
+    }
     hosts: dict[IPAddress, set[PeerName]] = {}
     for client in all_clients:
-        if client.egress_ip is not None:
+        if client.egress_ip is not None and not client.via_host:
             hosts.setdefault(client.egress_ip, set()).add(client.endpoint.peer or me)
     return requests | {
         address: replace(requests.get(address, _REQUEST), backend_hosts=frozenset(peers))

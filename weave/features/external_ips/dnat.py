@@ -1,6 +1,8 @@
 """Load-balance the connections to external IPs, and reconcile the nftables tables for their return path.
 
 Every host loads the same DNAT rules, so a failover needs no change of these rules.
+
+A port that a host publishes on its own addresses has the same return path. Only that host has DNAT rules for the port.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -21,7 +23,7 @@ from weave.errors import WeaveError
 from weave.features.balancing.connections import BackendPoolSnapshot, BackendTracker
 from weave.features.balancing.conntrack import IDLE_RECHECK_S, end_stale_connections, reset_unacknowledged_connections
 from weave.features.balancing.host_table import LoadBalancerTable
-from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
+from weave.features.balancing.pools import Frontend, PoolChanges, PoolRegistry, Pools
 from weave.features.balancing.slots import assign_hash_slots_for_changes
 from weave.features.external_ips.former_backends import find_connected_backends
 from weave.features.external_ips.relay import ingress_relay_configs, ingress_relay_tables
@@ -44,7 +46,7 @@ from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import element_transaction
 from weave.nft.conntrack import DEBOUNCE_S as CONNTRACK_DEBOUNCE_S
-from weave.nft.hooks import RELAYS, VIP_DNAT, VIP_RETURN_PATH, VIP_SNAT, TableName
+from weave.nft.hooks import HOST_PORTS, RELAYS, VIP_DNAT, VIP_RETURN_PATH, VIP_SNAT, TableName
 from weave.nft.managed import ManagedTable
 from weave.nft.table import Table
 from weave.system.reconciler import Reconciler
@@ -54,6 +56,7 @@ RELAY_DEBOUNCE_S = 0.2
 """The relay is needed only after a fault, so its updates may wait for more changes."""
 FORMER_CHECK_S = 10.0
 """How often former backends are checked for open connections. Other hosts stop using a backend within this time."""
+PUBLISHED_PORTS = "published ports"
 IMPACT = "external IPs do not work on this host"
 
 
@@ -89,6 +92,8 @@ class DnatController:
         """The former backends that the next reconcile removes from the return path."""
         self._on_vips_changed = on_vips_changed
         self._pool_registry = PoolRegistry()
+        self._published_pool_registry = PoolRegistry()
+        self._publishing_hosts: Mapping[Frontend, frozenset[PeerName]] = {}
         self._backend_tracker = BackendTracker()
         self._incomplete_pool_sources: set[str] = set()
         self._desired_return_path: ReturnPathConfig | None = None
@@ -106,10 +111,14 @@ class DnatController:
 
     def _create_tables(self) -> None:
         self._dnat_table = LoadBalancerTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
+        self._host_port_table = LoadBalancerTable(
+            "published-ports-dnat", HOST_PORTS, impact="this host publishes no ports of services"
+        )
         self.return_path_nft_tables = ManagedTable(
             "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._build_return_path_tables, impact=IMPACT
         )
-        self._dnat_table.restore_after(self.return_path_nft_tables)  # the first packet of a connection fixes its SNAT
+        for table in (self._dnat_table, self._host_port_table):
+            table.restore_after(self.return_path_nft_tables)  # the first packet of a connection fixes its SNAT
         self._ingress_relay_table = ManagedTable(
             "external-ips-relay",
             [*RELAYS.values()],
@@ -161,6 +170,7 @@ class DnatController:
             on_containers_changed=self.containers_changed,
             tasks=(
                 self._dnat_table.run,
+                self._host_port_table.run,
                 self.return_path_nft_tables.run,
                 self._ingress_relay_table.run,
                 self.reconciler.run,
@@ -185,22 +195,33 @@ class DnatController:
 
     def set_pools(self, service: str, pools: Pools) -> None:
         """Replace the frontends of one service. Every host must set the same frontends."""
-        if (
-            self._desired_return_path is not None
-            and self._desired_return_path.backends_by_frontend
-            and (added := missing_backend_set_elements(self._desired_return_path, pools))
-        ):
-            # Another host may DNAT to a new backend before `nft` has updated the return path here.
-            with suppress(WeaveError):  # the next pass reloads the table, and reports an error
-                self.return_path_nft_tables.update_elements(element_transaction([], added))
+        self._add_backends_to_return_path(pools)
         self._pool_registry.set_pools(service, pools)
         if self._pool_registry.has_changes:
             self.reconciler.trigger()
 
+    def set_published_pools(self, pools: Pools, hosts: Mapping[Frontend, frozenset[PeerName]]) -> None:
+        """Replace the ports that hosts publish on their own addresses. `hosts` has the hosts of each frontend.
+
+        The frontends of other hosts have the unspecified address.
+        """
+        self._add_backends_to_return_path(pools)
+        self._published_pool_registry.set_pools(PUBLISHED_PORTS, pools)
+        if self._published_pool_registry.has_changes or hosts != self._publishing_hosts:
+            self._publishing_hosts = hosts
+            self.reconciler.trigger()
+
+    def _add_backends_to_return_path(self, pools: Pools) -> None:
+        """Add new backends at once: another host may DNAT to them before `nft` has updated the return path here."""
+        path = self._desired_return_path
+        if path is not None and path.backends_by_frontend and (added := missing_backend_set_elements(path, pools)):
+            with suppress(WeaveError):  # the next pass reloads the table, and reports an error
+                self.return_path_nft_tables.update_elements(element_transaction([], added))
+
     def set_bridge_addresses(self, addresses: Iterable[IPInterface]) -> None:
         """Set the IPs of this host to which masqueraded clients are SNATed."""
         self._bridge_addresses = frozenset(addresses)
-        if self._pool_registry.pools:
+        if self._pool_registry.pools or self._published_pool_registry.pools:
             self.reconciler.trigger()
 
     def _set_protected_addresses(self, addresses: Collection[IPAddress]) -> None:
@@ -225,21 +246,38 @@ class DnatController:
             and self._dnat_table.is_kernel_in_sync
         )
 
+    def are_published_ports_up_to_date(self) -> bool:
+        """Return whether the loaded rules for published ports are up to date."""
+        return (
+            not self._published_pool_registry.has_changes
+            and not self._is_waiting_for_snat_rules
+            and self._host_port_table.is_kernel_in_sync
+        )
+
+    def has_tables_in_kernel(self) -> bool:
+        """Return whether the kernel has DNAT or return path tables, which may be those of the previous process."""
+        return (
+            self._dnat_table.exists_in_kernel()
+            or self.return_path_nft_tables.nft_client.table_schema(VIP_SNAT) is not None
+        )
+
     async def _reconcile(self) -> None:
-        if self._desired_return_path is None and self._incomplete_pool_sources and self._dnat_table.exists_in_kernel():
+        if self._desired_return_path is None and self._incomplete_pool_sources and self.has_tables_in_kernel():
             return
         changes = self._pool_registry.take_changes()
+        published_changes = self._published_pool_registry.take_changes()
         before = self._desired_return_path
-        self._desired_return_path = path = self._compute_return_path(changes)
+        self._desired_return_path = path = self._compute_return_path({**changes, **published_changes})
         self._last_vip_owners = self._vip_owners()
         self._ingress_relay_table.trigger()
-        if before is None or before.backends_by_frontend.keys() != path.backends_by_frontend.keys():
-            self._on_vips_changed(frozenset(frontend.address for frontend in path.backends_by_frontend))
+        if before is None or before.vips != path.vips:
+            self._on_vips_changed(path.vips)
         # The first packet of a connection fixes its SNAT, so the SNAT rules must be loaded before the DNAT rules.
         self._is_waiting_for_snat_rules = (
             before is None
             or not before.backends_by_frontend
             or not path.masqueraded_backends <= before.masqueraded_backends
+            or not path.published_frontends <= before.published_frontends
         )
         try:
             if self._is_waiting_for_snat_rules:
@@ -247,14 +285,16 @@ class DnatController:
         finally:
             self._is_waiting_for_snat_rules = False
             self._dnat_table.update(assign_hash_slots_for_changes(changes))
+            self._host_port_table.update(assign_hash_slots_for_changes(_host_port_changes(published_changes)))
         await self._apply_return_path()
         await self._dnat_table.wait_until_kernel_in_sync()
+        await self._host_port_table.wait_until_kernel_in_sync()
         self._conntrack_reconciler.trigger()
         self._failed_backend_reconciler.trigger()
 
     def _compute_return_path(self, changes: PoolChanges) -> ReturnPathConfig:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
-        pools = self._pool_registry.pools
+        pools = self._pool_registry.pools | self._published_pool_registry.pools
         changed = {*changes, *self._backend_tracker.former_backends}
         self._backend_tracker.forget_drained_backends(self._idle_former_backends)
         self._idle_former_backends = set()
@@ -272,12 +312,13 @@ class DnatController:
                 members.pop(frontend, None)
         return ReturnPathConfig(
             members,
-            frozenset(address for pool in pools.values() for address in pool.masqueraded_backends),
+            frozenset(address for pool in self._pool_registry.pools.values() for address in pool.masqueraded_backends),
             self._container_ranges,
             self._bridge,
             bridge_mac(self._local_peer),
             self._failed_ingress_macs(),
             self._bridge_addresses,
+            frozenset(self._published_pool_registry.pools),
         )
 
     async def _apply_return_path(self) -> None:
@@ -301,6 +342,7 @@ class DnatController:
                 self._vip_owners(),
                 self._local_peer,
                 *self._index_hosts_and_bridge_ips(),
+                self._publishing_hosts,
             ),
             self._container_ranges,
             self._bridge,
@@ -322,7 +364,8 @@ class DnatController:
         )
 
     async def _clean_up_stale_conntrack(self) -> None:
-        if not self._backend_tracker.needs_conntrack_scan or not self.are_rules_up_to_date():
+        is_up_to_date = self.are_rules_up_to_date() and self.are_published_ports_up_to_date()
+        if not self._backend_tracker.needs_conntrack_scan or not is_up_to_date:
             return
         if (snapshot := self._backend_tracker.take_snapshot(self._container_addresses, is_complete=False)) is not None:
             containers = [
@@ -398,10 +441,18 @@ class DnatController:
         owners = self._vip_owners()
         superseded = frozenset[PeerName]().union(*map(self._vips.stale_claimants, owners))
         advertisers = frozenset[PeerName]().union(*map(self._vips.bgp_advertisers, owners))
-        dead = self._ingress_hosts.dead_ingress_hosts(
-            self._presence.current, {*filter(None, owners.values())}, superseded, advertisers
-        )
+        ingress_hosts = {*filter(None, owners.values())}.union(*self._publishing_hosts.values())
+        dead = self._ingress_hosts.dead_ingress_hosts(self._presence.current, ingress_hosts, superseded, advertisers)
         return frozenset(map(bridge_mac, dead - {self._local_peer}))
+
+
+def _host_port_changes(changes: PoolChanges) -> PoolChanges:
+    """Return the changes to this host's published ports. Without a ready backend, a port is left to the host."""
+    return {
+        frontend: pool if pool is not None and pool.active_backends else None
+        for frontend, pool in changes.items()
+        if not frontend.address.is_unspecified
+    }
 
 
 def _end_stale_connections(snapshot: BackendPoolSnapshot) -> None:

@@ -14,6 +14,7 @@ bridge the DNATed frame, and the bridge does not forward from one remote host to
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.features.balancing.pools import BackendAddress, Frontend
@@ -108,10 +109,12 @@ def ingress_relay_configs(
     me: str,
     hosts: Mapping[IPAddress, str],
     gateways: Mapping[tuple[str, int], IPAddress],
+    publishing_hosts: Mapping[Frontend, Collection[str]] = MappingProxyType({}),
 ) -> list[IngressRelayConfig]:
     """Return the relay configuration of each frontend with a local backend that clients may enter at another host.
 
     The ingress host is the VIP's owner. If a VIP has no owner, every host with a backend may advertise it by BGP.
+    The ingress hosts of a published port are its `publishing_hosts`.
 
     `hosts` maps each container address to its host. `gateways` maps (host, IP version) to that host's bridge address.
     """
@@ -119,10 +122,14 @@ def ingress_relay_configs(
     for frontend, targets in members.items():
         owner = owners.get(frontend.address)
         version = frontend.address.version
-        peers = {hosts.get(target.address, me) for target in targets} if owner is None else {owner}
+        is_anycast = owner is None and frontend not in publishing_hosts
+        if is_anycast:
+            peers = {hosts.get(target.address, me) for target in targets}
+        else:
+            peers = {*publishing_hosts[frontend]} if owner is None else {owner}
         others = [gateways[peer, version] for peer in peers - {me} if (peer, version) in gateways]
         if others and (local := [target for target in targets if hosts.get(target.address) == me]):
             relays.append(
-                IngressRelayConfig(frontend, local, others, gateways.get((me, version)) if owner is None else None)
+                IngressRelayConfig(frontend, local, others, gateways.get((me, version)) if is_anycast else None)
             )
     return relays

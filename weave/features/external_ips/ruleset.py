@@ -75,6 +75,13 @@ class ReturnPathConfig:
     failed_ingress_macs: frozenset[str] = frozenset()
     """The ingress hosts that have failed. Their replies go to the local bridge instead."""
     bridge_addresses: frozenset[IPInterface] = frozenset()
+    published_frontends: frozenset[Frontend] = frozenset()
+    """The frontends that are ports on a host's own addresses. Those of other hosts have the unspecified address."""
+
+    @property
+    def vips(self) -> frozenset[IPAddress]:
+        """Return the external IPs."""
+        return frozenset(frontend.address for frontend in self.backends_by_frontend.keys() - self.published_frontends)
 
 
 def return_path_tables(path: ReturnPathConfig) -> list[Table]:
@@ -153,7 +160,7 @@ def _backend_match_expressions(version: int, side: str) -> tuple[str, str]:
 def _snat_table(path: ReturnPathConfig) -> Table:
     sets = [
         *_backend_sets(path),
-        *address_sets("vips", (frontend.address for frontend in path.backends_by_frontend)),
+        *address_sets("vips", path.vips),
         *address_sets("masqueraded", path.masqueraded_backends),
     ]
     backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
@@ -182,7 +189,6 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             Chain(
                 f"to_backend{version}",
                 [
-                    f"{ip} daddr @masqueraded{version} {snat.statement}",
                     f"fib saddr type local {snat.statement}",
                     # A container's replies pass conntrack only if br_netfilter bridged the request,
                     # which then has no iif.
@@ -193,7 +199,9 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             )
         )
         postrouting += [
+            f"ct status dnat ct original {ip} daddr @vips{version} {ip} daddr @masqueraded{version} {snat.statement}",
             f"ct status dnat ct original {ip} daddr @vips{version} goto to_backend{version}",
+            *(f"{match} goto to_backend{version}" for match in _published_port_matches(path, version)),
             f"ct status & dnat == 0 tcp flags & syn == 0 {ip} daddr != {internal} jump reverse_nat{version}",
             f"{_IS_MARKED} {ip} daddr {internal} snat {ip} to {ip} saddr",
         ]
@@ -209,6 +217,21 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             *(_rp_filter_bypass_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
         ],
     )
+
+
+def _published_port_matches(path: ReturnPathConfig, version: int) -> Iterator[str]:
+    """Yield the matches for the connections to this host's published ports. Other programs DNAT its other ports."""
+    local = [
+        frontend
+        for frontend in path.published_frontends
+        if frontend.address.version == version and not frontend.address.is_unspecified
+    ]
+    addresses = ", ".join(map(str, sorted({frontend.address for frontend in local})))
+    for protocol, ports in sorted({(frontend.protocol, frontend.port_range_text) for frontend in local}):
+        yield (
+            f'ct status dnat oifname "{path.bridge}" ct original {IP[version]} daddr {{ {addresses} }} '
+            f"meta l4proto {protocol} ct original proto-dst {ports}"
+        )
 
 
 def _zone_rules() -> Iterator[str]:
@@ -257,19 +280,19 @@ def _reverse_nat_chain(version: int) -> Chain:
             f"th sport @range_ports snat {ip} to {ip} saddr . meta l4proto map @reverse_ranges{version}",
             *(
                 f"{match} drop" for match in _backend_match_expressions(version, "s")
-            ),  # the backend has several frontends
+            ),  # the backend has several frontends, or a published port
         ],
     )
 
 
 def _reverse_nat_maps(path: ReturnPathConfig, version: int) -> Iterator[NftSet]:
-    """Yield the maps from a backend to its frontend, for the backends that have only one frontend."""
+    """Yield the maps from a backend to its frontend, for the backends that have only one frontend, on a VIP."""
     kind = f"ipv{version}_addr"
     ports, ranges = (
         {
             backend: first
             for backend, [first, *more] in _frontends_by_backend(path, version, is_range=is_range).items()
-            if not more
+            if not more and first not in path.published_frontends
         }
         for is_range in (False, True)
     )

@@ -124,6 +124,17 @@ class HostAddressController:
         removed = self._mesh.core.removed_peers()
         return {name: host.nickname for name, host in self._host_directory.hosts.items() if name not in removed}
 
+    def peers_with_nickname(self, nickname: str) -> frozenset[PeerName]:
+        """Return the hosts that have a lower-case nickname, including hosts that are down."""
+        removed = self._mesh.core.removed_peers()
+        nicknames = self.nicknames() | {peer: name for peer, name in self._mesh.core.nicknames().items() if name}
+        return frozenset(peer for peer, name in nicknames.items() if name.lower() == nickname and peer not in removed)
+
+    @property
+    def local_addresses(self) -> frozenset[IPAddress]:
+        """Return this host's addresses, except loopback addresses, VIPs and the service addresses of kube-proxy."""
+        return self._local_addresses
+
     def _warnings(self) -> list[Finding]:
         if len(self._local_addresses) <= MAX_ADDRESSES:
             return []

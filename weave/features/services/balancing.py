@@ -91,10 +91,17 @@ def service_ip_pools(
 
 
 def external_ip_pools(service: Service, backends: Backends, hosts: UsableBackendHosts) -> dict[Frontend, Pool]:
-    """Return the backend pools of all external IPs. Each pool spans all subnets of the same IP version."""
+    """Return the backend pools of all external IPs."""
+    return ingress_pools(service, service.external_ips, backends, hosts)
+
+
+def ingress_pools(
+    service: Service, addresses: Iterable[IPAddress], backends: Backends, hosts: UsableBackendHosts
+) -> dict[Frontend, Pool]:
+    """Return the backend pools of addresses for external clients. Each pool spans all subnets of its IP version."""
     return {
         frontend: pool
-        for vip in service.external_ips
+        for vip in addresses
         for frontend, pool in build_pools(
             service,
             vip,

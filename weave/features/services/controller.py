@@ -61,6 +61,7 @@ from weave.features.services.namespaces import ServiceClient, attachments_to_cli
 from weave.features.services.networks import resolvable_service_ips
 from weave.features.services.placement import ServiceMemberFinder, ServicePlacementController
 from weave.features.services.port_conflicts import PortConflict
+from weave.features.services.publish.controller import PortPublisher
 from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
 from weave.features.services.sockets import count_backend_connections, read_established_sockets
@@ -98,6 +99,9 @@ class ServiceController:
         *,
         mesh: MeshService,
         me: PeerName,
+        state: ServiceState,
+        local_backends: LocalBackendTracker,
+        publisher: PortPublisher,
         store: Store,
         synced: InitialGossipSync,
         datapath: Datapath,
@@ -135,7 +139,8 @@ class ServiceController:
         self._network_registry = networks
         self._network_map = networks.network_map
         self._find_secondary_ips = find_secondary_ips
-        self._state = ServiceState()
+        self._state = state
+        self._publisher = publisher
         self.on_changed = Hook[[]]()
         """Called when the result of `services_with_local_backends` may have changed."""
         self.wait_for_imported_services = AsyncHook[[]]()
@@ -153,7 +158,7 @@ class ServiceController:
         """The services whose pools must be recomputed."""
         self._services_with_stale_backends: set[str] = set()
         """The services whose local backends must be selected again."""
-        self._local_backends = LocalBackendTracker()
+        self._local_backends = local_backends
         self._nursery: trio.Nursery | None = None
         """Owns the health checks with a long timeout; None during the first round of health checks."""
         self._published_backends: dict[str, tuple[Backend, ...]] = {}
@@ -264,9 +269,11 @@ class ServiceController:
             self._name_registrar.validate_name(spec.name)
         present = self._state.definitions.get(spec.name)
         require_capable_hosts(spec, None if present is None else present.spec, self._mesh.core.peers())
+        self._publisher.check_ports_available(spec)
         replaced = await self._registry.add(spec, requests, from_label=from_label)
         await self._wait_until_applied(spec.name)
         await self._resolve_port_conflict(spec)
+        await self._publisher.wait_until_confirmed(spec)
         if (report := next(iter(self.reports(spec.name)), None)) is None:
             raise Conflict(f"the service {spec.name} was removed by a concurrent command")
         if replaced is not None and (service := self._state.definitions.get(spec.name)) is not None:
@@ -344,7 +351,7 @@ class ServiceController:
             address.ip: endpoint.container for endpoint in self._endpoints() for address in endpoint.addresses
         }
         vips = self._vips.vip_reports() if any(service.external_ips for service in services.values()) else []
-        return service_reports(
+        reports = service_reports(
             self._state,
             services,
             self._presence.current.carrying,
@@ -357,6 +364,10 @@ class ServiceController:
                 if key in self._service_down_since
             },
         )
+        for report, service in zip(reports, services.values(), strict=True):
+            if service.spec.publish_hosts:
+                report["Published"] = self._publisher.reports(service.spec)
+        return reports
 
     def partition_ips_for_bgp(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
         """Return two lists: the service IPs to advertise by BGP, and (name, IP) of services with no local backend."""
@@ -520,6 +531,7 @@ class ServiceController:
             names, services, attachments, self._container_hostnames, secondary_ips
         )
         self._placement.set_local_members(names, members)
+        self._publisher.update_reply_routes()
         self._checks.trigger_at(self._local_backends.next_check_at)
         if self._is_first_health_round_done:
             self._publish_backends()
@@ -589,6 +601,7 @@ class ServiceController:
                 self._service_down_since[name] = since
         self._omit_unused_service_ips(names)
         self._external_ip_controller.update_pools_and_vips(names, hosts, failed)
+        self._publisher.update(names, hosts)
         self._balancer.update_pools(names, inputs)
         await self._balancer.sync_container_tables()
         self._schedule_table_repair()

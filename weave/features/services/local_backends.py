@@ -81,6 +81,10 @@ class LocalBackendTracker:
             default=inf,
         )
 
+    def attachments_by_backend(self, name: str) -> dict[IPAddress, ContainerAttachment]:
+        """Return the local backends of a service in any state, each with its interface."""
+        return {address: member.attachment for address, member in self._backends_by_service.get(name, {}).items()}
+
     def select_backends(
         self,
         changed: Collection[str],

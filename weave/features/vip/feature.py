@@ -35,7 +35,9 @@ class VipFeature:
             self.controller.component,
             self.snat_hosts.component,
             Component(name="imported connections", tasks=(self._scan_after_sync,)),
-            RpFilterRuleController(settings.bridge, settings.container_ranges, self.controller).component,
+            RpFilterRuleController(
+                settings.bridge, settings.container_ranges, self.controller, core.vip_gateways
+            ).component,
         )
 
     def prepare_stop(self, is_restart: bool) -> None:

@@ -24,6 +24,7 @@ import trio
 
 from weave.addresses import IPNetwork
 from weave.controllers.component import Component
+from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.features.vip.controller import ADOPTION_S, VipController
 from weave.features.vip.lan import FIRST_TABLE, RULE_PRIORITY, sync_lookup_main_rules
 from weave.net.host import inspection
@@ -36,12 +37,15 @@ RESYNC_S = 30.0
 
 
 class RpFilterRuleController:
-    """Owns the ip rules and routes. Those of an IP version exist while any VIP of that version is requested."""
+    """Owns the ip rules and routes. Those of an IP version exist while a VIP or a gateway of it is requested."""
 
-    def __init__(self, bridge: str, ranges: Collection[IPNetwork], vips: VipController) -> None:
+    def __init__(
+        self, bridge: str, ranges: Collection[IPNetwork], vips: VipController, gateways: VipGatewayController
+    ) -> None:
         self._bridge = bridge
         self._container_ranges = ranges
         self._vips = vips
+        self._gateways = gateways
         self._ranges_with_rules: set[IPNetwork] = set()
         """The container ranges that may have rules. The rules of other ranges are left unchanged."""
         self._reconciler = Reconciler(
@@ -51,10 +55,11 @@ class RpFilterRuleController:
         )
         self.component = Component(name="reverse path", tasks=(self._reconciler.run, self._remove_leftover_rules))
         vips.subscribe(self._claims_changed)
+        gateways.on_requests_changed.subscribe(self._claims_changed)
         vips.on_lan_changed.subscribe(self._reconciler.trigger)
 
     def _ranges_needing_rules(self) -> set[IPNetwork]:
-        versions = {vip.version for vip in self._vips.requested_vips()}
+        versions = self._gateways.requested_ip_versions.union(vip.version for vip in self._vips.requested_vips())
         return {network for network in self._container_ranges if network.version in versions}
 
     def _claims_changed(self) -> None:

@@ -79,8 +79,8 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
 
 
 async def request(controller: VipGatewayController, *subnets: IPNetwork) -> None:
-    controller.request(GatewayUser.SERVICES, {VIP: subnets} if subnets else {})
-    controller.request(GatewayUser.EGRESS, {})
+    for user in GatewayUser:
+        controller.request(user, {VIP: subnets} if subnets and user is GatewayUser.SERVICES else {})
     controller.set_routed_subnets(frozenset())
     await trio.sleep(10)
 
@@ -148,5 +148,16 @@ async def test_a_drained_host_allocates_its_gateway_after_the_drain(
     assert controller.is_prepared(VIP), "the host gossips why it is ineligible"
     assert not host.vip_gateway_subnets
     controller.set_drained(False)
+    await trio.sleep(10)
+    assert host.vip_gateway_subnets == {SHOP}
+
+
+async def test_a_drained_host_allocates_the_gateway_of_a_published_port(
+    host: Host, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    controller = await host.start_router(nursery)
+    controller.set_drained(True)
+    await request(controller, COMMON)
+    controller.request(GatewayUser.PUBLISHED_PORTS, {VIP: [SHOP]})
     await trio.sleep(10)
     assert host.vip_gateway_subnets == {SHOP}

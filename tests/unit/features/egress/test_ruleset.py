@@ -101,3 +101,25 @@ def test_a_new_client_is_added_to_the_existing_table() -> None:
         "add element bridge weave_egress clients4 { 10.32.0.5 }",
         "add element bridge weave_egress clients6 { fd00::5 }",
     ]
+
+
+VIA_KEY = ip_address("100::1")
+MASQUERADING = replace(REMOVED, egress_ip_by_client={CLIENT: VIA_KEY}, masqueraded_clients=frozenset({CLIENT}))
+
+
+@pytest.mark.parametrize(
+    ("state", "source", "is_stale"),
+    [
+        (MASQUERADING, "172.31.0.10", False),
+        (MASQUERADING, CLIENT, True),
+        (MASQUERADING, EGRESS_IP, True),
+        (REMOVED, "172.31.0.10", True),
+    ],
+)
+def test_the_via_host_keeps_only_the_flows_that_it_masquerades(
+    state: EgressTableContents, source: str, is_stale: bool
+) -> None:
+    former = frozenset({EGRESS_IP, VIA_KEY, CLIENT})
+    test = build_stale_conntrack_filter(state, former, frozenset(), frozenset({CLIENT}))
+    server = ip_address("203.0.113.1")
+    assert test(NatEntry(17, CLIENT, 1, server, 2, server, 2, ip_address(source), 1, has_seen_reply=True)) is is_stale

@@ -14,7 +14,7 @@ from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.lww import LwwMap, VersionedValue
 from weave.controllers.report_rows import EndpointRowCache
 from weave.features.egress.controller import EGRESS_CONTAINER
-from weave.features.egress.gossip import decode_rule, encode_rule
+from weave.features.egress.gossip import VIA_KEYS, decode_rule, encode_rule, parse_via_rule
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.state import (
     block_protected_egress_ips,
@@ -31,7 +31,7 @@ from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Endpoint
 from weave.netlink.policy_routing import Rule
-from weave.wire import WireError, pack
+from weave.wire import WireError, pack, unpack
 
 H1, H2, H3 = (PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))
 FIXED, OTHER, SIX = map(ip_address, ("192.168.1.60", "192.168.1.61", "2001:db8::60"))
@@ -214,3 +214,36 @@ def test_only_snat_clients_outside_the_subnets_of_the_bridge_need_a_host_route()
     connected, unrouted, protected, _of_other_owner = (client.address for client in clients)
     snat_ips = {connected.ip, unrouted.ip, protected.ip}
     assert find_unrouted_clients(clients, snat_ips, {connected.network}, {protected.ip}) == [unrouted]
+
+
+VIA_VPS, VIA_WEST = (parse_via_rule(host, ["label:app=bank"]) for host in ("VPS", "west"))
+
+
+@pytest.mark.parametrize("rules", [*permutations([BANK, VIA_VPS, VIA_WEST])])
+def test_the_first_via_host_wins_in_both_ip_versions_and_needs_no_vip(rules: tuple[EgressRule, ...]) -> None:
+    clients = find_egress_clients(rules, [container("a", "10.32.0.5/12", "fd00::5/64", app="bank")])
+    assert [client.via_host for client in clients] == ["vps", "vps"]
+    assert vip_requests(rules, clients, H1).keys() == {FIXED}
+
+
+def test_a_label_cannot_choose_a_via_host() -> None:
+    label = VIA_VPS.egress_ip.exploded.replace(":", "-")
+    [client] = find_egress_clients([VIA_VPS], [container("a", "fd00::5/64", app="bank", egress=label)])
+    assert not client.via_host
+
+
+def test_an_older_router_reads_a_via_rule_as_an_egress_ip_that_drops_all_traffic() -> None:
+    encoded = encode_rule(VersionedValue(1, VIA_VPS))
+    assert decode_rule(VIA_VPS.egress_ip, encoded).value == VIA_VPS
+    known_keys = {key: value for key, value in unpack(encoded).items() if key != "h"}
+    rule = decode_rule(decode_vip(VIA_VPS.egress_ip.packed), pack(known_keys)).value
+    four, six = find_egress_clients([rule], [container("a", "10.32.0.5/12", "fd00::5/64", app="bank")])
+    assert four.egress_ip is None
+    assert six.egress_ip in VIA_KEYS
+
+
+def test_the_report_of_a_via_rule_says_that_its_host_is_down() -> None:
+    [report] = egress_reports([VIA_VPS], [], lambda _key: None, {}, H1)
+    assert (report["Via"], report["Holder"]) == ("vps", "")
+    assert "the host vps is unreachable" in report["Problems"][0]
+    assert "use the address of vps" in next(duplicate_selector_warnings(BANK, [VIA_VPS]))

@@ -30,6 +30,8 @@ from weave.features.services import balancer, local_backends, tables
 from weave.features.services.controller import ServiceController
 from weave.features.services.gossip import BACKENDS, Backend
 from weave.features.services.namespaces import ServiceClient
+from weave.features.services.publish.controller import PortPublisher
+from weave.features.services.state import ServiceState
 from weave.features.vip.feature import VipFeature
 from weave.hooks import Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
@@ -77,6 +79,7 @@ class Host:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.attachments: list[ContainerAttachment] = []
+        self.host_addresses: list[IPAddress] = []
         self.unhealthy: set[str] = set()
         self.addresses = Addresses()
         self.reserved: dict[IPAddress, frozenset[PeerName]] = {}
@@ -95,11 +98,13 @@ class Host:
         core = SimpleNamespace(
             build_write_ahead_rows=lambda *_: [], reachable_peers=lambda: {ME, PEER}, nicknames=dict, peers=tuple
         )
-        mesh: Any = SimpleNamespace(publish=lambda *_: None, core=core)
+        mesh: Any = SimpleNamespace(publish=lambda *_: None, core=core, hello_features_hook=QueryHook())
         settings: Any = SimpleNamespace(
             bridge="weave",
             bgp_peers=(),
             nickname="h1",
+            port=6783,
+            vxlan_port=6784,
             external_range=AddressRanges(()),
             container_ranges=(ip_network("10.32.0.0/12"),),
         )
@@ -127,7 +132,7 @@ class Host:
             state_store=store,
             mirrored_store=store,
             exposure=exposure,
-            vip_gateways=SimpleNamespace(set_drained=lambda _is_drained: None),
+            vip_gateways=SimpleNamespace(set_drained=lambda _is_drained: None, on_requests_changed=Hook()),
             synced=synced,
             endpoint_publisher=SimpleNamespace(local_endpoints=list),
             link_manager=SimpleNamespace(endpoints=self._endpoints),
@@ -140,10 +145,29 @@ class Host:
         )
         vips = VipFeature(router)
         dnat = external_ips.build(router, vips).controller
+        state, tracker = ServiceState(), local_backends.LocalBackendTracker()
+        self.nicknames = {"h1": ME, "vps": PEER}
+        self.publisher = PortPublisher(
+            settings,
+            state=state,
+            local_backends=tracker,
+            mesh=mesh,
+            presence=self.presence,
+            dnat=dnat,
+            gateways=gateways,
+            attachments=list,
+            bridge_addresses=list,
+            host_addresses=lambda: self.host_addresses,
+            peers_with_nickname=lambda name: frozenset(filter(None, [self.nicknames.get(name)])),
+        )
+        self.dnat = dnat
         self.services = ServiceController(
             settings,
             mesh=mesh,
             me=ME,
+            state=state,
+            local_backends=tracker,
+            publisher=self.publisher,
             store=store,
             synced=synced,
             datapath=SimpleNamespace(bridge_addresses=list),

@@ -121,7 +121,10 @@ def _egress_bypass_steps(path: TraceContext, lookup: RouteLookup) -> Iterator[Fi
     egress = egress_ip_of(path.status, path.src, path.dst)
     if egress is not None and not path.dst.is_on_overlay and is_external(path.status, path.dst):
         yield codes.EGRESS_IP_NOT_ROUTED.finding(
-            egress_ip=egress.address, container=path.src.display_name, address=path.dst.address, device=lookup.device
+            egress_ip=egress.display_name,
+            container=path.src.display_name,
+            address=path.dst.address,
+            device=lookup.device,
         )
 
 
@@ -196,6 +199,11 @@ def _egress_ip_of_other_family(path: TraceContext) -> EgressIp | None:
 
 
 def _egress_ip_step(egress: EgressIp, unreachable: Collection[str]) -> Finding:
+    if egress.via_host:
+        code = (
+            codes.EGRESS_HOST_OK if egress.owner and egress.owner not in unreachable else codes.EGRESS_HOST_UNREACHABLE
+        )
+        return code.finding(via_host=egress.via_host)
     if not egress.owner:
         return codes.EGRESS_IP_OWNERLESS.finding(address=egress.address)
     if egress.owner in unreachable:
