@@ -90,6 +90,7 @@ class FakeKernel:
     """What a list of all containers lacks though it is there."""
     is_broken: bool = False
     admits: bool = True
+    are_links_up: bool = True
     bridge_mac: str = ME
     mtu: int = MTU
 
@@ -135,7 +136,14 @@ class FakeKernel:
             None
             if found is None
             else ContainerLinkState(
-                found.mac, MTU, True, frozenset(found.addresses), frozenset(), found.host_interface, found.mac, True
+                found.mac,
+                MTU,
+                self.are_links_up,
+                frozenset(found.addresses),
+                frozenset(),
+                found.host_interface,
+                found.mac,
+                True,
             )
         )
 

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping, Sequence
-from ipaddress import ip_network
+from ipaddress import ip_interface, ip_network
 
 import pytest
 import trio
@@ -19,6 +19,7 @@ from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.policy_labels import PolicyLabelRecord
 from weave.features.docker.driver.protocol import build_plugin_app
+from weave.features.docker.driver.sandboxes import NAMESPACE_INTERVAL_S
 from weave.features.docker.engine import JoiningContainer
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.names import DockerDnsController
@@ -148,12 +149,25 @@ async def test_a_container_takes_its_address_over_and_frees_it_when_it_leaves(au
         [attachment] = home.containers.attachments()
         assert (attachment.container, attachment.interface) == ("c0ffee", "ethwe0")
         assert attachment.labels == {"app": "shop", "com.docker.compose.service": "web"}
-        assert attachment.fqdns == ("web.weave.local.",)
         assert home.service.owned()["c0ffee/ethwe0"] == list(attachment.addresses)
         await call(driver, "NetworkDriver.Leave", EndpointID=ENDPOINT)
         await call(driver, "IpamDriver.ReleaseAddress", PoolID=POOL, Address=engine.address.partition("/")[0])
         assert home.containers.attachments() == []
         assert set(home.service.owned()) == {"weave:expose"}
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_name_resolves_only_once_docker_has_brought_the_interface_up(autojump_clock: MockClock) -> None:
+    async with fake_host() as home, trio.open_nursery() as nursery:
+        home.kernel.are_links_up = False
+        driver = made(home, FakeEngine())
+        await nursery.start(driver.run)
+        address, _ = await join(driver)
+        await trio.sleep(0.2)
+        assert home.name_registrar.resolve("web") == []
+        home.kernel.are_links_up = True
+        await trio.sleep(2 * NAMESPACE_INTERVAL_S)
+        assert home.name_registrar.resolve("web") == [ip_interface(address).ip]
         nursery.cancel_scope.cancel()
 
 

@@ -3,7 +3,7 @@
     docker run       RequestAddress   allocates an address to a temporary owner
                      CreateEndpoint   returns the MAC, so that Docker shows the MAC that the container will have
                      Join             attaches the container. Its interface stays on the host until Docker moves it into
-                                      the container and configures the address
+                                      the container and configures the address. Only then does its name resolve
     docker stop      Leave            detaches the container and releases its address
 
 `Join` must work while Docker's API is unresponsive, because Docker starts containers before it serves its API. Such a
@@ -340,7 +340,7 @@ class DockerDriver:
             await self._hairpin_rule.ensure()
         await self._network_controller.isolation.ensure_rules_loaded()
         attachment = await self._attachment_manager.attach(
-            replace(spec, temporary_ifname=waits_as, fail_if_exists=True)
+            replace(spec, fqdns=(), temporary_ifname=waits_as, fail_if_exists=True)
         )
         await self._sandboxes.remove_overlapping_routes(sandbox, endpoint, spec)
         self._run_in_background(

@@ -2,11 +2,14 @@
 
     1. Docker moves the interface into the namespace and configures it. The driver renames the interface on request,
        and sends gratuitous ARP, because a restarted container has its previous IP with a new MAC.
-    2. If the interface has only a /32 or /128 address, the driver adds a route to the subnet.
+    2. The driver registers the container's name. If the interface has only a /32 or /128 address, the driver adds a
+       route to the subnet.
     3. If the container was attached under a provisional id, it gets its real id, name and labels.
-    4. Once Docker has started the container, the driver registers its DNS names and stores its addresses.
+    4. Once Docker has started the container, the driver registers its aliases and stores its addresses.
 
 Docker rejects an interface whose subnet overlaps a route of the container, so the route is removed during step 1.
+The name must not resolve before step 2: an interface that is down drops a client's ARP request or SYN, which the
+client repeats only after a second.
 """
 
 import logging
@@ -136,7 +139,7 @@ class SandboxTracker:
     async def wait_and_register_attachment(self, sandbox: Sandbox, endpoint: str) -> None:
         """Wait until Docker has moved an interface into its container, then register the container's names and IPs."""
         with trio.fail_after(START_DEADLINE_S):
-            while not await self._add_subnet_route(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
+            while not await self._configure_if_up(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
                 await trio.sleep(NAMESPACE_INTERVAL_S)
         if endpoint not in sandbox.attach_specs:
             return
@@ -169,13 +172,13 @@ class SandboxTracker:
                 ],
             )
 
-    async def _add_subnet_route(self, sandbox: Sandbox, endpoint: str) -> bool:
-        """Add the subnet's route to an interface whose address is a /32 or /128. Return False if the link is not up."""
+    async def _configure_if_up(self, sandbox: Sandbox, endpoint: str) -> bool:
+        """Register the container's name, and add a missing route to the subnet. Return False if the link is not up."""
         async with sandbox.route_change_lock:
             if not await self._are_interfaces_up_in_netns(sandbox):
                 return False
             if endpoint in sandbox.attach_specs:
-                await self._attachment_manager.attach(replace(sandbox.attach_specs[endpoint], fqdns=()))
+                await self._attachment_manager.attach(sandbox.attach_specs[endpoint])
             await _run_in_netns(sandbox.netns, restore_routes)
             return True
 
