@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.sim import scenarios
+from tests.sim.cluster import Cluster
 from tests.sim.world import InvariantBroken, World
 from weave.mesh.gossip import channel, entries
 from weave.mesh.gossip.entries import GossipEntry
@@ -38,6 +39,14 @@ def test_same_seed_gives_the_same_trace_in_every_process() -> None:
         ran = subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
         traces.add(ran.stdout.partition('"trace"')[2])
     assert len(traces) == 1
+
+
+def test_a_small_mesh_reaches_a_starting_peer_without_the_rate_limits_of_a_large_mesh() -> None:
+    cluster = Cluster(World(1), 3)
+    for number, node in enumerate(cluster.nodes):
+        cluster.world.at(0.15 * number, node.start)
+    cluster.world.run(0.5)
+    assert cluster.is_connected()
 
 
 def test_other_seed_gives_another_trace() -> None:

@@ -56,6 +56,10 @@ links.
 """
 GRAPH_INTERVAL_S = 0.2
 """The minimum interval between two computations of the graph, which take milliseconds with a thousand peers."""
+FULL_INTERVAL_PEERS = 20
+"""With fewer known peers, both intervals above shrink in proportion. A small mesh has few changes to batch, and a
+starting router is unreachable until its links are in the graph.
+"""
 CONVERGENCE_S = 1.0
 """For this long after a change of the graph, peers may compute different broadcast trees."""
 CONVERGENCE_FANOUT = 2

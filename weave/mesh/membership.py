@@ -84,7 +84,7 @@ class MeshMembership:
         self._topology_view.set_own_links(self._connections.topology_link_records())
         if self.next_links_publish_at == inf:
             self.next_links_publish_at = max(
-                now + limits.LINKS_DELAY_S, self._links_published_at + limits.LINKS_INTERVAL_S
+                now + limits.LINKS_DELAY_S, self._links_published_at + self._scale_to_mesh(limits.LINKS_INTERVAL_S)
             )
         self._on_topology_changed(now)
 
@@ -193,8 +193,14 @@ class MeshMembership:
 
     def _on_topology_changed(self, now: float) -> None:
         if self.next_graph_refresh_at == inf and self._topology_view.is_stale:
-            self.next_graph_refresh_at = max(now, self._graph_refreshed_at + limits.GRAPH_INTERVAL_S)
+            interval_s = self._scale_to_mesh(limits.GRAPH_INTERVAL_S)
+            self.next_graph_refresh_at = max(now, self._graph_refreshed_at + interval_s)
         self._schedule_discovery(now)
+
+    def _scale_to_mesh(self, interval_s: float) -> float:
+        """Shorten a rate limit for topology changes in a small mesh."""
+        peer_count = max(self._topology_view.known_peer_count, len(self._connections))
+        return interval_s * min(1.0, peer_count / limits.FULL_INTERVAL_PEERS)
 
     def _record_unreachable_since(self, lost: Iterable[PeerName], now: float) -> None:
         earlier = [

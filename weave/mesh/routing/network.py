@@ -85,6 +85,11 @@ class MeshTopologyView:
         """Return whether a peer's description or the established links have changed since `recompute_graph`."""
         return self._has_new_peer_records or self._graph_links_hash != self._topology.established_links_hash
 
+    @property
+    def known_peer_count(self) -> int:
+        """Return the number of peers, reachable or not, whose description is known."""
+        return len(self._topology.peers)
+
     def apply_topology_changes(self, changes: Iterable[ChannelChange]) -> list[str]:
         """Apply gossiped topology changes. Treat invalid records as absent, and return the rejection reasons."""
         for change in changes:
