@@ -206,11 +206,11 @@ class IpamCore(IpamStatus):
 
     def deadline(self) -> float:
         """Return the time at which `tick` must next be called."""
-        startup_sync = self.startup_sync.deadline(may_request=self._ring_member is not None and bool(self.reachable))
         if self._ring_member is None:
+            startup_sync = self.startup_sync.deadline(may_request=False)
             may_vote = self._awaited_ring_id is None
             return min(startup_sync, self.bootstrap.deadline(self.startup_sync.is_done)) if may_vote else startup_sync
-        return min(startup_sync, self._ring_member.deadline())
+        return self._ring_member.deadline()
 
     def is_active(self) -> bool:
         """Return whether this peer may currently allocate addresses and grant space."""
@@ -412,6 +412,8 @@ class IpamCore(IpamStatus):
         is_needed = bool(self.address_requests.pending_by_id or self.address_requests.requests_awaiting_ring)
         initial = self.bootstrap.find_or_create_ring(is_needed, self.startup_sync.is_done, now)
         if initial is None:
+            if self.reachable.intersection(self.bootstrap.paxos.voters()):
+                self.startup_sync.start_settling(now)
             return
         is_new = not self.bootstrap.has_known_ring()
         member = self._join_ring(initial)
@@ -419,7 +421,8 @@ class IpamCore(IpamStatus):
         if isinstance(self._init_mode, SeedMode):
             self.startup_sync.is_done = True
         elif not is_new or not self.startup_sync.is_done:
-            self.startup_sync.start(now)  # a previous process of this peer may have owned a part of the ring
+            # a previous process of this peer may have owned a part of the ring
+            self.startup_sync.start_for_first_ring(now)
         self._merge_early_ranges(member, now)
 
     def _join_awaited_ring(self, ring_id: bytes, now: float) -> None:

@@ -28,7 +28,9 @@ SYNC_GRACE_S = 5.0
 s.
 """
 START_SETTLE_S = 0.3
-"""After its first sync request, a starting peer delays allocation this long, so that gossip can converge."""
+"""A starting peer delays allocation this long, so that gossip can converge. The delay starts with the first sync
+request, or in a new network with the first vote of a reachable peer.
+"""
 JOIN_SETTLE_S = 2.0
 """A solo host that joins a network waits this long for its endpoints and services, before it claims addresses."""
 CLONE_DETECTION_S = 2.0

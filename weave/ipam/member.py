@@ -88,6 +88,7 @@ class RingMember:
     def deadline(self) -> float:
         """Return the time at which `process_requests_and_timers` must next be called."""
         deadline = min(
+            self._startup_sync.deadline(may_request=bool(self._peers_to_sync_with())),
             self._ipam_state.space.deadline(),
             self.takeovers.deadline(),
             self.handover.deadline(),
@@ -105,7 +106,7 @@ class RingMember:
         is_synced = self._startup_sync.is_done
         self.takeovers.advance_takeovers(self._ipam_state.reachable, self.ring_peers() if is_synced else None, now)
         self.handover.advance_handover(self._ipam_state.reachable, self.ring_peers(), now)
-        query = None if is_synced else self._startup_sync.next_request(self._peers_to_sync_with(), now)
+        query = self._startup_sync.next_request(self._peers_to_sync_with(), now)
         if query is not None:
             self._send(query[0], PeerRangesRequest(query[1], self._ipam_state.me))
         if self.may_allocate():
@@ -297,5 +298,11 @@ class RingMember:
         return self._ipam_state.bootstrap.reachable_peers_in_ring(self.ownership.initial_allocation.ring_id)
 
     def _peers_to_sync_with(self) -> list[PeerName]:
-        """Return the peers to sync with: the known members of this ring, or else all reachable peers."""
-        return self.ring_peers() or sorted(self._ipam_state.reachable)
+        """Return the peers to sync with: the known members of this ring, or else the other reachable peers.
+
+        A peer that is still voting has no ring, and would ignore the request.
+        """
+        if self._startup_sync.is_done:
+            return []
+        state = self._ipam_state
+        return self.ring_peers() or sorted(state.reachable.difference(state.bootstrap.paxos.voters()))

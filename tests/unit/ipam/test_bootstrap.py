@@ -6,7 +6,7 @@ from tests.sim.world import World
 from tests.unit.ipam.cluster import Cluster, Faults, peer
 from tests.unit.ipam.scenes import allocated, answer, cluster_of, core_of, owners, seeded, status, wait
 from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode, RejoinMode, SeedMode
-from weave.ipam.limits import SEED_HOLDOFF_S
+from weave.ipam.limits import SEED_HOLDOFF_S, START_SETTLE_S, SYNC_INTERVAL_S
 
 
 def test_no_election_starts_before_the_first_request() -> None:
@@ -21,6 +21,36 @@ def test_first_request_makes_the_ring_and_gets_an_address(requester: int) -> Non
     assert allocated(cluster, requester, "c", within=0.5) == expected[requester]
     wait(cluster, 1)
     assert [owners(cluster, number) for number in (1, 2, 3)] == ["1" * 8 + "2" * 8 + "3" * 16] * 3
+
+
+@pytest.mark.parametrize("requester", [1, 2, 3])
+def test_the_first_allocation_waits_for_no_timer_once_gossip_has_settled(requester: int) -> None:
+    cluster = cluster_of(*[ConsensusMode(3)] * 3)
+    assert allocated(cluster, requester, "c", within=SYNC_INTERVAL_S / 2)
+
+
+def test_voters_that_have_just_met_let_gossip_settle_before_the_first_allocation() -> None:
+    cluster = Cluster(World(1), [ConsensusMode(2)] * 2)
+    cluster.split([1], [2])
+    cluster.start()
+    request = cluster.allocate(1, "c")
+    wait(cluster, 1)
+    cluster.heal()
+    while len(core_of(cluster, 1).bootstrap.paxos.voters()) < 2:
+        wait(cluster, 0.005)
+    assert answer(cluster, request, within=START_SETTLE_S - 0.02) == ""
+    assert answer(cluster, request) == "10.32.0.1/24"
+
+
+def test_a_peer_that_joins_an_existing_ring_lets_gossip_settle_after_it_has_the_ring() -> None:
+    cluster = Cluster(World(1), [ConsensusMode(2)] * 3)
+    cluster.start(1, 2)
+    assert allocated(cluster, 1, "c")
+    cluster.start(3)
+    while core_of(cluster, 3).ownership is None:
+        wait(cluster, 0.005)
+    wait(cluster, START_SETTLE_S - 0.02)
+    assert not core_of(cluster, 3).is_active()
 
 
 def test_waiting_for_quorum_is_visible_and_ends_when_others_come() -> None:

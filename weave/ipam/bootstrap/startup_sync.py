@@ -31,7 +31,7 @@ class StartupRingSync:
         self._nonce = -1
         self._min_sync_duration_s = 0.0
         self._min_duration_ends_at = inf
-        """The time from which a response completes the sync; infinity until the first request is sent."""
+        """The time from which a response completes the sync; infinity until `start_settling` is called."""
 
     def start(self, now: float, timeout_s: float = limits.SYNC_GRACE_S, settle_s: float = 0.0) -> None:
         """Start syncing the IPAM ring with another peer, with a timeout of `timeout_s`.
@@ -47,6 +47,16 @@ class StartupRingSync:
         self._nonce = -1  # a response to an earlier request may be stale
         self.is_done = False
 
+    def start_for_first_ring(self, now: float) -> None:
+        """Start syncing a ring that this peer has just joined. Gossip has been settling since `start_settling`."""
+        settles_at = self._min_duration_ends_at
+        self.start(now)
+        self._min_duration_ends_at = settles_at
+
+    def start_settling(self, now: float) -> None:
+        """Start the minimum duration of the sync unless it has started, because gossip with a peer has begun."""
+        self._min_duration_ends_at = min(self._min_duration_ends_at, now + self._min_sync_duration_s)
+
     def has_timed_out(self, now: float) -> bool:
         """Return whether the sync has timed out."""
         return not self.is_done and now >= self._timeout_at
@@ -56,7 +66,7 @@ class StartupRingSync:
         if self.is_done or not peers or now < self._next_request_at:
             return None
         self._next_request_at = now + limits.SYNC_INTERVAL_S
-        self._min_duration_ends_at = min(self._min_duration_ends_at, now + self._min_sync_duration_s)
+        self.start_settling(now)
         self._nonce = self._rng.randint(1, MAX_NONCE)
         return peers[self._rng.randrange(len(peers))], self._nonce
 
