@@ -21,6 +21,7 @@ END_DEADLINE_S = 10.0
 READY_DEADLINE_S = 60.0
 _TICKS = os.sysconf("SC_CLK_TCK")
 _KIB_PER_MIB = 1024
+_CPUCLOCK_SCHED = 2
 
 RECORD = """
 import atexit, sys
@@ -70,6 +71,14 @@ def cpu_seconds(pid: int) -> float:
     except OSError as exc:
         raise CannotMeasure(f"process {pid} is gone") from exc
     return sum(map(int, after_name[11:15])) / _TICKS
+
+
+def precise_cpu_seconds(pid: int) -> float:
+    """Return the CPU time of a living process without its children. `cpu_seconds` has steps of 10 ms."""
+    try:
+        return time.clock_gettime(~pid << 3 | _CPUCLOCK_SCHED)  # the clock of clock_getcpuclockid(3)
+    except OSError as exc:
+        raise CannotMeasure(f"process {pid} is gone") from exc
 
 
 def written_bytes(pid: int) -> int:

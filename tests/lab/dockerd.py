@@ -136,6 +136,21 @@ class Dockerd:
             self._process.wait(timeout=READY_S)
             self._process = None
 
+    @property
+    def pid(self) -> int:
+        """Return the PID of the running daemon."""
+        assert self._process is not None
+        return self._process.pid
+
+    def kill(self) -> None:
+        """Send SIGKILL to the daemon. Its containers run until the next daemon stops them."""
+        assert self._process is not None
+        self._process.kill()
+        self._process.wait(timeout=READY_S)
+        self._process = None
+        # Its containerd dies with it. The next daemon would wait for that process until init has reaped the zombie.
+        (self.place / "exec/containerd/containerd.pid").unlink(missing_ok=True)
+
     def cut_power(self) -> None:
         """End the daemon and its containers as a power cut does: nothing in /run and in the kernel survives."""
         assert self._process is not None
