@@ -73,3 +73,5 @@ class ContainerDetails:
     created_at: int = 0
     exposed_ports: frozenset[int] = frozenset()
     health: Health = Health.HEALTHY
+    netns_owner: str = ""
+    """The container whose network namespace this container shares, if any."""

@@ -219,6 +219,18 @@ def test_bad_labels_and_other_projects_do_not_disturb_a_site(lab: DockerHosts) -
         docker.run("rm", "-f", "typo", "copy", "any", "far")
 
 
+def test_a_site_can_share_the_network_namespace_of_another_container(lab: DockerHosts) -> None:
+    docker = lab.docker["h3"]
+    detached = ("run", "-d", "--stop-signal=KILL")
+    docker.run(*detached, "--name=vpn", "--network=proxy", IMAGE, "sleep", "999")
+    site = ("--name=torrent", "--network=container:vpn", "--label=weave.site=torrent.test 80")
+    try:
+        docker.run(*detached, *site, IMAGE, "serve", "torrent")
+        expect(lab, EXTERNAL_IP, "torrent.test", "torrent")
+    finally:
+        docker.call("rm", "-f", "torrent", "vpn")
+
+
 def test_compose_labels_of_an_image_do_not_make_a_proxy(lab: DockerHosts) -> None:
     docker = lab.docker["h3"]
     labels = "LABEL com.docker.compose.project=edge com.docker.compose.service=traefik weave.site='image.test 80'"
@@ -260,6 +272,8 @@ def test_a_laptop_opens_a_site_through_dnsmasq(lab: DockerHosts, tmp_path: Path)
         net.until(lambda: net.lab.execute(SWITCH, *laptop).stdout, "photos1".__eq__, "the laptop gets no page")
     assert "status: REFUSED" in dig(*weave_dns, "www.example.net")
     assert EXTERNAL_IP in lab.docker["h3"].call("exec", "photos1", "nslookup", "-type=a", PHOTOS).stdout
+    pi_hole = ("run", "--rm", IMAGE, "nslookup", "-type=a", f"-port={LAN_DNS_PORT}", PHOTOS, "198.51.100.3")
+    assert EXTERNAL_IP in lab.docker["h3"].call(*pi_hole).stdout
 
 
 def test_a_rolling_replacement_loses_no_request(lab: DockerHosts) -> None:

@@ -323,6 +323,10 @@ class Datapath:
         """Return the host's addresses with their device names, except the addresses on weave's devices."""
         return inspection.host_addresses(self._netlink, self._config.devices)
 
+    def foreign_container_subnets(self) -> list[IPNetwork]:
+        """Return the subnets of the bridges of Docker, Podman and other container networks on this host."""
+        return inspection.foreign_container_subnets(self._netlink, self._config)
+
     def lan_neighbours(self) -> list[LanNeighbour] | None:
         """Return the gateways and neighbours of the uplinks; None if an uplink has no ARP."""
         return inspection.lan_neighbours(self._netlink, self._config.devices)

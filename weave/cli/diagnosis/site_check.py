@@ -19,6 +19,7 @@ from weave.features.diagnosis.recording import parse_observations
 
 MAX_PATHS = 8
 """A path takes up to a few seconds."""
+NOT_TESTED = "not tested: whether the proxy accepts the route (see its log)"
 
 
 def observe_site(argument: str) -> SiteObservations:
@@ -44,7 +45,7 @@ def observe_site(argument: str) -> SiteObservations:
     results = [_observe_path(*path) for path in paths[:MAX_PATHS] if path[0] != path[1]]
     up = sum(row["State"] == BackendState.UP for row in backends)
     summary = f"{name}: {up} of {pluralise(len(backends), 'container')} up, {pluralise(len(results), 'path')} probed"
-    return SiteObservations(summary, findings, results)
+    return SiteObservations(f"{summary}; {NOT_TESTED}", findings, results)
 
 
 def _observe_path(proxy: str, backend: str, port: str) -> ConnectionObservations:

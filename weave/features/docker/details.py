@@ -4,7 +4,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, cast
 
-from weave.features.docker.engine import DockerApiClient, NoSuchObject, container_name_in_list, translate_parse_errors
+from weave.features.docker.engine import (
+    DockerApiClient,
+    NoSuchObject,
+    container_name_in_list,
+    netns_owner_in_list,
+    translate_parse_errors,
+)
 from weave.features.docker.events import DockerEventWatcher
 from weave.labels import COMPOSE_IMAGE, COMPOSE_PREFIX, Labels, compose_service_of
 from weave.runtime_containers import ContainerDetails, Health
@@ -58,4 +64,5 @@ def _parse_details(entry: Mapping[str, Any], *, has_own_labels: bool) -> Contain
         created_at=int(entry["Created"]),
         exposed_ports=frozenset(int(port["PrivatePort"]) for port in entry.get("Ports") or ()),
         health=Health.UNHEALTHY if entry.get("State") == "restarting" else health,
+        netns_owner=netns_owner_in_list(entry),
     )

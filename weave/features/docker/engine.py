@@ -181,6 +181,12 @@ def read_container_labels(entry: Mapping[str, Any]) -> Mapping[str, str]:
     )
 
 
+def netns_owner_in_list(entry: Mapping[str, Any]) -> str:
+    """Return the container whose network namespace an entry of `GET /containers/json` shares; empty if none."""
+    kind, _, owner = str((entry.get("HostConfig") or {}).get("NetworkMode") or "").partition(":")
+    return owner if kind == "container" else ""
+
+
 def container_name_in_list(entry: Mapping[str, Any]) -> str:
     """Return the name in an entry of Docker's container list. A legacy link adds names such as /OTHER/ALIAS."""
     return str(min(entry.get("Names") or [entry["Id"][:12]], key=lambda name: name.count("/"))).strip("/")

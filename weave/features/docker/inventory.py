@@ -6,11 +6,14 @@ from typing import Any, cast
 from weave.addresses import ip_address
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.errors import EnvironmentFailure
-from weave.features.docker.engine import DockerApiClient, container_name_in_list, translate_parse_errors
+from weave.features.docker.engine import (
+    DockerApiClient,
+    container_name_in_list,
+    netns_owner_in_list,
+    translate_parse_errors,
+)
 from weave.features.docker.hairpin import is_userland_proxy_disabled, run_iptables
 from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
-
-SHARED_NETNS_PREFIX = "container:"
 
 
 async def list_docker_containers(engine: DockerApiClient) -> list[RuntimeContainer]:
@@ -30,7 +33,6 @@ async def _has_userland_proxy() -> bool:
 
 def parse_container(entry: Mapping[str, Any], *, has_userland_proxy: bool) -> RuntimeContainer:
     """Parse an entry of the response to `GET /containers/json`."""
-    mode = str((entry.get("HostConfig") or {}).get("NetworkMode") or "")
     networks = (entry.get("NetworkSettings") or {}).get("Networks") or {}
     ports = tuple(
         PublishedPort(
@@ -45,7 +47,7 @@ def parse_container(entry: Mapping[str, Any], *, has_userland_proxy: bool) -> Ru
     networking = ContainerNetworking(
         uses_host_network="host" in networks,
         network_names=tuple(sorted(networks.keys() - {"host", "none"})),
-        netns_owner=mode.removeprefix(SHARED_NETNS_PREFIX) if mode.startswith(SHARED_NETNS_PREFIX) else "",
+        netns_owner=netns_owner_in_list(entry),
         published_ports=ports,
         has_userland_proxy=has_userland_proxy,
     )

@@ -13,7 +13,7 @@ from math import inf
 
 import trio
 
-from weave.addresses import IPAddress, ip_address, is_address
+from weave.addresses import IPAddress, IPNetwork, ip_address, is_address
 from weave.api import codes
 from weave.api.check import finding_to_json
 from weave.api.errors import Conflict, NotFound
@@ -74,7 +74,7 @@ class SiteController:
         self._lan_dns = (
             None
             if core.record_store is None
-            else LanDnsServer(core.record_store, core.datapath.underlay_addresses, core.settings.container_ranges)
+            else LanDnsServer(core.record_store, core.datapath.underlay_addresses, self._list_container_subnets)
         )
         self.publisher = build_publisher(self.settings)
         self._reconcilers = [
@@ -91,6 +91,7 @@ class SiteController:
         replica.on_containers_changed.subscribe(self._invalidate_view)
         core.networks.registry.on_changed.subscribe(self._invalidate_view)
         core.presence.on_changed.subscribe(self._invalidate_view)
+        core.runtime_inventory.on_changed.subscribe(self._names.trigger)  # a container may be in a new bridge network
 
     @property
     def components(self) -> Sequence[Component]:
@@ -247,6 +248,10 @@ class SiteController:
         self._lan_dns.set_domains(domains)
         if any(domains.values()):
             self._names.trigger_at((trio.current_time() // HOST_IP_INTERVAL_S + 1) * HOST_IP_INTERVAL_S)
+
+    def _list_container_subnets(self) -> list[IPNetwork]:
+        """Return the source IPs of containers. Docker does not masquerade a query to the container's own host."""
+        return [*self._core.settings.container_ranges, *self._core.datapath.foreign_container_subnets()]
 
     def _host_ips(self) -> dict[PeerName, IPAddress]:
         peers = self._core.mesh.core.peers()

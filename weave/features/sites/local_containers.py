@@ -36,7 +36,10 @@ def select_site_containers(
     entries = {}
     for details in running:
         container = _build_entry(details, tuple(addresses.get(details.container_id, ())[:MAX_ADDRESSES]))
-        is_wanted = container.labels or container.has_too_many_labels or settings.proxy_workload_of(container)
+        is_proxy = settings.proxy_workload_of(container) is not None
+        if details.netns_owner and not is_proxy:  # the router serves a proxy only in a namespace of its own
+            container = replace(container, addresses=tuple(addresses.get(details.netns_owner, ())[:MAX_ADDRESSES]))
+        is_wanted = container.labels or container.has_too_many_labels or is_proxy
         if is_wanted and details.labels.get(ONE_OFF_LABEL) != "True":
             is_drained = container.container_id in drained or container.container_id in settings.drained
             entries[container.container_id] = (

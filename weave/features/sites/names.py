@@ -68,11 +68,11 @@ class LanDnsServer:
         self,
         record_store: RecordStore,
         host_ips: Callable[[], Sequence[IPAddress]],
-        container_ranges: Sequence[IPNetwork],
+        container_subnets: Callable[[], Sequence[IPNetwork]],
     ) -> None:
         self._record_store = record_store
         self._host_ips = host_ips
-        self._container_ranges = container_ranges
+        self._container_subnets = container_subnets
         self._server: DnsServer | None = None
         self._is_needed = trio.Event()
 
@@ -89,7 +89,7 @@ class LanDnsServer:
             self._is_needed.set()
         if self._server is not None:
             self._server.set_zones(zones)
-            self._server.serve([*self._container_ranges, *(net for subnets in domains.values() for net in subnets)])
+            self._server.serve([*self._container_subnets(), *(net for subnets in domains.values() for net in subnets)])
             self._server.listen(self._host_ips() if zones else ())
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

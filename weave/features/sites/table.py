@@ -6,6 +6,9 @@ A claim records the first project that has used a name. Other projects cannot ta
     any host name (`PathPrefix`)      their rules exclude the name
     a router, service or middleware   their own definition becomes NAME.PROJECT, which no label can define
 
+A project also claims each NAME.PROJECT. So its references never fall back to the other project's object while the
+container with its own definition is down: that object may be a middleware without a login.
+
 Within a project, the oldest container that is up defines an object, and all containers are servers of its services.
 """
 
@@ -106,6 +109,11 @@ def _host_names_of(member: Member) -> frozenset[str]:
     return frozenset[str]().union(*(proxy_object.rule.host_names for proxy_object in member.objects))
 
 
+def _private_name(name: ObjectName, project: str) -> ObjectName:
+    separator = ":" if name.name.startswith(SITE_PREFIX) else "."  # a dot would yield the host name of another site
+    return name._replace(name=f"{name.name}{separator}{project}")
+
+
 class _TableBuilder:
     def __init__(self, settings: SiteSettings, table: SiteTable) -> None:
         self.table = table
@@ -147,19 +155,31 @@ class _TableBuilder:
         """
         private_names: dict[str, dict[ObjectName, str]] = {}
         for member in admitted:
-            project = member.container.project
+            names = private_names.setdefault(member.container.project, {})
             for proxy_object in member.objects:
-                name = proxy_object.name
-                owner = self._owners.get(str(name), project)
-                if owner == project or self._is_copy_of_owned_middleware(proxy_object):
-                    continue
-                is_site = name.name.startswith(SITE_PREFIX)
-                separator = ":" if is_site else "."  # after a host name, a dot would yield the name of another site
-                private_names.setdefault(project, {})[name] = f"{name.name}{separator}{project}"
-                if proxy_object in admitted[member] and not is_site:
-                    fields = {"name": name, "owner": owner, "project": project}
-                    self._report(codes.SITE_OBJECT_RENAMED, member, _host_names_of(member), **fields)
+                names |= self._rename_if_taken(member, proxy_object, is_admitted=proxy_object in admitted[member])
+                for reference in proxy_object.references():
+                    names |= self._keep_claimed_private_name(member, reference)
         return private_names
+
+    def _rename_if_taken(
+        self, member: Member, proxy_object: ProxyObject, *, is_admitted: bool
+    ) -> dict[ObjectName, str]:
+        name, project = proxy_object.name, member.container.project
+        owner = self._owners.get(str(name), project)
+        if owner == project or self._is_copy_of_owned_middleware(proxy_object):
+            return self._keep_claimed_private_name(member, name)
+        private_name = _private_name(name, project)
+        if is_admitted and not name.name.startswith(SITE_PREFIX):
+            self.table.used_claims.setdefault(str(private_name), member)
+            fields = {"name": name, "owner": owner, "project": project}
+            self._report(codes.SITE_OBJECT_RENAMED, member, _host_names_of(member), **fields)
+        return {name: private_name.name}
+
+    def _keep_claimed_private_name(self, member: Member, name: ObjectName) -> dict[ObjectName, str]:
+        private_name = _private_name(name, member.container.project)
+        is_claimed = self._settings.claims.get(str(private_name)) == member.container.project
+        return {name: private_name.name} if is_claimed else {}
 
     def _is_copy_of_owned_middleware(self, proxy_object: ProxyObject) -> bool:
         author = self.table.used_claims.get(str(proxy_object.name))

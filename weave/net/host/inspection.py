@@ -153,6 +153,15 @@ def foreign_container_bridges(netlink: Netlink, config: DatapathConfig) -> froze
     return uplink.foreign_container_bridges(list_links(netlink), _read_routes(netlink), config.devices)
 
 
+def foreign_container_subnets(netlink: Netlink, config: DatapathConfig) -> list[IPNetwork]:
+    """Return the subnets of the bridges of other container networks on this host."""
+    links = list_links(netlink)
+    bridges = uplink.foreign_container_bridges(links, _read_routes(netlink), config.devices)
+    indexes = {link.index for link in links if link.name in bridges}
+    addresses = (address.cidr for address in list_addresses(netlink) if address.ifindex in indexes)
+    return [address.network for address in addresses if not address.ip.is_link_local]
+
+
 def uplink_bridges(netlink: Netlink) -> frozenset[str]:
     """Return the bridges that connect this host to a LAN."""
     devices = list_links(netlink)

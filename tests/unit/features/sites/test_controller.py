@@ -51,7 +51,7 @@ class Host:
             settings=SimpleNamespace(socket=runtime_directory / "weave.sock", container_ranges=()),
             record_store=self.records,
             name_registrar=SimpleNamespace(record_store=self.records),
-            datapath=SimpleNamespace(underlay_addresses=tuple),
+            datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list),
             presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
             synced=InitialGossipSync(me, expects_peers=False),
             runtime_inventory=self.inventory,

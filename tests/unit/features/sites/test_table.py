@@ -24,6 +24,7 @@ from weave.features.sites.gossip import CONTAINERS, MAX_LABEL_BYTES
 from weave.features.sites.local_containers import select_site_containers
 from weave.features.sites.names import find_public_addresses, resolve_sites
 from weave.features.sites.report import list_sites
+from weave.net import Endpoint
 from weave.runtime_containers import ContainerDetails
 
 SITE = {"weave.site": "a.example.com"}
@@ -58,6 +59,18 @@ def test_a_colliding_object_is_renamed_with_its_references() -> None:
         "web.blog": ["login.blog"],
     }
     assert http["middlewares"]["login"] == {"basicauth": {"users": ["a:hash"]}}
+
+
+def test_a_reference_does_not_fall_back_to_the_object_of_another_project() -> None:
+    owner = member(1, "shop", LOGIN)
+    gate = member(
+        2, "blog", {"http.middlewares.login.basicauth.users": "b:hash", "http.routers.gate.rule": "Host(`g`)"}
+    )
+    admin = member(3, "blog", {"http.routers.admin.rule": "Host(`admin`)", "http.routers.admin.middlewares": "login"})
+    claims = {name: user.container.project for name, user in table_of(owner, gate, admin).used_claims.items()}
+    without_gate = table_of(owner, admin, claims=claims)
+    assert config_of(without_gate)["http"]["routers"]["admin"]["middlewares"] == ["login.blog"]
+    assert codes_of(without_gate) == ["site-reference-missing"]
 
 
 def test_an_identical_middleware_is_shared_and_outlasts_its_owner() -> None:
@@ -157,3 +170,10 @@ def test_only_enabled_containers_and_proxies_are_published() -> None:
     assert (list(entries), entries["proxy"].state) == (["proxy", "large"], BackendState.DRAINING)
     assert (entries["large"].labels, entries["large"].has_too_many_labels) == ((), True)
     assert CONTAINERS.decode("large", CONTAINERS.encode(entries["large"])) == entries["large"]
+
+
+def test_a_container_that_shares_a_network_namespace_has_the_ips_of_its_owner() -> None:
+    address = ip_interface("10.32.0.7/12")
+    torrent = ContainerDetails(container_id="torrent", name="x", labels={"weave.site": "a.test 80"}, netns_owner="vpn")
+    entries = select_site_containers([torrent], [Endpoint("mac", (address,), "vpn", "eth0", None)], (), SETTINGS, ())
+    assert [own for own, _ in entries["torrent"].addresses] == [address]
