@@ -33,7 +33,7 @@ NIGHTLY := test-system test-sites-all test-kubernetes test-vm test-kernels test-
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-labs test-background test-without-labs ci nightly \
-	test-compat test-runtimes test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
+	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
 	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-install test-release test-fresh \
 	release publish wheel deb image cni
 
@@ -144,10 +144,13 @@ test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with
 	@scripts/programs.sh podman-5
 	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP)
 
-test-sites: setup  ## Traefik, Caddy and dnsmasq on three hosts (needs root and micromamba)
-	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)
+test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts (needs root and micromamba)
 	@scripts/programs.sh docker-28
 	@$(PY) -m pytest tests/sites -m "not variant"
+
+proxies: setup
+	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)
+	@scripts/conda.sh build/caddy caddy=2.11.2
 
 test-nomad: setup  ## names and policies with a real Nomad on two hosts (needs root and micromamba)
 	@scripts/conda.sh build/nomad nomad=1.11.3
@@ -194,8 +197,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py
 
-test-sites-all: setup  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)
-	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)
+test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)
 	@scripts/programs.sh docker-28 podman-5
 	@SITES_CHECK_TIMES=1 $(PY) -m pytest tests/sites
 

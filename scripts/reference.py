@@ -45,10 +45,10 @@ def render_commands() -> Iterator[str]:
     yield render_table(("still works", "current spelling"), rows)
 
 
-def _render_command(parent: click.Context, name: str) -> Iterator[str]:
+def _render_command(parent: click.Context, name: str, prefix: str = "weave") -> Iterator[str]:
     command = parent.command.get_command(parent, name)
     context = click.Context(command, parent=parent, info_name=name)
-    path = " ".join(["weave", *([parent.info_name] if parent.parent else []), name])
+    path = f"{prefix} {name}"
     yield f"### {path}"
     yield f"    {path} {' '.join(command.collect_usage_pieces(context))}"
     for paragraph in (command.help or "").split("\n\n"):
@@ -60,7 +60,7 @@ def _render_command(parent: click.Context, name: str) -> Iterator[str]:
     yield from _render_command_options(context)
     if isinstance(command, click.Group):
         for subcommand in command.list_commands(context):
-            yield from _render_command(context, subcommand)
+            yield from _render_command(context, subcommand, path)
     elif command.epilog:
         yield "Example:"
         yield "    " + command.epilog.removeprefix("Example: ").replace("   (", "   # (")

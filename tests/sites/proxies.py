@@ -11,12 +11,13 @@ from typing import Any
 
 from tests.lab.dockerd import IMAGE
 from tests.lab.world import World
-from tests.programs import PROJECT, UNPACKED, package_file, program
+from tests.programs import PROJECT, UNPACKED, program
 from tests.runtimes.hosts import Runtime
 from weave.api.sites import PROVIDER_URL
 from weave.lab.names import SWITCH
 
 TRAEFIK = PROJECT / "build/traefik/bin/traefik"
+CADDY = PROJECT / "build/caddy/bin/caddy"
 TRAEFIK_OPTIONS = (
     "--global.checknewversion=false",
     "--global.sendanonymoususage=false",
@@ -68,7 +69,7 @@ def start_traefik(runtime: Runtime, name: str, workload: str, options: tuple[str
 
 def start_caddy(runtime: Runtime, name: str, workload: str, directory: str, *options: str) -> None:
     """Start a Caddy in the network `proxy`, with the generated Caddyfile in `directory`."""
-    mounts = (f"--volume={directory}:/weave:ro", *mount_program(package_file("/usr/bin/caddy")))
+    mounts = (f"--volume={directory}:/weave:ro", *mount_program(CADDY))
     container = (f"--name={name}", "--network=proxy", *label_options(workload, {}), *options, *mounts)
     runtime.run(
         "run", "-d", "--stop-signal=KILL", *container, IMAGE, "caddy", "run", "--config", "/weave/Caddyfile", "--watch"

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from subprocess import PIPE
 from typing import Any
 
 import pytest
@@ -31,7 +32,7 @@ from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
 from weave.lab import probes
 from weave.lab.names import SWITCH
 
-pytestmark = [*LAB, pytest.mark.needs("dockerd", "caddy", "dnsmasq", "curl")]
+pytestmark = [*LAB, pytest.mark.needs("dockerd", "dnsmasq", "curl")]
 HOSTS = ("h1", "h2", "h3")
 DOCKER_VERSION = "28"
 """Traefik's Docker provider needs a newer API than that of Debian 12's Docker."""
@@ -274,6 +275,30 @@ def test_a_laptop_opens_a_site_through_dnsmasq(lab: DockerHosts, tmp_path: Path)
     assert EXTERNAL_IP in lab.docker["h3"].call("exec", "photos1", "nslookup", "-type=a", PHOTOS).stdout
     pi_hole = ("run", "--rm", IMAGE, "nslookup", "-type=a", f"-port={LAN_DNS_PORT}", PHOTOS, "198.51.100.3")
     assert EXTERNAL_IP in lab.docker["h3"].call(*pi_hole).stdout
+
+
+def test_a_change_of_another_site_keeps_the_websockets_through_caddy(lab: DockerHosts) -> None:
+    docker = lab.docker["h3"]
+    upgrade = r"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+    server = ("nc", "-ll", "-p80", "-e", "sh", "-c", f"read request; printf '{upgrade}'; cat")
+    site = ("--name=chat", "--network=proxy", "--label=weave.site=chat.test 80")
+    docker.run("run", "-d", "--stop-signal=KILL", *site, IMAGE, *server)
+    start(docker, "wiki", "wiki/web", {"weave.site": "wiki.test 80"})
+    try:
+        expect(lab, CADDY, "wiki.test", "wiki")
+        command, environment = lab.net.lab.command(SWITCH, ["timeout", "120", "busybox", "nc", *CADDY.split(":")])
+        with subprocess.Popen(command, env=environment, stdin=PIPE, stdout=PIPE, bufsize=0) as client:
+            client.stdin.write(
+                b"GET / HTTP/1.1\r\nHost: chat.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+            )
+            assert b" 101 " in client.stdout.readline()
+            docker.run("rm", "-f", "wiki")
+            expect(lab, CADDY, "wiki.test", "")
+            client.stdin.write(b"still open\n")
+            assert b"still open\n" in client.stdout
+            client.terminate()
+    finally:
+        docker.call("rm", "-f", "chat", "wiki")
 
 
 def test_a_rolling_replacement_loses_no_request(lab: DockerHosts) -> None:

@@ -94,7 +94,7 @@ class RouterComponents:
             policy_rollback.build(core, policies.controller, restart_after_upgrade),
             self._container_runtimes_component(),
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller),
-            sites.build(core, balancer.controller, vips.controller.drain, restart_after_upgrade),
+            sites.build(core, balancer.controller, vips.controller, restart_after_upgrade),
         )
         self.address_manager = core.address_manager
         self.containers = core.containers

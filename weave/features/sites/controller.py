@@ -219,10 +219,8 @@ class SiteController:
 
     async def _update_caddyfiles(self) -> None:
         caddies = self.view().local_proxies(ProxyType.CADDY, ProxyType.CADDY_HTTP)
-        macs = [row.mac for row in self._core.containers.attachments() if row.container in caddies]
         if not self._should_keep_routes(caddies):
-            self._caddyfiles.write(self.view().caddyfiles(), macs, trio.current_time())
-            self._caddies.trigger_at(self._caddyfiles.rewrite_at)
+            self._caddyfiles.write(self.view().caddyfiles())
 
     def _should_keep_routes(self, proxies: Iterable[str]) -> bool:
         """Return whether a proxy has routes from the previous router process, and no peer has synced with this one."""

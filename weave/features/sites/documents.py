@@ -1,6 +1,7 @@
 """Render the site table for one proxy: as Traefik's dynamic configuration, or as a Caddyfile. No I/O.
 
-A Caddyfile gets only validated host names, IPs and ports, so no label can add a directive.
+A Caddyfile gets only validated host names, IPs and ports, so no label can add a directive. Without
+`stream_close_delay`, each change of any site would close the WebSockets of all sites.
 """
 
 import json
@@ -19,6 +20,7 @@ import /etc/caddy/*.caddy
 	lb_policy round_robin
 	lb_try_duration 5s
 	fail_duration 5s
+	stream_close_delay 24h
 }
 """
 

@@ -13,18 +13,18 @@ from weave.controllers.router_core import RouterCore
 from weave.features.services.controller import ServiceController
 from weave.features.sites import routes
 from weave.features.sites.replica import SiteReplica
-from weave.features.vip.drain import HostDrainController
+from weave.features.vip.feature import VipFeature
 
 if TYPE_CHECKING:
     from weave.features.sites.controller import SiteController
 
 
 def build(
-    core: RouterCore, services: ServiceController, drain: HostDrainController, restart: Callable[[], Awaitable[None]]
+    core: RouterCore, services: ServiceController, vips: VipFeature, restart: Callable[[], Awaitable[None]]
 ) -> Component:
     """Build the replica, and the loader of the site controller. `restart` restarts the router after an upgrade."""
     replica = SiteReplica(core.mesh, core.local_peer, core.state_store)
-    build_controller = partial(_build_controller, core, replica, services, drain)
+    build_controller = partial(_build_controller, core, replica, services, vips)
     sites = LazyFeature("sites", build_controller, core.component_registry, restart=restart)
 
     def load() -> None:
@@ -42,13 +42,13 @@ def build(
 
 
 def _build_controller(
-    core: RouterCore, replica: SiteReplica, services: ServiceController, drain: HostDrainController
+    core: RouterCore, replica: SiteReplica, services: ServiceController, vips: VipFeature
 ) -> "SiteController":
     from weave.features.sites.controller import SiteController
     from weave.features.sites.publisher import ContainerPublisher
 
     def list_drained() -> set[str]:
-        if drain.is_drained:
+        if vips.drain.is_drained:
             return {attachment.container for attachment in core.containers.attachments()}
         backends = [backend for service in services.reports() for backend in service["Backends"]]
         return {backend["ContainerID"] for backend in backends if backend["State"] == "draining"}
@@ -60,5 +60,6 @@ def _build_controller(
         services.reports,
     )
     services.on_changed.subscribe(controller.services_changed)
-    drain.on_drain_changed.subscribe(lambda _is_drained: controller.services_changed())
+    vips.controller.subscribe(controller.services_changed)  # a service reports its external IP once it is requested
+    vips.drain.on_drain_changed.subscribe(lambda _is_drained: controller.services_changed())
     return controller

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.features.sites.caddyfiles import REWRITE_AFTER_S, CaddyfileWriter, caddyfile_path
+from weave.features.sites.caddyfiles import CaddyfileWriter, caddyfile_path
 from weave.features.sites.provider import Document, serve_polls
 
 
@@ -30,13 +30,13 @@ async def test_a_request_that_the_proxy_forwards_gets_no_configuration(path: str
     assert await poll(path, "X-Forwarded-Host: a.example.com") == (status, b"")
 
 
-def test_a_caddyfile_is_written_again_after_a_caddy_starts_and_is_deleted_with_its_proxy(tmp_path: Path) -> None:
+def test_a_caddyfile_is_written_only_after_a_change_and_is_deleted_with_its_proxy(tmp_path: Path) -> None:
     writer, path = CaddyfileWriter(tmp_path), caddyfile_path(tmp_path, "edge/caddy")
-    writer.write({"edge/caddy": "text"}, ["mac"], 0)
+    writer.write({"edge/caddy": "text"})
     path.write_text("unchanged")
-    writer.write({"edge/caddy": "text"}, ["mac"], 1)
+    writer.write({"edge/caddy": "text"})
     assert path.read_text() == "unchanged"
-    writer.write({"edge/caddy": "text"}, ["mac"], REWRITE_AFTER_S)
-    assert path.read_text() == "text"
-    writer.write({}, [], 9)
+    writer.write({"edge/caddy": "new"})
+    assert path.read_text() == "new"
+    writer.write({})
     assert not path.exists()
