@@ -23,14 +23,14 @@ from typing import Any
 import pytest
 
 from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
-from tests.lab.world import LAB
+from tests.lab.world import LAB, Box
 from tests.programs import PROJECT
 from tests.sites import proxies
 from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
 from tests.sites.proxies import SETTLE_S, expect_within, read_traefik_api, request, start
 from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
 from weave.lab import probes
-from weave.lab.names import SWITCH
+from weave.lab.names import SWITCH, namespace
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "dnsmasq", "curl")]
 HOSTS = ("h1", "h2", "h3")
@@ -299,6 +299,18 @@ def test_a_change_of_another_site_keeps_the_websockets_through_caddy(lab: Docker
             client.terminate()
     finally:
         docker.call("rm", "-f", "chat", "wiki")
+
+
+def test_a_device_on_the_lan_is_a_site(lab: DockerHosts, tmp_path: Path) -> None:
+    (tmp_path / "index.html").write_text("nas")
+    with Box(namespace(lab.net.lab.name, SWITCH)).running("busybox", "httpd", "-f", "-p", "5000", "-h", str(tmp_path)):
+        lab.net.weave("h1", "service", "add", "nas", "80:5000", f"--to={LAPTOP}", "--via=h3", "--site=nas.test")
+        for server in (*TRAEFIKS, CADDY):
+            expect(lab, server, "nas.test", "nas")
+        lab.net.weave("h1", "check", "nas.test")
+    wait_for_state(lab, "via-nas", "unhealthy")
+    lab.net.weave("h1", "service", "rm", "nas")
+    expect(lab, TRAEFIKS[0], "nas.test", "404 page not found")
 
 
 def test_a_rolling_replacement_loses_no_request(lab: DockerHosts) -> None:

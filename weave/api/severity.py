@@ -247,6 +247,7 @@ FAILURES: Final = {
     "server-not-accepting",
     "server-not-reading",
     "service-down",
+    "service-without-forwarder",
     "service-fault",
     "service-in-other-subnet",
     "service-label-invalid",

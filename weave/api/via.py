@@ -14,6 +14,8 @@ MAX_TARGETS = 8
 """The limit for the values of `--to`, and for the addresses to which one host forwards a service."""
 FORWARDER_LABEL = "weave.local/forwarder"
 """The label of a forwarder. Its value is the name of the service."""
+FORWARDER_PREFIX = "via:"
+"""The start of a forwarder's container ID. No runtime has a colon in its IDs."""
 _DNS_NAME = re.compile(r"(?=.{1,254}$)([a-z0-9_][-a-z0-9_]{0,62}\.)*[a-z][-a-z0-9_]{0,62}\.?", re.ASCII)
 """The last label starts with a letter, because the resolver reads `127.1` and `0x7f000001` as addresses."""
 _FORBIDDEN_RANGES = {
@@ -32,8 +34,11 @@ def forwarder_selector(service: str) -> str:
 def parse_targets(arguments: Iterable[str]) -> tuple[str, ...]:
     """Normalise and deduplicate the comma-separated values of `--to`; raise `LocalError` if one is invalid."""
     targets = sorted({_parse_target(text.strip().lower()) for argument in arguments for text in argument.split(",")})
+    check_target_addresses(targets)
     if len(targets) > MAX_TARGETS:
         raise LocalError(f"--to lists {len(targets)} targets; the limit is {MAX_TARGETS}")
+    if len(set(map(target_ip_version, targets))) > 1:
+        raise LocalError("--to mixes IPv6 addresses with IPv4 addresses or DNS names; add one service for each family")
     return tuple(targets)
 
 
@@ -62,15 +67,15 @@ def find_forbidden_kind(address: IPAddress, container_ranges: Collection[IPNetwo
     return "an address in the container range" if any(address in range_ for range_ in container_ranges) else ""
 
 
-def check_target_address(address: IPAddress, container_ranges: Collection[IPNetwork] = ()) -> None:
-    """Raise `LocalError` if no host may forward to an address."""
-    if kind := find_forbidden_kind(address, container_ranges):
-        raise LocalError(f"--to {address} is {kind}; specify the device's address on the LAN of the --via host")
+def check_target_addresses(targets: Iterable[str], container_ranges: Collection[IPNetwork] = ()) -> None:
+    """Raise `LocalError` if a target is an address to which no host may forward."""
+    for address in map(target_address, targets):
+        if address is not None and (kind := find_forbidden_kind(address, container_ranges)):
+            raise LocalError(f"--to {address} is {kind}; specify the device's address on the LAN of the --via host")
 
 
 def _parse_target(text: str) -> str:
     if (address := target_address(text)) is not None:
-        check_target_address(address)
         return str(address)
     if _DNS_NAME.fullmatch(text) is None:
         raise LocalError(

@@ -126,6 +126,8 @@ class Settings:
     """The sleeve runs as a standalone process that the router does not start."""
     no_host_firewall: bool
     """Add no rules to the firewall of the host."""
+    no_via: bool
+    """Run no forwarder, whichever services name this host."""
     no_flows: bool
     """Do not record flows."""
     flow_cache: bool
@@ -232,6 +234,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         no_vxlan=args.no_vxlan,
         standalone_sleeve=args.sleeve_apart,
         no_host_firewall=args.no_host_firewall,
+        no_via=args.no_via,
         no_flows=args.no_flows,
         flow_cache=_is_flow_cache_enabled(args.flow_cache, environ),
         expect_agent=args.expect_agent,

@@ -72,6 +72,8 @@ REPLY_SOURCE = TableName("inet", "weave_replies", TableOwner.CONTAINER)
 UPLINKS = TableName("inet", "weave_uplinks")
 RELAYS = {4: TableName("ip", "weave_relay"), 6: TableName("ip6", "weave_relay")}
 PUBLISHED = TableName("inet", "weave_published")
+VIA = TableName("inet", "weave_via")
+FORWARDER = TableName("inet", "weave_forwarder", TableOwner.CONTAINER)
 DIRECT = TableName("netdev", "weave_direct")
 
 
@@ -134,6 +136,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(DNS_PORT_REWRITE, "before_dnat_prerouting", -190, "nat"),
         BaseChain(OWN, "proxied", -150),  # after connection tracking, before NAT
         BaseChain(VIP_DNAT, "dnat_prerouting", -110, "nat"),  # before kube-proxy
+        BaseChain(FORWARDER, "dnat_clients", -110, "nat"),
         BaseChain(PUBLISHED, "dnat_prerouting", -105, "nat"),  # before netavark: replies take weave's default route
         BaseChain(DNS, "prerouting", -100, "nat"),
         BaseChain(INBOUND, "dnat_prerouting", -100, "nat"),
@@ -156,6 +159,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(POLICY, "stage-host", -10),
         BaseChain(SERVICES, "filter_input", 0),
         BaseChain(VIP_DNAT, "filter_input", 0),
+        BaseChain(FORWARDER, "filter_input", 0),
         BaseChain(REPLY_SOURCE, "learn_clients", 0),  # only in containers
         BaseChain(POLICY, "receiving", 300),  # after the host's firewall and NAT
         BaseChain(DNS_PORT_REWRITE, "queries", 1000),  # after all firewalls
@@ -174,6 +178,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(ROUTED_ISOLATION, "forward", -10),
         BaseChain(POLICY, "stage-egress", -10),
         BaseChain(POLICY, "stage-ingress", -9),
+        BaseChain(FORWARDER, "filter_forward", 0),
     ),
     "inet output": (
         BaseChain(DNS_PORT_REWRITE, "replies", -350),  # before connection tracking
@@ -184,6 +189,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(UPLINKS, "mark_output", -145, "route"),
         BaseChain(EGRESS, "mark_output", -145, "route"),
         BaseChain(VIP_DNAT, "dnat_output", -110, "nat"),
+        BaseChain(FORWARDER, "dnat_health_check", -110, "nat"),
         BaseChain(PUBLISHED, "dnat_output", -105, "nat"),
         BaseChain(DNS, "output", -100, "nat"),
         BaseChain(SERVICES, "dnat_output", -100, "nat"),
@@ -192,19 +198,23 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(POLICY, "stage-proxied", -10),
         BaseChain(SERVICES, "filter_output", 0),  # a packet that was not DNATed has no backend
         BaseChain(VIP_DNAT, "filter_output", 0),
+        BaseChain(FORWARDER, "drop_redirects", 0),
         BaseChain(DNS_PORT_REWRITE, "after_dnat_output", 190, "nat"),
         BaseChain(OWN, "own", 300),  # after NAT
     ),
     "inet postrouting": (
+        BaseChain(FORWARDER, "snat_clients", 50, "nat"),
         BaseChain(SERVICES, "snat_postrouting", 60, "nat"),
         BaseChain(VIP_SNAT, "snat_postrouting", 70, "nat"),  # before weave's masquerading
         BaseChain(DNS, "postrouting", 80, "nat"),
+        BaseChain(VIA, "snat_forwarders", 82, "nat"),  # keeps the source port, unlike weave's masquerading
         BaseChain(EGRESS, "snat_egress", 85, "nat"),  # before anything masquerades
         BaseChain(PUBLISHED, "snat_postrouting", 88, "nat"),  # before weave's masquerading
         BaseChain(NAT, "keep_source", 90, "nat"),  # before other programs masquerade packets between containers
         BaseChain(NAT, "source_nat", 100, "nat"),
         BaseChain(PROXY, "leaving", 100, "nat"),
         BaseChain(EGRESS, "check_source", 200),  # after NAT
+        BaseChain(VIA, "drop_routed", 200),  # after NAT
         BaseChain(VIP_SNAT, "mark_snat", 210),  # after NAT
         BaseChain(NAT, "mark_snat", 210),
         BaseChain(OWN, "restore_source", 290),  # after NAT

@@ -43,6 +43,7 @@ from weave.features.policy_set import feature as policy_set
 from weave.features.revocation import feature as revocation
 from weave.features.services import feature as services
 from weave.features.sites import feature as sites
+from weave.features.via import feature as via
 from weave.features.vip import feature as vip
 from weave.mesh.invitations import JOIN_PREVIEW
 from weave.mesh.limits import FLOOR_DELAY_S
@@ -94,6 +95,7 @@ class RouterComponents:
             policy_rollback.build(core, policies.controller, restart_after_upgrade),
             self._container_runtimes_component(),
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller),
+            via.build(core, balancer.controller, restart_after_upgrade),
             sites.build(core, balancer.controller, vips.controller, restart_after_upgrade),
         )
         self.address_manager = core.address_manager

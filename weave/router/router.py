@@ -40,6 +40,7 @@ from weave.features.flows.collector import flow_snapshot_path
 from weave.features.policy_set.feature import remove_started_npc
 from weave.features.revocation.feature import build_gate
 from weave.features.services.cleanup import remove_container_tables
+from weave.features.via.namespaces import delete_namespaces
 from weave.features.vip.lan import remove_leftover_vips
 from weave.features.vip.reverse_path import remove_rp_filter_rules
 from weave.logs import fields
@@ -107,6 +108,7 @@ async def _remove_kernel_state(
     except FirewallNotCleaned as exc:  # not raised: systemd would restart a router that has left its network
         log.error("cannot remove all firewall rules", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
         _write_reset_error_file(settings, str(exc))
+    delete_namespaces(settings.bridge)
     await _remove_encrypted_links(config)
     await remove(tables_owned_by(TableOwner.ROUTER))
     remove_reply_routes(settings.bridge)

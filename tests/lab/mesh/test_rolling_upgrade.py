@@ -50,6 +50,9 @@ def test_rolling_upgrade_and_rollback_under_traffic(commit: str, transport: str,
                             assert "shop" in net.weave(host, "service", "ls")
                     assert ("State" in net.report(host)["Router"]["Peers"][0]) == (source == checkout)
                     wait_for_containers(net, containers)
+                    if (source, host) == (checkout, "h2"):
+                        add = ("service", "add", "nas", "445", "--to=192.0.2.20", "--via=h1")
+                        assert "the weave version on h3 is too old" in net.refused(host, *add)
         assert len(set(containers.values())) == len(containers)
         assert [own_name(net.report(host)) for host in HOSTS] == peer_names
         assert not [host for host in HOSTS if "Traceback" in net.log(host)]

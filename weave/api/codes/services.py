@@ -153,6 +153,36 @@ SERVICE_EMPTY = FindingType(
     remedy="start containers {selector} in the subnet of {addresses}, or remove the service: "
     "`weave service rm {service}`",
 )
+SERVICE_WITHOUT_FORWARDER = FindingType(
+    "service-without-forwarder",
+    "service",
+    "no host forwards the service {service}, so it refuses connections",
+    remedy="check that a --via host ({hosts}) is up; `weave status` on that host shows why it does not forward",
+)
+VIA_DISABLED = FindingType(
+    "via-disabled",
+    "service",
+    "the service {service} names this host in --via, but the router runs with --no-via",
+    remedy="remove the host from the service, or allow forwarding to its LAN with `weave config unset no-via`",
+)
+VIA_TARGET_UNUSABLE = FindingType(
+    "via-target-unusable",
+    "service",
+    "this host does not forward the service {service} to {target}: {reason}",
+    remedy="correct the name on the LAN's DNS server, or repeat `weave service add` with another --to or --via",
+)
+VIA_NAME_STALE = FindingType(
+    "via-name-stale",
+    "service",
+    "this host cannot resolve {target} ({error}), so it forwards the service {service} to the last known address",
+    remedy="check the name servers in the host's /etc/resolv.conf",
+)
+VIA_NETWORK_LIMIT = FindingType(
+    "via-network-limit",
+    "service",
+    "the service {service} has reached the limit of {limit} service IPs, so it is missing in the networks {networks}",
+    remedy="remove the service, and add it with `--address net:SUBNET` for each network that needs it",
+)
 SERVICE_DRAINING = FindingType(
     "service-draining",
     "service",

@@ -13,6 +13,7 @@ from pathlib import PurePosixPath
 from weave.addresses import IPNetwork
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
+from weave.api.via import FORWARDER_LABEL
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import WeaveError
 from weave.labels import (
@@ -52,6 +53,7 @@ def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
     labels |= {key: "" for key in find_misspelled_labels(labels) if not is_label_value(labels[key])}  # for a warning
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
     valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
+    valid.pop(FORWARDER_LABEL, None)  # an image must not become a backend of a service with --via
     workload = {key: valid.pop(key) for key in (COMPOSE_PROJECT, COMPOSE_SERVICE) if key in valid}
     volume = {HAS_VOLUME: valid.pop(HAS_VOLUME)} if HAS_VOLUME in valid else {}
     selected = one_off | {key: value for key, value in valid.items() if not key.lower().startswith(LABELS_OF_TOOLS)}

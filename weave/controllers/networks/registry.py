@@ -11,7 +11,7 @@ A network with the option `scope=host` is published as `NAME@PEER`, so that it m
 
 key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed` for the host's static IPs;
        `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and temporary primary IPs
-value  map {"n": name, "s": subnets, "f": static IPs, "u": unhealthy IPs,
+value  map {"n": name, "s": subnets, "f": static IPs, "u": unhealthy IPs, "i": whether the network is internal,
        "p": [Compose service, digests of its configuration, repository, image and command] rows};
        unknown keys are ignored
 """
@@ -38,7 +38,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.networks import NetworkMap
-from weave.wire import Plain, WireError, expect_list, expect_map, expect_str, pack, unpack
+from weave.wire import Plain, WireError, expect_bool, expect_list, expect_map, expect_str, pack, unpack
 
 log = logging.getLogger("weave.networks")
 
@@ -75,6 +75,8 @@ class NetworkEntry:
     compose_service_digests: tuple[ComposeServiceDigests, ...] = ()
     """The running Compose services."""
     unhealthy_container_ips: tuple[IPAddress, ...] = ()
+    is_internal: bool | None = None
+    """None until the setting has been read from the runtime, and for older routers."""
 
 
 class NetworkRegistry:
@@ -242,6 +244,11 @@ class NetworkRegistry:
         )
         return tuple(sorted(counts, key=lambda subnet: (subnet.version, -counts[subnet], subnet)))
 
+    def allows_external_access(self, name: str) -> bool:
+        """Return whether a network is known not to be internal, and no host reports the opposite."""
+        settings = {network.is_internal for network in self._networks_of_all_hosts() if network.name == name}
+        return settings - {None} == {False}
+
     def isolated_subnets(self) -> frozenset[IPNetwork]:
         """Return the dedicated subnets of all networks, which are isolated from each other."""
         return frozenset(self.network_map.names_by_subnet)
@@ -327,6 +334,8 @@ def encode_network(network: NetworkEntry) -> bytes:
         ]
     if network.unhealthy_container_ips:
         body["u"] = _to_strings(network.unhealthy_container_ips)
+    if network.is_internal is not None:
+        body["i"] = network.is_internal
     return pack(body)
 
 
@@ -348,6 +357,7 @@ def decode_network(value: bytes) -> NetworkEntry:
                 )
             ),
             _decode_addresses(body.get("u", []), "unhealthy IPs"),
+            expect_bool(body["i"], "whether a network is internal") if "i" in body else None,
         )
     except LocalError as exc:
         raise WireError(str(exc)) from exc

@@ -17,7 +17,7 @@ from weave.api.findings import Finding
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.registry import HOST_SEPARATOR, NetworkRegistry
 from weave.controllers.networks.spec import COMMON, HOST, SCOPE_OPTION, SUBNET_OPTION, NetworkOptions, NetworkSpec
-from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet
+from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet, is_derived_from_name
 from weave.errors import LocalError
 from weave.networks import most_specific_subnet
 
@@ -139,6 +139,18 @@ class SubnetAllocator:
     def find_subnet(self, address: IPAddress) -> IPNetwork | None:
         """Return the subnet of the network to which an address belongs."""
         return most_specific_subnet(address, (*self._registry.isolated_subnets(), *self.default_subnets))
+
+    def find_project_networks(self) -> dict[IPNetwork, str]:
+        """Return the isolated networks in which weave may allocate an address unasked, by subnet.
+
+        Internal networks are omitted. So are subnets that a user has chosen, whose static IPs may not be known yet.
+        """
+        return {
+            subnet: name
+            for subnet, name in self._registry.network_map.names_by_subnet.items()
+            if self._registry.allows_external_access(name)
+            and any(is_derived_from_name(subnet, name, range_) for range_ in self.ipam_ranges)
+        }
 
     def choose_subnets(self, spec: NetworkSpec) -> tuple[IPNetwork, ...]:
         """Return the subnets of a new network; raise `LocalError` if the range has no free subnet."""

@@ -43,6 +43,7 @@ class GatewayUser(Enum):
 
     SERVICES = auto()
     EGRESS = auto()
+    VIA = auto()
     PUBLISHED_PORTS = auto()
 
 
@@ -114,6 +115,11 @@ class VipGatewayController:
     def requested_ip_versions(self) -> frozenset[int]:
         """Return the IP versions for which any feature has requested gateways."""
         return frozenset(vip.version for request in self._subnets_by_user.values() for vip in request)
+
+    async def release(self, user: GatewayUser) -> None:
+        """Withdraw a feature's request, and wait until it has no effect; raise `EnvironmentFailure` on failure."""
+        self.request(user, {})
+        await self._reconciler.reconcile_now()
 
     def set_routed_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Replace the further subnets that the host must forward, and in which it needs no gateway IP."""

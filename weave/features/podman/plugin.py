@@ -134,7 +134,8 @@ class NetavarkPlugin:
 
     def _build_network_entry(self, network: PodmanNetwork, subnets: Sequence[IPNetwork]) -> NetworkEntry:
         name = self._network_controller.registry.cluster_wide_network_name(network.name, parse_options(network.options))
-        return NetworkEntry(name, self._network_controller.subnet_allocator.exclude_shared_subnets(subnets))
+        dedicated = self._network_controller.subnet_allocator.exclude_shared_subnets(subnets)
+        return NetworkEntry(name, dedicated, is_internal=network.is_internal)
 
     # -- containers ---------------------------------------------------------------------------------------------------
 

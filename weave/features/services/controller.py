@@ -8,7 +8,7 @@ A restarted router leaves the tables in the kernel unchanged until it has synced
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from math import ceil, inf
 
@@ -25,6 +25,7 @@ from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ANY, ServiceReport, ServiceSpec, duplicate_service_warnings
 from weave.api.text.ids import short_id
+from weave.api.via import check_target_addresses
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
@@ -128,6 +129,7 @@ class ServiceController:
         self._initial_sync = synced
         self._datapath = datapath
         self._ipam = ipam
+        self._container_ranges = settings.container_ranges
         self._name_registrar = name_registrar
         self._host_exposure = exposure
         self._attachment_manager = containers
@@ -143,6 +145,8 @@ class ServiceController:
         self._publisher = publisher
         self.on_changed = Hook[[]]()
         """Called when the result of `services_with_local_backends` may have changed."""
+        self.on_definitions_changed = Hook[[Sequence[str]]]()
+        """Called with the names of the services that were added, changed or removed."""
         self.wait_for_imported_services = AsyncHook[[]]()
         """Returns once a restarted router has called `set_imported_pools` for all imported services."""
         self._external_ip_controller = ExternalIpController(
@@ -233,9 +237,13 @@ class ServiceController:
                 DRAINS.channel: self._drains.replicated_drains.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
-            capabilities=dict.fromkeys(
-                (HAS_SERVICES, HAS_SERVICES_V2, HAS_SERVICES_V3, HAS_DNS_CHECK, HAS_PUBLISH), True
-            ),
+            capabilities={
+                HAS_SERVICES: True,
+                HAS_SERVICES_V2: True,
+                HAS_SERVICES_V3: True,
+                HAS_DNS_CHECK: True,
+                HAS_PUBLISH: True,
+            },
             on_containers_changed=self.containers_changed,
             prepare_container=self.wait_until_services_reachable,
             metrics=self._metrics,
@@ -267,6 +275,7 @@ class ServiceController:
         """
         if self._name_registrar.is_enabled:
             self._name_registrar.validate_name(spec.name)
+        check_target_addresses(spec.targets, self._container_ranges)
         present = self._state.definitions.get(spec.name)
         require_capable_hosts(spec, None if present is None else present.spec, self._mesh.core.peers())
         self._publisher.check_ports_available(spec)
@@ -341,6 +350,10 @@ class ServiceController:
         """Drain or undrain all backends on this host. This method does not persist the setting."""
         self._drains.set_host_drained(is_drained)
         self._reselect_all_backends()
+
+    def definitions(self, names: Iterable[str] | None = None) -> Mapping[str, Service]:
+        """Return all services, sorted by name; or only those of `names` that exist."""
+        return self._state.services() if names is None else self._state.services_by_name(names)
 
     def reports(self, name: str | None = None) -> list[ServiceReport]:
         """Return all services with their backends, sorted by name; or only the service `name`."""
@@ -464,6 +477,7 @@ class ServiceController:
         self._services_with_stale_backends.update(names)
         self._selection.trigger()
         self._services_changed(names)
+        self.on_definitions_changed(names)
 
     def _services_changed(self, names: Sequence[str]) -> None:
         self._services_with_stale_pools.update(names)

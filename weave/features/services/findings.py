@@ -113,6 +113,8 @@ def service_findings(services: Iterable[ServiceReport]) -> Iterator[Finding]:
 
 
 def _no_backends_finding(service: ServiceReport) -> Finding:
+    if "Via" in service:
+        return codes.SERVICE_WITHOUT_FORWARDER.finding(service=service["Name"], hosts=", ".join(service["Via"]))
     members = service["Of"]
     selector = (
         f"named {members}" if parse_selector_labels(members) is None else f"labelled {members.removeprefix('label:')}"

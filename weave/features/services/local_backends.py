@@ -32,7 +32,7 @@ DESCRIPTORS_PER_CHECK = 2
 
 @dataclass(slots=True)
 class _LocalBackend:
-    """One address of a local container in one service."""
+    """One address of a local container in one service, or all addresses of a forwarder."""
 
     service: Service
     attachment: ContainerAttachment
@@ -111,10 +111,10 @@ class LocalBackendTracker:
                 subnets.update(address.network for address in attachment.addresses)
                 networks = [address.network for address in service.addresses]
                 ips = [address.ip for address in attachment.addresses if address.network in networks]
-                for ip in [ip for ip in ips if ip not in excluded_ips]:
-                    self._backends_by_service.setdefault(name, {})[ip] = _update_backend(
-                        before[name].get(ip), service, attachment
-                    )
+                for group in _group_by_health_check(service, [ip for ip in ips if ip not in excluded_ips]):
+                    previous = next((before[name][ip] for ip in group if ip in before[name]), None)
+                    member = _update_backend(previous, service, attachment)
+                    self._backends_by_service.setdefault(name, {}).update(dict.fromkeys(group, member))
         return {name: [*map(frozenset, containers.values())] for name, containers in members.items()}
 
     async def run_due_health_checks(self, background: trio.Nursery | None, on_result: Callable[[], None]) -> None:
@@ -125,12 +125,12 @@ class LocalBackendTracker:
         """
         now = trio.current_time()
         limit = _health_check_limiter()
-        due = [
-            (name, address, member)
+        due = {
+            id(member): (name, address, member)
             for name, members in self._backends_by_service.items()
             for address, member in members.items()
             if member.health.next_check_at <= now
-        ]
+        }.values()
         async with trio.open_nursery() as nursery:
             for _, address, member in due:
                 if background is None or member.service.spec.health_check.timeout_s <= CHECK_TIMEOUT_S:
@@ -171,6 +171,11 @@ class LocalBackendTracker:
         changed = sorted(self._changed_services)
         self._changed_services = set()
         return {name: tuple(_list_backends(self._backends_by_service.get(name, {}), is_drained)) for name in changed}
+
+
+def _group_by_health_check(service: Service, ips: list[IPAddress]) -> list[list[IPAddress]]:
+    """Group the IPs of one container. Those of a forwarder share one check, because they reach the same target."""
+    return [ips] if service.spec.targets and ips else [[ip] for ip in ips]
 
 
 def _list_backends(

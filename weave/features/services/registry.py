@@ -16,6 +16,7 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import ServiceSpec, check_service_name, service_label_selector
+from weave.api.via import target_ip_version
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import SERVICE_OWNER_PREFIX
@@ -90,7 +91,7 @@ class ServiceRegistry:
             if present is None:
                 await self._create_service(
                     Service(spec, (), external_ips, placement),
-                    requests or self._requests_for_new_service(subnets),
+                    requests or self._requests_for_new_service(spec, subnets),
                     is_command=not from_label,
                 )
                 return None
@@ -118,7 +119,11 @@ class ServiceRegistry:
             spec, present, self._member_finder.find_members(spec)
         )
 
-    def _requests_for_new_service(self, subnets: frozenset[IPNetwork]) -> list[AddressRequest]:
+    def _requests_for_new_service(self, spec: ServiceSpec, subnets: frozenset[IPNetwork]) -> list[AddressRequest]:
+        if spec.targets:
+            version = target_ip_version(spec.targets[0])
+            common = [subnet for subnet in self._address_manager.default_subnets if subnet.version == version]
+            return [*map(DynamicIpRequest, common)] or [DEFAULT_REQUEST]
         isolated = subnets.difference(self._address_manager.default_subnets)
         requests: list[AddressRequest] = [*map(DynamicIpRequest, sorted(isolated, key=str))]
         return requests if isolated and isolated == subnets else [DEFAULT_REQUEST, *requests]
@@ -216,6 +221,7 @@ class ServiceRegistry:
         await self._replicated_definitions.put(name, service, above_version=end_of_block if is_command else 0)
 
     async def _store_service(self, service: Service, *, is_command: bool) -> None:
+        _require_ip_version_of_targets(service)
         await self._put(service.spec.name, service, is_command=is_command)
         log.info(
             "service set",
@@ -275,6 +281,16 @@ def _check_address_limit(name: str, count: int) -> None:
         raise Conflict(
             f"the service {name} has reached the limit of {MAX_ADDRESSES} service IPs; choose another service name"
         )
+
+
+def _require_ip_version_of_targets(service: Service) -> None:
+    """Raise `Conflict` if a service IP has another IP version than the targets. A forwarder cannot translate."""
+    for version in map(target_ip_version, service.spec.targets[:1]):
+        if other := next((address.ip for address in service.addresses if address.version != version), None):
+            raise Conflict(
+                f"--to needs IPv{version} service IPs, but the service {service.spec.name} would have {other}; choose "
+                "a target of that family, or remove the service and add it with an --address of the target's family"
+            )
 
 
 def _require_matching_service_ips(service: Service, requests: Sequence[AddressRequest]) -> None:

@@ -72,6 +72,11 @@ def enable_ipv4_forwarding() -> bool:
     return True
 
 
+def enable_ipv6_forwarding() -> None:
+    """Enable IPv6 forwarding, after which the interfaces ignore router advertisements. Raises `OSError`."""
+    _write("ipv6/conf/all/forwarding", 1)
+
+
 def disable_ipv4_forwarding() -> None:
     """Disable IPv4 forwarding. Raises `OSError`."""
     _write("ipv4/ip_forward", 0)

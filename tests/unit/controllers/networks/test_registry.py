@@ -2,6 +2,7 @@
 
 from ipaddress import ip_address, ip_network
 
+import pytest
 from trio.testing import MockClock
 
 from store import MemoryStore
@@ -25,6 +26,19 @@ def made(store: MemoryStore) -> NetworkRegistry:
 
 def entry(owner: PeerName, name: str, *subnets: object) -> ChannelChange:
     return ChannelChange(owner, b"id", encode_network(NetworkEntry(name, tuple(subnets))))  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_allowed"), [((False, None), True), ((None, None), False), ((False, True), False)]
+)
+async def test_a_network_allows_external_access_only_if_it_is_known_not_to_be_internal(
+    settings: tuple[bool | None, ...], is_allowed: bool
+) -> None:
+    networks = made(MemoryStore())
+    for peer, is_internal in zip(OTHERS, settings, strict=True):
+        network = NetworkEntry("shop", (FRONT,), is_internal=is_internal)
+        networks.apply_network_gossip([ChannelChange(peer, b"id", encode_network(network))])
+    assert networks.allows_external_access("shop") is is_allowed
 
 
 async def test_an_address_is_in_the_network_whose_subnet_has_it_on_any_host(autojump_clock: MockClock) -> None:

@@ -7,6 +7,7 @@ from weave.addresses import IPAddress, IPInterface
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
 from weave.api.text.ids import SHORT_CHARACTERS
+from weave.api.via import FORWARDER_PREFIX
 from weave.features.diagnosis.facts import ContainerFacts, ListeningSocket, SpoofedSource
 from weave.features.diagnosis.status import DnsRecord, RouterStatus
 
@@ -83,7 +84,8 @@ def sort_aliases_last(records: Iterable[DnsRecord]) -> list[DnsRecord]:
 
 def container_display_name(container: str, names: Mapping[str, str]) -> str:
     """Return a container's DNS name from `names`, or else its short id."""
-    return names.get(container) or container.rpartition(".")[2][:SHORT_CHARACTERS]
+    short = container if container.startswith(FORWARDER_PREFIX) else container.rpartition(".")[2][:SHORT_CHARACTERS]
+    return names.get(container) or short
 
 
 def is_spoofed_source_configured(source: SpoofedSource, container: ContainerFacts) -> bool:

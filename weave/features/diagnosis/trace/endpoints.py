@@ -17,6 +17,7 @@ from weave.api.findings import ContainerRef, Finding
 from weave.api.services import ServiceReport, find_service
 from weave.api.text.names import explain_unknown_name
 from weave.api.trace import TraceEndpointReport
+from weave.api.via import FORWARDER_PREFIX
 from weave.api.virtual_servers import VirtualServer
 from weave.api.workloads import identify_workload
 from weave.defaults import EXTERN_OWNER_ID
@@ -72,6 +73,11 @@ class TraceEndpoint:
         if self.overlay_endpoint is None:
             return EndpointKind.EXTERNAL
         return EndpointKind.HOST if self.overlay_endpoint.is_host else EndpointKind.CONTAINER
+
+    @property
+    def is_forwarder(self) -> bool:
+        """Return whether the endpoint DNATs its ports to a device on a LAN, so that no server listens in it."""
+        return self.overlay_endpoint is not None and self.overlay_endpoint.container_id.startswith(FORWARDER_PREFIX)
 
     @property
     def is_service(self) -> bool:

@@ -52,7 +52,7 @@ def trace_steps(path: TraceContext) -> Iterator[Finding]:
     yield from packet_filter_steps(path)
     yield from _non_firewall_loss_steps(path)
     yield from _idle_timeout_steps(path) if path.flow.protocol == "tcp" else ()
-    if kernel.sender_netns_facts is not None and path.flow.expects_local_listener:
+    if kernel.sender_netns_facts is not None and path.flow.expects_local_listener and not path.src.is_forwarder:
         yield _listener_step(path, kernel.sender_netns_facts)
 
 

@@ -168,6 +168,7 @@ class NetworkProvisioner:
                 self._cluster_wide_name(network),
                 self._subnet_allocator.exclude_shared_subnets(network.subnets),
                 compose_service_digests=tuple(sorted(service for service in services if service is not None)),
+                is_internal=network.is_internal,
             ),
         )
 

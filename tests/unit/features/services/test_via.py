@@ -1,0 +1,71 @@
+"""A service with `--via`: its IPs, its health checks, its findings, and its protection from container labels."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.unit.codes.assertions import assert_replayed
+from tests.unit.features.services.host import Host
+from tests.unit.features.services.test_definitions import VIA
+from tests.unit.features.services.test_exhaustion import SHOP, WEB
+from weave.addresses import parse_ip_interface
+from weave.api.errors import Conflict
+from weave.api.services import parse_service_label, service_add_command
+from weave.api.severity import BROKEN
+from weave.api.via import FORWARDER_LABEL
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.errors import LocalError
+from weave.features.services import controller, local_backends
+from weave.features.services.findings import START_S
+from weave.features.services.gossip import BackendState
+
+
+@pytest.fixture
+async def host(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock) -> Host:
+    monkeypatch.setattr(controller, "require_capable_hosts", lambda *_: None)
+    started = Host(monkeypatch)
+    await started.start(nursery)
+    return started
+
+
+async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Host) -> None:
+    report = await host.services.add(VIA)
+    assert service_add_command(report) == "weave service add nas 445/tcp --check tcp:445 --to nas.lan --via home1"
+    await trio.sleep(START_S + 1)
+    [finding] = host.services.component.check_only_findings()
+    assert_replayed("service-without-forwarder", BROKEN, [finding])
+    assert "home1" in finding.text
+
+
+async def test_a_label_can_neither_replace_the_service_nor_join_it(host: Host) -> None:
+    await host.services.add(VIA)
+    with pytest.raises(Conflict, match="only `weave service add` can change it"):
+        await host.services.add(parse_service_label("nas 445"), from_label=True)
+    assert labels_for_policy_selectors({FORWARDER_LABEL: "nas"}) == {}
+
+
+@pytest.mark.parametrize(("target", "error"), [("10.32.0.7", "container range"), ("2001:db8::1", "needs IPv6")])
+async def test_an_unusable_target_leaves_no_service(host: Host, target: str, error: str) -> None:
+    with pytest.raises(LocalError, match=error):
+        await host.services.add(replace(VIA, targets=(target,)))
+    assert (host.services.reports(), host.addresses.allocated) == ([], {})
+
+
+async def test_a_forwarder_in_several_networks_checks_its_target_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def check(*arguments: Any) -> str:
+        checks.append(arguments)
+        return ""
+
+    checks: list[object] = []
+    monkeypatch.setattr(local_backends, "run_health_check", check)
+    nas = replace(SHOP, spec=VIA, addresses=(*SHOP.addresses, parse_ip_interface("10.32.0.1/22")))
+    forwarder = replace(WEB, labels={FORWARDER_LABEL: "nas"})
+    backends = local_backends.LocalBackendTracker()
+    for addresses in (WEB.addresses, (parse_ip_interface("10.32.0.200/22"), *WEB.addresses)):
+        backends.select_backends(["nas"], {"nas": nas}, [replace(forwarder, addresses=addresses)], lambda _: [])
+        await backends.run_due_health_checks(None, lambda: None)
+    assert len(checks) == 1
+    assert [row.state for row in backends.take_changed_backends(lambda *_: False)["nas"]] == [BackendState.UP] * 2

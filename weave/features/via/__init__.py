@@ -1,0 +1,1 @@
+"""Services whose backends are outside the network, on the LAN of their `--via` hosts."""
