@@ -22,9 +22,9 @@ from tests.lab.forking import ForkingLab
 from tests.lab.releases import release
 from tests.lab.world import World
 from tests.system import agent
-from tests.system.matrix import HOSTS, JOINED_HOST, OWNER, PUBLISHING_HOSTS, Link, Nic, Setup
+from tests.system.matrix import FORWARDING_HOST, HOSTS, JOINED_HOST, OWNER, PUBLISHING_HOSTS, Link, Nic, Setup
 from tests.system.policies import policies
-from tests.system.underlay import ANNOUNCED, GATEWAY, LAN, Underlay
+from tests.system.underlay import ANNOUNCED, GATEWAY, LAN, MACHINES, WAN, Underlay
 from weave.lab import kernel, probes
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary_lab
@@ -46,6 +46,9 @@ EAST_RANGES = ("10.48.0.0/16", "fd00:33::/64")
 NETWORK_RANGES = "10.32.0.0/11,fd00:32::/31"
 SERVICE_PORTS = {agent.HTTP_PORT: 80, agent.STREAM_PORT: 70, agent.UDP_PORT: 50}
 """The port of a service for each port of its backends. The hosts listen on the latter."""
+PORT_ARGUMENTS = [
+    f"{public}:{port}/{'udp' if port == agent.UDP_PORT else 'tcp'}" for port, public in SERVICE_PORTS.items()
+]
 ARP_VIP, BGP_VIP, EGRESS_IP = 50, 50, 60
 """The last number of each VIP; the number of the service is added to the first two."""
 CONTAINERS = {
@@ -145,6 +148,8 @@ class Deployment:
             self._start_policy()
         for machine in (*HOSTS, "lan", "remote", "server"):
             self.start_agent(machine, kernel.NETNS_DIR / self.underlay.netns(machine))
+        if source == Path():  # older routers have no --via
+            self._add_via_services()
         for name in ("web1", "web2", "c1", "c2"):
             self.attach(name)
         if self.setup.egress:
@@ -187,7 +192,7 @@ class Deployment:
             )
 
     def wait_for_backends(self, *names: str) -> None:
-        """Wait until every host lists exactly these backends as up."""
+        """Wait until every host lists exactly these containers as backends that are up."""
         desired = {address for name in names for address in self.addresses[name]}
         for host in HOSTS:
             self.wait(
@@ -198,7 +203,7 @@ class Deployment:
                         backend["Address"]
                         for service in report["Services"]
                         for backend in service["Backends"]
-                        if backend["State"] == "up"
+                        if backend["State"] == "up" and "Via" not in service
                     }
                 ),
                 f"the backends that are up are not {', '.join(names)}",
@@ -311,11 +316,23 @@ class Deployment:
         self.bridge_addresses[host] = self.weave(host, "expose", *subnets).split()
         self.resolvers[host] = self.lab.report(host)["DNS"]["Address"].rpartition(":")[0]
 
+    def _add_via_services(self) -> None:
+        for index, family in enumerate((4, 6)):
+            subnets = dict.fromkeys(self._subnets(number)[index] for number in (1, 2))
+            self.addresses[f"device{family}"] = self.weave(
+                OWNER,
+                "service",
+                "add",
+                f"device{family}",
+                *PORT_ARGUMENTS,
+                f"--to={WAN.address(MACHINES['server'], family)}",
+                f"--via={FORWARDING_HOST}",
+                f"--check=http:{agent.HEALTH_PORT}/health",
+                *(f"--address={subnet}" for subnet in subnets),
+            ).split()
+
     def _add_services(self, *, is_current: bool) -> None:
         """Add the services and the egress rules. Earlier releases have neither `--publish` nor `--via`."""
-        ports = [
-            f"{public}:{port}/{'udp' if port == agent.UDP_PORT else 'tcp'}" for port, public in SERVICE_PORTS.items()
-        ]
         may_fail = self.setup.oldest_nft  # the command stores the change, and the cells show what does not work
         owned = LAN.addresses(EGRESS_IP) if self.setup.egress else []
         if owned:
@@ -329,7 +346,7 @@ class Deployment:
                 "service",
                 "add",
                 f"shop{number}",
-                *ports,
+                *PORT_ARGUMENTS,
                 f"--of=label:app=shop{number}",
                 f"--check=http:{agent.HEALTH_PORT}/health",
                 *(f"--outside={vip}" for vip in by_arp + by_bgp),

@@ -16,6 +16,8 @@ from itertools import product
 
 HOSTS = ("h1", "h2", "h3")
 OWNER = "h1"
+FORWARDING_HOST = "h2"
+"""Forwards one service of each IP family to the server."""
 JOINED_HOST, JOINED_BACKEND = "h4", 4
 """The host of the second cluster, and the number of its backend."""
 PUBLISHING_HOSTS = {1: "h2", 2: "h3"}
@@ -146,6 +148,7 @@ class Target(StrEnum):
     MASQUERADE = "outside server by masquerading"
     EGRESS = "outside server by egress IP"
     EGRESS_VIA = "outside server by the address of h1"
+    DEVICE = "outside server by a service with --via"
     PORT_AT_ARP_VIP = "host port at the external IP by ARP"
     PORT_AT_BGP_VIP = "host port at the external IP by BGP"
     PORT_AT_EGRESS_IP = "host port at the egress IP"
@@ -284,6 +287,8 @@ def _exists(setup: Setup, client: Client, target: Target, traffic: Traffic) -> b
         return client.host is None
     if target in OUTBOUND:
         return client.is_container and (target is Target.EGRESS) == (setup.egress and client is not Client.C2)
+    if target is Target.DEVICE:
+        return client.host is not None
     if target is Target.NAME:
         return client.is_container
     return target is not Target.PORT_AT_EGRESS_IP or setup.egress

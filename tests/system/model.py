@@ -14,6 +14,7 @@ from tests.system.matrix import (
     DATAGRAMS,
     EXTERNAL_IPS,
     FINAL_EVENTS,
+    FORWARDING_HOST,
     HOST_PORTS,
     INGRESS_ADDRESSES,
     JOINED_BACKEND,
@@ -57,6 +58,7 @@ class Source(StrEnum):
     BRIDGE = "the bridge address of a host"
     EGRESS_IP = "the egress IP"
     VIA_HOST = "the address of the host that the egress rule names"
+    FORWARDING_HOST = "the address of the service's --via host"
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +95,7 @@ def _at_rest(case: Case) -> Outcome:
         # The kernel rate-limits the ICMP errors that refuse UDP.
         is_refused = cell.target is not Target.PORT_AT_EGRESS_IP and cell.traffic not in DATAGRAMS
         return Outcome.RESET if is_refused else Outcome.NO_ANSWER
-    if cell.target in OUTBOUND:
+    if cell.target in (*OUTBOUND, Target.DEVICE):
         return Outcome.ANSWER
     if cell.crosses_clusters:
         return _between_clusters(case)
@@ -131,7 +133,7 @@ def _is_reachable(case: Case) -> bool:
     if event is Event.PARTITION:
         if cell.target in HOST_PORTS or cell.target is Target.EGRESS:
             return False  # either side may own the address
-        ends = {cell.client.host, case.publishing_host, case.backend_host} - {None}
+        ends = {cell.client.host, case.publishing_host, _serving_host(case)} - {None}
         return OWNER not in ends or len(ends) == 1
     if cell.backend == JOINED_BACKEND:
         return True
@@ -141,10 +143,15 @@ def _is_reachable(case: Case) -> bool:
     return not (event is Event.POWER_LOSS and cell.is_balanced_by_bgp and cell.backend == 1)
 
 
+def _serving_host(case: Case) -> str | None:
+    """Return the host of the backend, which may be a forwarder."""
+    return FORWARDING_HOST if case.cell.target is Target.DEVICE else case.backend_host
+
+
 def _open_connection(case: Case) -> Outcome:
     """Return what becomes of a connection that worked before the event."""
     cell, event = case.cell, case.event
-    if event is Event.REBOOT and "h2" in (cell.client.host, case.publishing_host, case.backend_host):
+    if event is Event.REBOOT and "h2" in (cell.client.host, case.publishing_host, _serving_host(case)):
         return Outcome.ANY
     if not _is_reachable(case):
         return Outcome.ANY
@@ -163,6 +170,8 @@ def _open_connection(case: Case) -> Outcome:
 
 def _source(case: Case) -> Source:
     cell = case.cell
+    if cell.target is Target.DEVICE:
+        return Source.FORWARDING_HOST
     if cell.target is Target.EGRESS_VIA:
         return Source.VIA_HOST
     if cell.target in OUTBOUND:
@@ -173,7 +182,7 @@ def _source(case: Case) -> Source:
 def _servers(case: Case) -> frozenset[str]:
     cell = case.cell
     if cell.backend is None:
-        return frozenset({"server"} if cell.target in OUTBOUND else ())
+        return frozenset({"server"} if cell.target in (*OUTBOUND, Target.DEVICE) else ())
     backend, spare = f"web{cell.backend}", f"spare{cell.backend}"
     if cell.target not in BALANCED or not case.uses_spare:
         return frozenset({backend})

@@ -4,14 +4,26 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from tests.system import agent
-from tests.system.deployment import ARP_VIP, BGP_VIP, EAST, EGRESS_IP, SERVICE_PORTS, WEST, Deployment
+from tests.system.deployment import (
+    ARP_VIP,
+    BGP_VIP,
+    DEFAULT_SUBNETS,
+    EAST,
+    EGRESS_IP,
+    SECOND_SUBNETS,
+    SERVICE_PORTS,
+    WEST,
+    Deployment,
+)
 from tests.system.matrix import (
     BALANCED,
+    FORWARDING_HOST,
     JOINED_BACKEND,
     OWNER,
     PUBLISHING_HOSTS,
     Case,
     Cell,
+    Client,
     Event,
     Phase,
     Target,
@@ -21,6 +33,7 @@ from tests.system.model import Outcome, Source, expect
 from tests.system.replies import Reply
 from tests.system.underlay import ANNOUNCED, LAN, MACHINES, WAN
 from tests.system.verdict import Result
+from weave.addresses import ip_address, ip_network
 
 ATTEMPTS = 24
 """Connections of a cell whose backend or route is a choice between two. All miss a fault in 1 of 16 million runs."""
@@ -90,7 +103,7 @@ def _probe(site: Deployment, case: Case, hold: bool) -> dict[str, Any]:
 
 def port(cell: Cell) -> int:
     """Return the port that the client calls."""
-    return SERVICE_PORTS[PORTS[cell.traffic]] if cell.target in BALANCED else PORTS[cell.traffic]
+    return SERVICE_PORTS[PORTS[cell.traffic]] if cell.target in (*BALANCED, Target.DEVICE) else PORTS[cell.traffic]
 
 
 def destination(site: Deployment, cell: Cell) -> str:
@@ -108,6 +121,8 @@ def destination(site: Deployment, cell: Cell) -> str:
             return site.underlay.vip_subnet.address(ARP_VIP + number, cell.family)
         case Target.BGP_VIP | Target.PORT_AT_BGP_VIP:
             return ANNOUNCED.address(BGP_VIP + number, cell.family)
+        case Target.DEVICE:
+            return _via_service_ip(site, cell)
         case Target.PUBLISHED:
             return LAN.address(int(PUBLISHING_HOSTS[number][1:]), cell.family)
         case Target.MASQUERADE | Target.EGRESS | Target.EGRESS_VIA:
@@ -116,11 +131,20 @@ def destination(site: Deployment, cell: Cell) -> str:
             return LAN.address(EGRESS_IP, cell.family)
 
 
+def _via_service_ip(site: Deployment, cell: Cell) -> str:
+    """Return the IP of the service with `--via` in the client's subnet."""
+    subnets = SECOND_SUBNETS if site.setup.second_subnet and cell.client is Client.C2 else DEFAULT_SUBNETS
+    subnet = ip_network(subnets[cell.family == 6])
+    return next(address for address in site.addresses[f"device{cell.family}"] if ip_address(address) in subnet)
+
+
 def _reply(site: Deployment, cell: Cell, text: str) -> Reply:
     if text.startswith("!"):
         return Reply(error=text[1:])
     server, source = text.split()
     machines, bridges = site.underlay.addresses, site.bridge_addresses
+    if cell.target is Target.DEVICE:
+        return Reply(server, Source.FORWARDING_HOST if source in machines[FORWARDING_HOST] else source)
     candidates = {
         Source.CLIENT: [
             address for table in (site.addresses, machines, bridges) for address in table.get(cell.client, ())

@@ -25,6 +25,8 @@ CONTAINER_SLOTS, SERVICE_SLOTS, EGRESS_SLOTS = range(1, 7), (1, 2), (1, 2)
 HTTP_PORT, FLOW_PORT = 8080, 5000
 """Policies filter the TCP port. They always allow the UDP port, whose long-lived flows create the NAT entries."""
 SERVICE_PORT = 80
+DEVICE_SERVICE, DEVICE_SERVICE_ADDRESS = "device", "10.32.2.9"
+"""The service with `--via`."""
 
 
 class East(StrEnum):
@@ -79,6 +81,14 @@ class Service:
 
 
 @dataclass(frozen=True, slots=True)
+class Device:
+    """The target and the host of the service with `--via`. Two hosts would make the slots depend on dynamic IPs."""
+
+    target: str
+    host: str
+
+
+@dataclass(frozen=True, slots=True)
 class Egress:
     """An egress IP of the cluster west."""
 
@@ -110,6 +120,7 @@ class Configuration:
     ingress: Mapping[str, Ingress] = field(default_factory=dict)
     domains: Mapping[str, frozenset[str]] = field(default_factory=dict)
     """The only external domain names that an app may connect to."""
+    device: Device | None = None
     used_names: frozenset[tuple[str, str]] = frozenset()
     """Each host, with each DNS name that one of its containers has had. This is no setting: routers remember it."""
 

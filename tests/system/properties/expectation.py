@@ -12,6 +12,8 @@ from itertools import permutations
 from tests.system.properties.configuration import (
     ALIASES,
     CONTAINER_SLOTS,
+    DEVICE_SERVICE,
+    DEVICE_SERVICE_ADDRESS,
     DOMAIN,
     HTTP_PORT,
     LAN_ADDRESS,
@@ -64,6 +66,7 @@ def expect(configuration: Configuration, *, lost: str | None = None) -> Observat
     rows = [*_peers(configuration), *_pairs(configuration), *_external_ips(configuration)]
     for slot in configuration.containers:
         rows += [*_lookups(configuration, slot), *_services(configuration, slot), *_sites(configuration, slot)]
+        rows.append(_device(configuration, slot))
     return {probe: frozenset(answers) for probe, answers, hosts in rows if lost is None or lost not in hosts}
 
 
@@ -157,6 +160,21 @@ def _services(configuration: Configuration, client_slot: int) -> Iterator[_Row]:
             {configuration.container_addresses(client_slot)[0]} if is_answered else set(),
             {client.host, *(backend.host for backend in backends.values())},
         )
+
+
+def _device(configuration: Configuration, client_slot: int) -> _Row:
+    """Return the probe of the service with `--via`. An egress policy allows only the default namespace, not `via`."""
+    client = configuration.containers[client_slot]
+    is_east = configuration.is_east(client.host)
+    target = f"{DEVICE_SERVICE}.west.{DOMAIN}" if is_east else DEVICE_SERVICE_ADDRESS
+    probe = Probe(container_name(client_slot), Kind.GET, target, SERVICE_PORT)
+    if configuration.device is None:
+        return probe, set(), {client.host}
+    host = configuration.device.host
+    is_served = host in configuration.hosts and not configuration.hosts[host].is_drained
+    is_denied = client.app in configuration.domains and configuration.hosts[client.host].runs_npc
+    is_answered = is_served and not is_denied and configuration.are_connected(client.host, host)
+    return probe, {host_address(host)} if is_answered else set(), {client.host, host}
 
 
 def _external_ips(configuration: Configuration) -> Iterator[_Row]:

@@ -20,6 +20,7 @@ from tests.system.properties.configuration import (
     SITES,
     Configuration,
     Container,
+    Device,
     East,
     Egress,
     Host,
@@ -36,6 +37,7 @@ Value = TypeVar("Value")
 STEPS = 30
 MAX_RESTARTS = 3
 """The steps of a history that may start a router or `weave-npc`. Each start costs a second or two of CPU time."""
+DEVICE_CHANGES = 4
 OPTIONS = (
     "--no-flows",
     "--no-flow-cache",
@@ -68,7 +70,23 @@ def generate(seed: int, *, fixed_host: str | None = None) -> list[Step]:
 
     `fixed_host` always masquerades. Restoring its state file would rightly revert that setting of `weave expose`.
     """
-    return _Generator(Random(seed), fixed_host).history()
+    return _with_devices(_Generator(Random(seed), fixed_host).history(), Random(seed))
+
+
+def _with_devices(history: list[Step], random: Random) -> list[Step]:
+    """Let some steps also add, change or remove the service with `--via`. The last of these steps leaves it added."""
+    west = history[0].configuration.west
+    targets = sorted(SITES.values())
+    changes: dict[int, Device | None] = {
+        index: None if number == DEVICE_CHANGES - 2 else Device(random.choice(targets), random.choice(west))
+        for number, index in enumerate(sorted(random.sample(range(1, len(history)), DEVICE_CHANGES)))
+    }
+    steps, device = [], None
+    for index, step in enumerate(history):
+        device = changes.get(index, device)
+        description = step.description + (f"; set device = {device}" if index in changes else "")
+        steps.append(replace(step, description=description, configuration=replace(step.configuration, device=device)))
+    return steps
 
 
 def _with_used_names(configuration: Configuration) -> Configuration:

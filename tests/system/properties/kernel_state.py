@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 
 from tests.system.properties.configuration import (
     EAST_HOST,
+    FIRST_HOST,
     FLOW_PORT,
     Configuration,
     East,
@@ -18,7 +19,7 @@ from tests.system.properties.configuration import (
     service_address,
     service_name,
 )
-from tests.system.properties.network import Network
+from tests.system.properties.network import Network, is_forwarder
 from weave.lab import kernel
 from weave.lab.names import namespace
 from weave.nft.hooks import HTTP_PROXY
@@ -50,9 +51,10 @@ def read(running: Network) -> set[str]:
     namespaces = {host: namespace(running.hosts.name, host) for host in configuration.hosts}
     namespaces |= {container_name(slot): running.container_netns(slot) for slot in configuration.containers}
     clusterset_ips = _clusterset_ips(running)
+    forwarder_ips = _forwarder_ips(running)
     lines = set()
     for machine, netns in namespaces.items():
-        names = {**clusterset_ips, **_proxy_mac(running, machine)}
+        names = {**clusterset_ips, **forwarder_ips, **_proxy_mac(running, machine)}
         with running.hosts.npc_paused(machine):  # it renews a set twice a second, and nft starts over after each change
             ruleset = _run(netns, "nft --stateless list ruleset")
         for line in (*table_lines(ruleset), *_network_state(netns), *_nat_entries(netns, configuration)):
@@ -67,12 +69,18 @@ def _proxy_mac(running: Network, machine: str) -> Mapping[str, str]:
 
 
 def _clusterset_ips(running: Network) -> Mapping[str, str]:
-    """Name the only addresses that are not static: the ClusterSet IPs of the services that east imports."""
+    """Name the ClusterSet IPs of the services that east imports, which are not static."""
     if running.configuration.east is not East.JOINED:
         return {}
     report = running.hosts.client(EAST_HOST).request_json("GET", "imports")
     assert isinstance(report, dict)
     return {address: f"<{row['Name']}>" for row in report["Services"] for address in row["Addresses"]}
+
+
+def _forwarder_ips(running: Network) -> Mapping[str, str]:
+    """Name the IPs of forwarders, which are not static."""
+    rows = filter(is_forwarder, running.hosts.report(FIRST_HOST)["Endpoints"])
+    return {address.partition("/")[0]: f"<{row['ContainerID']}>" for row in rows for address in row["Addresses"]}
 
 
 def _run(netns: str, script: str) -> str:

@@ -13,6 +13,8 @@ from typing import Any
 from tests.lab.world import World
 from tests.system.policy_lab import DEADLINE_S
 from tests.system.properties.configuration import (
+    DEVICE_SERVICE,
+    DEVICE_SERVICE_ADDRESS,
     DOMAIN,
     EAST_HOST,
     FIRST_HOST,
@@ -95,6 +97,7 @@ class Network:
             if container != remaining.get(slot):
                 self._attach(slot, remaining.get(slot))
         self._change_services(previous, via)
+        self._change_device(previous, via)
         self._change_egress(previous, via)
         self._wait_for_gossip()
 
@@ -299,6 +302,16 @@ class Network:
         probes.wait_for(backends, lambda ids: container.id in ids, f"{container.id} was no backend", DEADLINE_S)
         self._call(via, "POST", "service", service_name(slot), "drain", container=container.id, undo=undo)
 
+    def _change_device(self, previous: Configuration, via: str) -> None:
+        device = self.configuration.device
+        if device == previous.device:
+            return
+        if device is None:
+            self._call(via, "DELETE", "service", DEVICE_SERVICE)
+            return
+        arguments = {"to": [device.target], "via": [device.host], "addresses": [f"{DEVICE_SERVICE_ADDRESS}/16"]}
+        self._call(via, "PUT", "service", DEVICE_SERVICE, ports=[f"{SERVICE_PORT}:{HTTP_PORT}"], **arguments)
+
     def _change_egress(self, previous: Configuration, via: str) -> None:
         for slot in sorted(previous.egress.keys() - self.configuration.egress.keys()):
             self._call(via, "DELETE", "egress", egress_ip(slot))
@@ -317,6 +330,7 @@ class Network:
         expected = {
             *(container.id for container in configuration.containers.values() if container.host in configuration.west),
             *map(service_name, configuration.services),
+            *([DEVICE_SERVICE] if configuration.device else []),
             *map(egress_ip, configuration.egress),
         }
         optional = {container.id for container in configuration.containers.values() if container.host in self._stopped}
@@ -350,9 +364,14 @@ def _with_prefixes(addresses: tuple[str, str]) -> list[str]:
     return [f"{addresses[0]}/16", f"{addresses[1]}/64"]
 
 
+def is_forwarder(endpoint: Mapping[str, Any]) -> bool:
+    """Return whether a row of a report's endpoints is a forwarder."""
+    return bool(endpoint["ContainerID"].startswith("via:"))
+
+
 def _listed_objects(report: Mapping[str, Any]) -> set[str]:
     return {
-        *(row["ContainerID"] for row in report["Endpoints"] if row["Interface"]),
+        *(row["ContainerID"] for row in report["Endpoints"] if row["Interface"] and not is_forwarder(row)),
         *(row["Name"] for row in report["Services"]),
         *(row["Address"] for row in report["Egress"]),
     }
