@@ -76,10 +76,11 @@ def generate(seed: int, *, fixed_host: str | None = None) -> list[Step]:
 def _with_devices(history: list[Step], random: Random) -> list[Step]:
     """Let some steps also add, change or remove the service with `--via`. The last of these steps leaves it added."""
     west = history[0].configuration.west
+    indexes = [index for index, step in enumerate(history) if index and not step.stopped]
     targets = sorted(SITES.values())
     changes: dict[int, Device | None] = {
         index: None if number == DEVICE_CHANGES - 2 else Device(random.choice(targets), random.choice(west))
-        for number, index in enumerate(sorted(random.sample(range(1, len(history)), DEVICE_CHANGES)))
+        for number, index in enumerate(sorted(random.sample(indexes, DEVICE_CHANGES)))
     }
     steps, device = [], None
     for index, step in enumerate(history):

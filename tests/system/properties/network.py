@@ -97,7 +97,7 @@ class Network:
             if container != remaining.get(slot):
                 self._attach(slot, remaining.get(slot))
         self._change_services(previous, via)
-        self._change_device(previous, via)
+        self._change_device(previous)
         self._change_egress(previous, via)
         self._wait_for_gossip()
 
@@ -302,15 +302,16 @@ class Network:
         probes.wait_for(backends, lambda ids: container.id in ids, f"{container.id} was no backend", DEADLINE_S)
         self._call(via, "POST", "service", service_name(slot), "drain", container=container.id, undo=undo)
 
-    def _change_device(self, previous: Configuration, via: str) -> None:
+    def _change_device(self, previous: Configuration) -> None:
+        """Use only one host: another host could claim the service IP only after the next garbage collection."""
         device = self.configuration.device
         if device == previous.device:
             return
         if device is None:
-            self._call(via, "DELETE", "service", DEVICE_SERVICE)
+            self._call(FIRST_HOST, "DELETE", "service", DEVICE_SERVICE)
             return
         arguments = {"to": [device.target], "via": [device.host], "addresses": [f"{DEVICE_SERVICE_ADDRESS}/16"]}
-        self._call(via, "PUT", "service", DEVICE_SERVICE, ports=[f"{SERVICE_PORT}:{HTTP_PORT}"], **arguments)
+        self._call(FIRST_HOST, "PUT", "service", DEVICE_SERVICE, ports=[f"{SERVICE_PORT}:{HTTP_PORT}"], **arguments)
 
     def _change_egress(self, previous: Configuration, via: str) -> None:
         for slot in sorted(previous.egress.keys() - self.configuration.egress.keys()):
