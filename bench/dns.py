@@ -26,7 +26,7 @@ from pathlib import Path
 from bench.harness import REPOSITORY, CannotMeasure, need_program, run, scratch
 from bench.processes import cpu_seconds
 from bench.report import Result, Row, Verdict
-from bench.stats import interleaved, paired_ratio
+from bench.stats import interleaved, median, paired_ratio
 from weave.lab import kernel
 
 NAME = "dns"
@@ -43,6 +43,8 @@ NAMES = {f"s{number:03}.shop.svc.{DOMAIN}": f"10.96.{number // 250}.{number % 25
 RIVALS = {"dnsmasq": "ratio", "unbound": "ratio-unbound"}
 """The label of the verdict against each server."""
 GOAL_RATIO = 1.5
+SATURATED_PERCENT = 85
+NOT_SATURATED = "a server was not saturated, so the ratios are unreliable; repeat on an idle machine"
 WARM_UP_S = 0.2
 LATENCY_S = 0.3
 READY_DEADLINE_S = 15.0
@@ -135,14 +137,15 @@ def measure(args: argparse.Namespace) -> Result:
             clients.saturate(PORTS[name], WARM_UP_S)
             sides[name] = partial(clients.measure, PORTS[name], process.pid, args.seconds)
         samples = interleaved(sides, args.rounds)
-    return _result(samples, f"{args.rounds} rounds of {args.seconds:g} s in turns, each server pinned to the same core")
+    return compare(samples, f"{args.rounds} rounds of {args.seconds:g} s in turns, each server pinned to the same core")
 
 
 def _taskset(cpus: Sequence[int]) -> list[str]:
     return ["taskset", "-c", ",".join(map(str, cpus))]
 
 
-def _result(samples: Mapping[str, Sequence[Sample]], note: str) -> Result:
+def compare(samples: Mapping[str, Sequence[Sample]], note: str) -> Result:
+    """Return the rows and verdicts for the samples of each server."""
     rates = {name: [sample.rate for sample in rounds] for name, rounds in samples.items()}
     dnsperf_rates = {name: [sample.dnsperf_rate for sample in rounds] for name, rounds in samples.items()}
     rows = []
@@ -161,7 +164,10 @@ def _result(samples: Mapping[str, Sequence[Sample]], note: str) -> Result:
         Verdict(label, paired_ratio(rates["weave"], rates[name]), GOAL_RATIO, what=f"saturated, weave ÷ {name}")
         for name, label in RIVALS.items()
     ]
-    return Result(NAME, rows, verdicts, [note])
+    is_saturated = all(
+        median(sample.cpu_percent for sample in rounds) >= SATURATED_PERCENT for rounds in samples.values()
+    )
+    return Result(NAME, rows, verdicts, [note] if is_saturated else [note, NOT_SATURATED])
 
 
 def _commands(place: Path) -> dict[str, list[str]]:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 from dnslib import RCODE, RR, A, DNSRecord
 
-from bench.dns import HOST, NAMES, Clients
+from bench.dns import HOST, NAMES, NOT_SATURATED, Clients, Sample, compare
 from bench.harness import CannotMeasure
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("cc", "taskset")]
@@ -49,3 +49,10 @@ def test_the_server_receives_single_queries_and_each_reply_is_counted(clients):
 def test_a_reply_without_an_address_fails_the_measurement(clients, rcode, answers):
     with server(rcode, answers) as (port, _names), pytest.raises(CannotMeasure, match="exactly one answer"):
         clients.saturate(port, 0.1)
+
+
+@pytest.mark.parametrize(("cpu_percent", "is_unreliable"), [(99, False), (60, True)])
+def test_a_rival_that_was_not_saturated_is_reported(cpu_percent, is_unreliable):
+    saturated = [Sample(1000, 99, 1000, 50)]
+    samples = {"weave": saturated, "dnsmasq": saturated, "unbound": [Sample(500, cpu_percent, 500, 50)]}
+    assert (NOT_SATURATED in compare(samples, "").notes) is is_unreliable
