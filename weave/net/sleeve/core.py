@@ -208,6 +208,16 @@ class SleeveCore:
             self.idle_links.drop_queue(peer)
         if peer.config.rendezvous and not peer.is_directly_reachable:
             self.idle_links.wake_links_with_lost_relay(now)
+        if peer.probe_stats.consecutive_losses >= limits.PROBES_LOST:
+            self._fail_paths_through(peer, now)
+
+    def _fail_paths_through(self, relay: Peer, now: float) -> None:
+        """Count the paths through a lost relay as broken. Unused paths would otherwise notice at their next frame."""
+        for peer in self.relay_router.peers_relayed_by(relay):
+            if peer.probe_stats.consecutive_losses < limits.PROBES_LOST:
+                peer.probe_stats.consecutive_losses = limits.PROBES_LOST
+                peer.next_handshake_at = now
+                self.schedule_timer(peer, now)
 
     def schedule_timer(self, peer: Peer, now: float) -> None:
         """Schedule a peer's next timer. Call this after any change that may bring the peer's deadline forward."""

@@ -152,8 +152,9 @@ class SleeveRelayRouter:
     def handshake_addresses(self, peer: Peer) -> list[Address]:
         """Return the addresses to which a handshake initiation is sent.
 
-        Relays are included after several failed attempts, or immediately for a waking link. Every second attempt of a
-        waking link uses only relays: the peer answers the first copy, and the direct path may work in one direction.
+        Relays are included after several failed attempts, or immediately for a waking link and after the loss of a
+        relay. Every second attempt of a waking link uses only relays: the peer answers the first copy, and the direct
+        path may work in one direction.
         """
         if peer.is_waking_from_idle:
             relays = list(map(relay_pseudo_address, self.candidate_relays(peer)))
@@ -165,7 +166,8 @@ class SleeveRelayRouter:
             and peer.probe_stats.consecutive_losses < limits.PROBES_LOST
         ):
             return [peer.address]
-        has_failed = peer.handshake_attempts >= limits.RELAY_AFTER_ATTEMPTS
+        has_lost_relay = peer.relay_name is not None and self.relay_header_and_address(peer.relay_name, peer) is None
+        has_failed = has_lost_relay or peer.handshake_attempts >= limits.RELAY_AFTER_ATTEMPTS
         return [
             *peer.candidate_addresses(),
             *map(relay_pseudo_address, self.candidate_relays(peer) if has_failed else ()),
@@ -173,4 +175,8 @@ class SleeveRelayRouter:
 
     def is_in_use_as_relay(self, peer: Peer) -> bool:
         """Return whether the given peer is in use as a relay for other peers."""
-        return any(other.relay_name == peer.config.name and not other.is_idle for other in self._peers.values())
+        return bool(self.peers_relayed_by(peer))
+
+    def peers_relayed_by(self, relay: Peer) -> list[Peer]:
+        """Return the peers whose active link uses a relay."""
+        return [peer for peer in self._peers.values() if peer.relay_name == relay.config.name and not peer.is_idle]

@@ -423,6 +423,21 @@ def test_broken_path_fails_over_to_a_relay() -> None:
     assert net.hosts["a"].core.peers["c"].relay_name == "b"
 
 
+def test_an_unused_path_leaves_its_relay_as_soon_as_the_relay_is_lost() -> None:
+    net = Net("abcd")
+    cut(net, "a", "d")
+    net.run(45.0)
+    lost = net.hosts["a"].core.peers["d"].relay_name
+    net.drop = lambda source, to, _: {source, to} == {place("a"), place("d")} or place(lost) in (source, to)
+    while net.hosts["a"].core.peers[lost].is_directly_reachable:
+        net.unit("a", lost, b"presence probe")
+        net.run(0.25)
+    net.run(0.5)
+    net.unit("a", "d", b"SYN")
+    net.run(0.1)
+    assert net.hosts["d"].received == [b"SYN"]
+
+
 def test_full_fragments_fit_through_a_third() -> None:
     net = Net("abc")
     net.run(1.0)
