@@ -22,10 +22,13 @@ from tests.system.properties.configuration import (
 from tests.system.properties.network import Network, is_forwarder
 from weave.lab import kernel
 from weave.lab.names import namespace
-from weave.nft.hooks import HTTP_PROXY
+from weave.nft.hooks import HTTP_PROXY, VIA
+from weave.nft.table import REVISION
 from weave.npc.http.proxy import MACS
 
 READ_DEADLINE_S = 120.0
+VIA_DIGEST = f"table {VIA}, chain {REVISION}, "
+"""The digest of this table covers the IPs of forwarders, which are not static."""
 _TABLE = re.compile(r"^table (.*?) \{\n(.*?)^\}", re.MULTILINE | re.DOTALL)
 _OBJECT = re.compile(r"^\t(\w.*?) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _ELEMENTS = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
@@ -59,7 +62,7 @@ def read(running: Network) -> set[str]:
             ruleset = _run(netns, "nft --stateless list ruleset")
         for line in (*table_lines(ruleset), *_network_state(netns), *_nat_entries(netns, configuration)):
             lines.add(f"{machine}: {' '.join(names.get(word, word) for word in line.split())}")
-    return lines
+    return {line for line in lines if VIA_DIGEST not in line}
 
 
 def _proxy_mac(running: Network, machine: str) -> Mapping[str, str]:
