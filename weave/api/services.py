@@ -260,8 +260,10 @@ class ServiceReport(TypedDict):
     SecondsDown: float
     """How long no backend has been up, at most since this router started; 0 while a backend is up."""
     To: NotRequired[list[str]]
-    """The values of `--to`. This key and the next three are present only if their option is used."""
+    """The values of `--to`. This key and the next four are present only if their option is used."""
     Via: NotRequired[list[str]]
+    ViaSubnets: NotRequired[list[str]]
+    """The subnets of `--address`, for a service with `--via`."""
     Site: NotRequired[str]
     Publish: NotRequired[list[str]]
     Published: NotRequired[list[PublishReport]]
@@ -532,6 +534,7 @@ def non_default_service_options(service: ServiceReport) -> list[str]:
     )
     return [
         *(arg for option, text in texts.items() if text for arg in (option, text)),
+        *(arg for subnet in service.get("ViaSubnets", ()) for arg in ("--address", f"net:{subnet}")),
         *(option for option, is_set in (("--sticky", service["Sticky"]), ("--near", service["Near"])) if is_set),
         *(arg for name, value, default in values if value != default for arg in (f"--check-{name}", str(value))),
     ]

@@ -15,7 +15,8 @@ A Docker network with its own subnet is isolated, and so are its names. For a co
 within the container's own networks, and `db.shop_back` resolves within the network `shop_back`. Queries sent directly
 to the DNS server resolve only names outside the isolated networks.
 
-If a service and containers in the same network share a name, the name resolves only to the service IP. An
+If a service and containers in the same network share a name, the name resolves only to the service IP. A service
+with `--via` joins isolated networks unasked, so it is only a fallback there: a project's own `db` keeps its name. An
 unhealthy container is omitted while a healthy container in the same networks has the name. `tasks.web` lists the
 containers named `web` on all hosts, and never a service IP.
 
@@ -147,6 +148,7 @@ class RecordStore:
         self._entries_by_service: dict[str, dict[IPAddress, tuple[bytes, bytes]]] = {}
         """The entries of services. Each host derives them locally, so that they do not depend on another host."""
         self._origin_by_key: Mapping[bytes, PeerName] = {}
+        self.fallback_service_ips = frozenset[IPAddress]()
         self._service_ip_refcounts: Counter[IPAddress] = Counter()
         self.on_named = Hook[[IPAddress]]()
         """Called with each address whose names may have changed, but not when its host becomes unreachable."""
@@ -214,9 +216,16 @@ class RecordStore:
             self.own_names = names
             self.generation += 1
 
-    def set_service_ips(self, name: str, addresses: Sequence[IPAddress]) -> None:
-        """Set the IPs to which a service name resolves. An empty list removes the name."""
+    def set_service_ips(self, name: str, addresses: Sequence[IPAddress], *, is_fallback: bool = False) -> None:
+        """Set the IPs to which a service name resolves. An empty list removes the name.
+
+        With `is_fallback`, the containers of an isolated network keep that name for the clients in their network.
+        """
         old = self._entries_by_service.pop(name, {})
+        fallback_ips = self.fallback_service_ips.difference(old).union(addresses if is_fallback else ())
+        if fallback_ips != self.fallback_service_ips:
+            self.fallback_service_ips = fallback_ips
+            self.generation += 1
         new = {}
         with suppress(LocalError):  # too long for the domain
             new = {address: self.add(SERVICE, name, address) for address in addresses}
@@ -552,12 +561,15 @@ class RecordStore:
         return {entry.fqdn for entry in chosen_by_user or entries} or self.joined.reverse_lookup(reverse)
 
     def _prefer_service_ips(self, candidates: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
-        """Return only the service IPs in `candidates`, or all of `candidates` if it has no service IP."""
+        """Return only the service IPs in `candidates`, unless it has none, or the service is a fallback."""
         services = (
             [candidate for candidate in candidates if candidate[1] in self._service_ip_refcounts]
             if self._service_ip_refcounts
             else []
         )
+        if services and services[0][1] in self.fallback_service_ips:
+            containers = [candidate for candidate in candidates if candidate not in services]
+            return [candidate for candidate in containers if self.network_of(candidate[1]) != COMMON] or services
         return services or candidates
 
     def _reachable_addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:

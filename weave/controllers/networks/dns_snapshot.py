@@ -37,6 +37,7 @@ class DnsSnapshot(TypedDict):
     records: list[SnapshotRecord]
     own_names: NotRequired[dict[str, list[str]]]
     """The targets of the names outside the weave domain."""
+    fallback_service_ips: NotRequired[list[str]]
 
 
 def take_snapshot(store: RecordStore) -> DnsSnapshot:
@@ -53,7 +54,13 @@ def take_snapshot(store: RecordStore) -> DnsSnapshot:
         }
         for entry, is_local in store.list_resolvable_entries()
     ]
-    return {"domain": store.domain, "ttl": store.ttl, "records": records, "own_names": store.own_names.to_text()}
+    return {
+        "domain": store.domain,
+        "ttl": store.ttl,
+        "records": records,
+        "own_names": store.own_names.to_text(),
+        "fallback_service_ips": sorted(map(str, store.fallback_service_ips)),
+    }
 
 
 def restore_snapshot(snapshot: DnsSnapshot) -> RecordStore:
@@ -77,7 +84,8 @@ def restore_snapshot(snapshot: DnsSnapshot) -> RecordStore:
         else:
             store.entries_changed([(_LOCAL_PEER if record["is_local"] else _REMOTE_PEER, *encode_name_entry(entry))])
     for fqdn, entries in services.items():
-        store.set_service_ips(fqdn, [entry.address for entry in entries])
+        is_fallback = str(entries[0].address) in snapshot.get("fallback_service_ips", ())
+        store.set_service_ips(fqdn, [entry.address for entry in entries], is_fallback=is_fallback)
     own_names = snapshot.get("own_names", {})
     store.set_own_names({name: [*map(parse_target, targets)] for name, targets in own_names.items()})
     return store

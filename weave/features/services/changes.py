@@ -35,6 +35,7 @@ def _describe_service_options(service: Service) -> Settings:
         "backend selector": _describe_option("--of", "" if spec.targets else spec.selector, spec.name),
         "targets": _describe_option("--to", ",".join(spec.targets), ""),
         "via hosts": _describe_option("--via", ",".join(spec.via_hosts), ""),
+        "networks of the forwarders": _describe_forwarder_networks(service),
         "site": _describe_option("--site", spec.site, ""),
         "publishing hosts": _describe_option("--publish", ",".join(spec.publish_hosts), ""),
         "health check": _describe_option("--check", str(check), str(parse_health_check("", spec.ports))),
@@ -50,6 +51,13 @@ def _describe_service_options(service: Service) -> Settings:
         "preferred hosts": _describe_option("--prefer-host", ",".join(spec.owner_policy.preferred_hosts), ""),
         "excluded hosts": _describe_option("--exclude-host", ",".join(spec.owner_policy.excluded_hosts), ""),
     }
+
+
+def _describe_forwarder_networks(service: Service) -> tuple[str, str]:
+    if not service.spec.targets:
+        return "none", ""
+    subnets = service.fixed_via_subnets
+    return ",".join(subnets) or "all", " ".join(f"--address net:{subnet}" for subnet in subnets)
 
 
 def _describe_option(option: str, value: str, default: str) -> tuple[str, str]:

@@ -471,9 +471,10 @@ class ServiceController:
         self._registry.reserve_addresses(names)
         for name in names if self._name_registrar.is_enabled else ():
             service = self._state.definitions.get(name)
-            self._name_registrar.record_store.set_service_ips(
-                name, [] if service is None else [address.ip for address in service.addresses]
-            )
+            if service is None:
+                self._name_registrar.record_store.set_service_ips(name, [])
+            else:
+                self._register_service_name(service, service.addresses)
         self._services_with_stale_backends.update(names)
         self._selection.trigger()
         self._services_changed(names)
@@ -626,7 +627,12 @@ class ServiceController:
         for name, service in self._state.services_by_name(names if self._name_registrar.is_enabled else ()).items():
             if len(service.addresses) > 1:
                 addresses = resolvable_service_ips(service, self._state.backends(name), self._network_map)
-                self._name_registrar.record_store.set_service_ips(name, [address.ip for address in addresses])
+                self._register_service_name(service, addresses)
+
+    def _register_service_name(self, service: Service, addresses: Iterable[IPInterface]) -> None:
+        self._name_registrar.record_store.set_service_ips(
+            service.spec.name, [address.ip for address in addresses], is_fallback=bool(service.spec.targets)
+        )
 
     async def _repair_container_tables(self) -> None:
         await self._balancer.container_tables.reload_damaged_tables()

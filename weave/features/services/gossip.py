@@ -98,6 +98,12 @@ class Service:
     external_ips: tuple[IPAddress, ...] = ()
     placement: Placement = Placement.UNSPECIFIED
 
+    @property
+    def fixed_via_subnets(self) -> list[str]:
+        """Return the subnets to which `--address` limits a service with `--via`."""
+        is_fixed = self.spec.targets and self.placement is Placement.FIXED
+        return sorted(str(address.network) for address in self.addresses) if is_fixed else []
+
 
 @dataclass(frozen=True, slots=True)
 class Backend:

@@ -17,7 +17,7 @@ from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, DynamicIp
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import ServiceSpec, check_service_name, service_label_selector
 from weave.api.via import target_ip_version
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.addresses import AddressManager, matches_address_request
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
@@ -88,19 +88,23 @@ class ServiceRegistry:
                 )
             placement, subnets = self._plan_networks(spec, present, requests, from_label=from_label)
             external_ips = await self._external_ip_controller.allocate(spec)
+            if spec.targets and (requests or present is None):
+                requests = self._in_ip_family_of_targets(spec, requests or [DEFAULT_REQUEST])
             if present is None:
                 await self._create_service(
                     Service(spec, (), external_ips, placement),
-                    requests or self._requests_for_new_service(spec, subnets),
+                    requests or self._requests_for_new_service(subnets),
                     is_command=not from_label,
                 )
                 return None
-            further = (
-                _requests_for_new_subnets(present, spec, requests)
-                if from_label
-                else [*map(DynamicIpRequest, missing_subnets(present, subnets))]
-            )
-            service = Service(spec, await self._add_service_ips(present, further), external_ips, placement)
+            if from_label:
+                addresses = await self._add_service_ips(present, _requests_for_new_subnets(present, spec, requests))
+            elif spec.targets and requests:
+                addresses = await self._replace_service_ips(present, requests)
+            else:
+                further = [*map(DynamicIpRequest, missing_subnets(present, subnets))]
+                addresses = await self._add_service_ips(present, further)
+            service = Service(spec, addresses, external_ips, placement)
             _require_matching_service_ips(service, requests)
             if service != present or self._state.conflicting_definitions(spec.name):
                 await self._store_service(service, is_command=not from_label)
@@ -119,11 +123,15 @@ class ServiceRegistry:
             spec, present, self._member_finder.find_members(spec)
         )
 
-    def _requests_for_new_service(self, spec: ServiceSpec, subnets: frozenset[IPNetwork]) -> list[AddressRequest]:
-        if spec.targets:
-            version = target_ip_version(spec.targets[0])
-            common = [subnet for subnet in self._address_manager.default_subnets if subnet.version == version]
-            return [*map(DynamicIpRequest, common)] or [DEFAULT_REQUEST]
+    def _in_ip_family_of_targets(self, spec: ServiceSpec, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
+        """Replace a request for the default subnets by one for the default subnet of the targets' IP family."""
+        version = target_ip_version(spec.targets[0])
+        common = next((subnet for subnet in self._address_manager.default_subnets if subnet.version == version), None)
+        return [
+            *dict.fromkeys(DynamicIpRequest(common) if request == DEFAULT_REQUEST else request for request in requests)
+        ]
+
+    def _requests_for_new_service(self, subnets: frozenset[IPNetwork]) -> list[AddressRequest]:
         isolated = subnets.difference(self._address_manager.default_subnets)
         requests: list[AddressRequest] = [*map(DynamicIpRequest, sorted(isolated, key=str))]
         return requests if isolated and isolated == subnets else [DEFAULT_REQUEST, *requests]
@@ -136,6 +144,19 @@ class ServiceRegistry:
             for request in requests
         ]
         return (*service.addresses, *added)
+
+    async def _replace_service_ips(
+        self, service: Service, requests: Sequence[AddressRequest]
+    ) -> tuple[IPInterface, ...]:
+        """Return exactly the requested IPs. The networks of a service with `--via` decide who reaches the LAN."""
+        defaults = self._address_manager.default_subnets
+        kept = tuple(address for address in service.addresses if matches_address_request(address, requests, defaults))
+        further = [
+            request
+            for request in requests
+            if not any(matches_address_request(address, [request], defaults) for address in kept)
+        ]
+        return await self._add_service_ips(replace(service, addresses=kept), further)
 
     async def follow_backends(self, name: str, members: Sequence[Member]) -> None:
         """Give a service an IP in the networks of the local containers that it selects, where its placement says so."""
@@ -289,7 +310,7 @@ def _require_ip_version_of_targets(service: Service) -> None:
         if other := next((address.ip for address in service.addresses if address.version != version), None):
             raise Conflict(
                 f"--to needs IPv{version} service IPs, but the service {service.spec.name} would have {other}; choose "
-                "a target of that family, or remove the service and add it with an --address of the target's family"
+                "a target of that family, or an --address of the target's family"
             )
 
 

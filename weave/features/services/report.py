@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 
 from weave.addresses import IPAddress
-from weave.api.services import BackendReport, ServiceReport, ServiceSpec
+from weave.api.services import BackendReport, ServiceReport
 from weave.api.vip import VipReport
 from weave.features.services.gossip import Backend, Service
 from weave.features.services.networks import subnet_of_backend
@@ -66,14 +66,17 @@ def service_reports(
         for name, service in services.items()
     ]
     for report, service in zip(reports, services.values(), strict=True):
-        _add_optional_keys(report, service.spec)
+        _add_optional_keys(report, service)
     return reports
 
 
-def _add_optional_keys(report: ServiceReport, spec: ServiceSpec) -> None:
+def _add_optional_keys(report: ServiceReport, service: Service) -> None:
+    spec = service.spec
     if spec.targets:
         report["To"] = [*spec.targets]
         report["Via"] = [*spec.via_hosts]
+    if service.fixed_via_subnets:
+        report["ViaSubnets"] = service.fixed_via_subnets
     if spec.site:
         report["Site"] = spec.site
     if spec.publish_hosts:

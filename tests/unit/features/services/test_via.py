@@ -8,15 +8,18 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
+from tests.unit.dns.test_dns_service_names import found, record_store
 from tests.unit.features.services.host import Host
 from tests.unit.features.services.test_definitions import VIA
 from tests.unit.features.services.test_exhaustion import SHOP, WEB
-from weave.addresses import parse_ip_interface
+from weave.addresses import parse_address, parse_ip_interface, parse_network
+from weave.api.address_request import DynamicIpRequest
 from weave.api.errors import Conflict
 from weave.api.services import parse_service_label, service_add_command
 from weave.api.severity import BROKEN
 from weave.api.via import FORWARDER_LABEL
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
 from weave.errors import LocalError
 from weave.features.services import controller, local_backends
 from weave.features.services.findings import START_S
@@ -38,6 +41,27 @@ async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Ho
     [finding] = host.services.component.check_only_findings()
     assert_replayed("service-without-forwarder", BROKEN, [finding])
     assert "home1" in finding.text
+
+
+async def test_address_replaces_the_networks_and_its_omission_is_reported(host: Host) -> None:
+    await host.services.add(VIA)
+    limited = await host.services.add(VIA, [DynamicIpRequest(parse_network("10.40.0.0/22"))])
+    assert [address.startswith("10.40.0.") for address in limited["Addresses"]] == [True]
+    assert service_add_command(limited).endswith("--address net:10.40.0.0/22")
+    assert (await host.services.add(VIA))["Changes"] == [
+        "networks of the forwarders changed from 10.40.0.0/22 to all; to restore the old value, repeat the command "
+        "with --address net:10.40.0.0/22"
+    ]
+
+
+async def test_a_projects_own_container_keeps_its_name(host: Host) -> None:
+    [address] = (await host.services.add(VIA))["Addresses"]
+    assert host.name_registrar.record_store.fallback_service_ips == {parse_address(address)}
+    common, project, container = map(parse_address, ("10.32.0.9", "10.40.1.9", "10.40.1.1"))
+    names = record_store()
+    names.set_service_ips("web", [common, project], is_fallback=True)
+    for store in (names, restore_snapshot(take_snapshot(names))):
+        assert (found(store, ""), found(store, "back")) == ([str(common)], [str(container)])
 
 
 async def test_a_label_can_neither_replace_the_service_nor_join_it(host: Host) -> None:
