@@ -8,5 +8,7 @@ services:
     command: sleep 86400
     networks: [sealed]
 networks:
-  default: {driver: weave}
+  default:
+    driver: weave
+    ipam: {driver: host-local, config: [{subnet: 10.42.9.0/24}]}
   sealed: {driver: weave, internal: true}

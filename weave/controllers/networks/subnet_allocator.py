@@ -17,9 +17,11 @@ from weave.api.findings import Finding
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.registry import HOST_SEPARATOR, NetworkRegistry
 from weave.controllers.networks.spec import COMMON, HOST, SCOPE_OPTION, SUBNET_OPTION, NetworkOptions, NetworkSpec
-from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet, is_derived_from_name
+from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet
 from weave.errors import LocalError
 from weave.networks import most_specific_subnet
+
+MIN_PROJECT_ADDRESSES = 32
 
 
 class SubnetAllocator:
@@ -143,13 +145,14 @@ class SubnetAllocator:
     def find_project_networks(self) -> dict[IPNetwork, str]:
         """Return the isolated networks in which weave may allocate an address unasked, by subnet.
 
-        Internal networks are omitted. So are subnets that a user has chosen, whose static IPs may not be known yet.
+        Internal networks are omitted. So are small subnets, whose containers may need every address.
         """
         return {
             subnet: name
             for subnet, name in self._registry.network_map.names_by_subnet.items()
             if self._registry.allows_external_access(name)
-            and any(is_derived_from_name(subnet, name, range_) for range_ in self.ipam_ranges)
+            and self.is_in_ipam_range(subnet)
+            and subnet.num_addresses >= MIN_PROJECT_ADDRESSES
         }
 
     def choose_subnets(self, spec: NetworkSpec) -> tuple[IPNetwork, ...]:

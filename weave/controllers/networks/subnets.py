@@ -9,7 +9,6 @@ the blocks are tried. A block that only unreachable hosts own is skipped, becaus
 
 from collections.abc import Callable, Collection, Iterator
 from hashlib import blake2b
-from itertools import islice
 
 from weave.addresses import IPInterface, IPNetwork, int_to_address, parse_network
 
@@ -21,8 +20,6 @@ MIN_BITS = 4
 SMALLEST = {4: 29, 6: 120}
 """The prefix lengths of the smallest subnets. An IPv4 subnet has room for at least six containers."""
 MAX_TRIES = 4096
-LIKELY_TRIES = 64
-"""A chosen subnet is among this many candidates, unless the range is nearly full."""
 
 
 def dedicated_subnet_prefix_length(range_: IPNetwork) -> int | None:
@@ -58,11 +55,6 @@ def choose_subnet(
         if is_usable(block) and not any(first <= address <= last and subnet != block for address, subnet in busy):
             return block
     return None
-
-
-def is_derived_from_name(subnet: IPNetwork, name: str, range_: IPNetwork) -> bool:
-    """Return whether `choose_subnet`, rather than a user, has chosen the subnet of the network `name`."""
-    return subnet.version == range_.version and subnet in islice(_candidate_subnets(name, range_), LIKELY_TRIES)
 
 
 def find_used_address_in_subnet(subnet: IPNetwork, used: Collection[IPInterface]) -> IPInterface | None:

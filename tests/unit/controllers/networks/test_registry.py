@@ -8,7 +8,8 @@ from trio.testing import MockClock
 from store import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
-from tests.unit.controllers.host import ME, FakeMesh
+from tests.unit.controllers.host import ME, FakeMesh, fake_host
+from tests.unit.controllers.networks.host import build_networks
 from weave.api.severity import BROKEN, WARNING
 from weave.controllers.networks.compose import ComposeServiceDigests
 from weave.controllers.networks.registry import NetworkEntry, NetworkRegistry, encode_network
@@ -39,6 +40,25 @@ async def test_a_network_allows_external_access_only_if_it_is_known_not_to_be_in
         network = NetworkEntry("shop", (FRONT,), is_internal=is_internal)
         networks.apply_network_gossip([ChannelChange(peer, b"id", encode_network(network))])
     assert networks.allows_external_access("shop") is is_allowed
+
+
+@pytest.mark.parametrize(
+    ("subnet", "is_internal", "is_project"),
+    [
+        ("10.42.25.0/24", False, True),
+        ("10.42.25.0/24", True, False),
+        ("10.42.25.0/28", False, False),
+        ("172.28.0.0/16", False, False),
+    ],
+)
+async def test_weave_allocates_unasked_only_in_open_networks_with_spare_addresses(
+    autojump_clock: MockClock, subnet: str, is_internal: bool, is_project: bool
+) -> None:
+    async with fake_host() as home:
+        networks = build_networks(home, [ip_network("10.32.0.0/12")])
+        network = NetworkEntry("mail", (ip_network(subnet),), is_internal=is_internal)
+        networks.registry.apply_network_gossip([ChannelChange(OTHERS[0], b"id", encode_network(network))])
+        assert networks.subnet_allocator.find_project_networks() == ({ip_network(subnet): "mail"} if is_project else {})
 
 
 async def test_an_address_is_in_the_network_whose_subnet_has_it_on_any_host(autojump_clock: MockClock) -> None:

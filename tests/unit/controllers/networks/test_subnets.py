@@ -7,7 +7,7 @@ from trio.testing import MockClock
 
 from tests.unit.controllers import host
 from weave.api.address_request import DynamicIpRequest
-from weave.controllers.networks.subnets import choose_subnet, dedicated_subnet_prefix_length, is_derived_from_name
+from weave.controllers.networks.subnets import choose_subnet, dedicated_subnet_prefix_length
 
 RANGE = ip_network("10.32.0.0/12")
 
@@ -55,12 +55,3 @@ async def test_a_recreated_network_gets_the_subnet_of_its_service_ip(autojump_cl
         subnet = choose_subnet("shop", host.RANGE, [], home.address_manager.allocated_interfaces())
         await home.address_manager.allocate("weave:service/shop", DynamicIpRequest(subnet))
         assert choose_subnet("shop", host.RANGE, [], home.address_manager.allocated_interfaces()) == subnet
-
-
-def test_a_subnet_that_a_user_has_chosen_is_not_taken_for_a_derived_one() -> None:
-    range_ = ip_network("10.32.0.0/12")
-    first = choose_subnet("shop", range_, [], [])
-    second = choose_subnet("shop", range_, [first], [])
-    assert is_derived_from_name(first, "shop", range_)
-    assert is_derived_from_name(second, "shop", range_)
-    assert not is_derived_from_name(ip_network("10.40.1.0/24"), "shop", range_)
