@@ -173,7 +173,7 @@ test-sanitizers: setup  ## the tests of the C libraries, under ASan and UBSan
 	@scripts/native.sh build/sanitized/libfastpath.so weave/net/sleeve/io/*.c $(SANITIZE)
 	@scripts/native.sh build/sanitized/libreplycache.so weave/dns/*.c $(SANITIZE)
 	@LD_PRELOAD=$$(cc -print-file-name=libasan.so) ASAN_OPTIONS=detect_leaks=0 TEST_LIBRARIES=build/sanitized \
-		$(PY) -m pytest -q -p tests.other_libraries --capture=sys $(C_TESTS)
+		$(PY) -m pytest -q -p tests.other_libraries --capture=sys $(C_TESTS) tests/unit/net/sleeve/test_ecn.py
 
 test-bytecode: setup  ## rebuild the eBPF programs, and compare them with the shipped bytecode (needs root)
 	@scripts/programs.sh bytecode
