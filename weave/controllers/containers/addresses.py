@@ -17,7 +17,7 @@ from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.defaults import EXTERN_OWNER_ID
 from weave.errors import LocalError, WeaveError
-from weave.hooks import Hook, QueryHook
+from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.ipam import AddressNotHeld, AddressTaken, Allocators, Reservation
 from weave.net import AttachRequest, Datapath, Route
 
@@ -46,6 +46,8 @@ class AddressManager:
         self.bridge_ip: IPInterface | None = None
         """The bridge's own address, once it has one."""
         self.on_bridge_addresses_changed = Hook[[]]()
+        self.on_bridge_ip_chosen = AsyncHook[[IPInterface]]()
+        """Awaited when an address has become the bridge's primary IP."""
         self.find_address_conflict = QueryHook[[str, IPAddress], str]()
         """Returns what else uses an IP that an owner claims. IPAM forgets such an IP when its host leaves."""
         self._reason_by_reserved_owner_id = {
@@ -206,6 +208,7 @@ class AddressManager:
                 await self._datapath.add_bridge_address(address)
                 self.bridge_ip = address
                 self.on_bridge_addresses_changed()
+                await self.on_bridge_ip_chosen(address)
             return self.bridge_ip
 
     def dual_stack_default_routes(self, request: AttachRequest) -> list[Route]:

@@ -44,6 +44,8 @@ log = logging.getLogger("weave.exposure")
 TABLE = "router.exposed"
 OUTBOUND_TABLE = "router.outbound_gateways"
 VIP_TABLE = "router.vip_gateways"
+DEDICATED = b"dedicated"
+"""The value in `VIP_TABLE` for an IP that was allocated for the gateway, and has not become the primary IP since."""
 REPLACE_TIMEOUT_S = 10.0
 """How long to wait for another host to grant the IP that replaces a conflicting IP of the bridge."""
 
@@ -88,9 +90,12 @@ class HostExposure:
         self._snat_gateways: set[IPInterface] = set()
         """The outbound gateways. If such an IP is also exposed, the settings of `weave expose` apply."""
         self._vip_gateways: set[IPInterface] = set()
+        self._dedicated_vip_gateways: set[IPInterface] = set()
+        """A restart must not make one of these the primary IP, which would stay after the gateway's removal."""
         self.on_bridge_addresses_published = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
         address_manager.on_bridge_addresses_changed.subscribe(self.publish_bridge_addresses)
+        address_manager.on_bridge_ip_chosen.subscribe(self._share_vip_gateway)
 
     @property
     def is_exposed(self) -> bool:
@@ -143,9 +148,10 @@ class HostExposure:
             )
         self._snat_gateways = {parse_ip_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
         allocated = self._address_manager.lookup(EXPOSE_OWNER_ID, None)
-        stored = {parse_ip_interface(key.decode()) for key in await self._store.read(VIP_TABLE)}
-        self._vip_gateways = stored.intersection(allocated)
-        if released := stored - self._vip_gateways:  # by `weave hide` of an earlier release
+        stored = {parse_ip_interface(key.decode()): value for key, value in (await self._store.read(VIP_TABLE)).items()}
+        self._vip_gateways = stored.keys() & allocated
+        self._dedicated_vip_gateways = {address for address in self._vip_gateways if stored[address] == DEDICATED}
+        if released := stored.keys() - self._vip_gateways:  # by `weave hide` of an earlier release
             await self._store.commit([Delete(VIP_TABLE, str(address).encode()) for address in released])
         desired = {*self._exposed_addresses, *self._snat_gateways, *allocated}
         masqueraded = {address for address, exposed in self._exposed_addresses.items() if exposed.masquerade}
@@ -192,6 +198,7 @@ class HostExposure:
         await self._store.commit([Delete(table, str(address).encode()) for table in (OUTBOUND_TABLE, VIP_TABLE)])
         self._snat_gateways.discard(address)
         self._vip_gateways.discard(address)
+        self._dedicated_vip_gateways.discard(address)
         await self._name_registrar.remove(EXPOSE_OWNER_ID, None, address.ip)
         await self._remove_from_bridge(address)
         if is_primary:
@@ -217,8 +224,14 @@ class HostExposure:
 
     def _choose_primary_address(self) -> IPInterface | None:
         """Choose the bridge's primary IP among the host's overlay IPs, preferring one not added by `weave expose`."""
-        held = self._address_manager.lookup(EXPOSE_OWNER_ID, self._address_manager.default_subnet)
-        return min(held, key=lambda address: (address in self._exposed_addresses, int(address)), default=None)
+        candidates = set(self._address_manager.lookup(EXPOSE_OWNER_ID, self._address_manager.default_subnet))
+        candidates -= self._dedicated_vip_gateways.difference(self._exposed_addresses, self._snat_gateways)
+        return min(candidates, key=lambda address: (address in self._exposed_addresses, int(address)), default=None)
+
+    async def _share_vip_gateway(self, primary: IPInterface) -> None:
+        if primary in self._dedicated_vip_gateways:
+            self._dedicated_vip_gateways.discard(primary)
+            await self._store.commit([Put(VIP_TABLE, str(primary).encode(), b"")])
 
     async def expose(
         self, requests: Sequence[AddressRequest], fqdn: str | None, *, masquerade: bool
@@ -344,7 +357,14 @@ class HostExposure:
                     await self._datapath.expose(address, masquerade=True)
                 else:
                     await self._datapath.add_bridge_address(address)
-            await self._store.commit([Put(purpose.value, str(address).encode(), b"")])
+            is_dedicated = purpose is GatewayPurpose.VIP and address not in {
+                *allocated,
+                self._address_manager.bridge_ip,
+            }
+            if is_dedicated:
+                self._dedicated_vip_gateways.add(address)
+                undo.callback(self._dedicated_vip_gateways.discard, address)
+            await self._store.commit([Put(purpose.value, str(address).encode(), DEDICATED if is_dedicated else b"")])
             gateways.add(address)
             self.publish_bridge_addresses()
             return address
@@ -379,6 +399,7 @@ class HostExposure:
                     await self._release_bridge_address(address)
                 await self._store.commit([Delete(VIP_TABLE, str(address).encode())])
                 self._vip_gateways.discard(address)
+                self._dedicated_vip_gateways.discard(address)
             self.publish_bridge_addresses()
 
     async def _unexpose_address(self, address: IPInterface, *, keeps_on_bridge: bool) -> None:

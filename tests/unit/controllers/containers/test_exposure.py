@@ -1,13 +1,15 @@
 """The host is exposed wholly or not at all, and hiding one address leaves what others need."""
 
 from itertools import count
+from pathlib import Path
 
 import pytest
 import trio
 import trio.testing
 from trio.testing import MockClock
 
-from tests.unit.controllers.host import FakeHost, cut_short, fake_host
+from store.memory import MemoryStore
+from tests.unit.controllers.host import FakeHost, FakeKernel, attachment_copies, cut_short, fake_host, fake_router
 from weave.addresses import IPInterface, parse_ip_interface
 from weave.api.address_request import DEFAULT_REQUEST, parse_address_requests
 from weave.api.errors import Conflict
@@ -155,3 +157,18 @@ async def test_an_ip_stays_while_it_is_exposed_or_a_vip_gateway(hides_first: boo
         assert subnet in made.exposure.bridge_subnets
         await steps[hides_first]()
         assert subnet not in made.exposure.bridge_subnets
+
+
+@pytest.mark.parametrize("has_become_primary", [False, True])
+async def test_a_restart_does_not_change_whether_the_ip_of_a_removed_gateway_stays(
+    has_become_primary: bool, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    state = MemoryStore(), FakeKernel(), attachment_copies(tmp_path / "weave.sock")
+    async with fake_router(*state, has_bridge=False) as made:
+        await made.exposure.ensure_gateway(GatewayPurpose.VIP, OWN.network)
+        if has_become_primary:
+            await made.address_manager.ensure_bridge_ip()
+    async with fake_router(*state, has_bridge=False) as made:
+        await made.exposure.restore_addresses()
+        await made.exposure.remove_vip_gateway(OWN.network)
+        assert bool(made.exposure.bridge_subnets) is has_become_primary
