@@ -90,13 +90,16 @@ def parse_selector(text: str) -> EgressSelector:
     return EgressSelector(str(subnet), {}, subnet)
 
 
-def parse_egress_rule(address: str, members: Sequence[str], owners: VipOwnerPolicy = ANY_OWNER) -> EgressRule:
-    """Parse an egress rule; raise `LocalError` if it is invalid."""
+def parse_selectors(members: Sequence[str]) -> tuple[EgressSelector, ...]:
+    """Parse the values of `--from`; raise `LocalError` if they are invalid."""
     if not 1 <= len(members) <= MAX_SELECTORS:
         raise LocalError(f"the egress rule has {len(members)} selectors; specify 1 to {MAX_SELECTORS} with --from")
-    return EgressRule(
-        check_egress_ip(parse_address(address)), tuple(map(parse_selector, dict.fromkeys(members))), owners
-    )
+    return tuple(map(parse_selector, dict.fromkeys(members)))
+
+
+def parse_egress_rule(address: str, members: Sequence[str], owners: VipOwnerPolicy = ANY_OWNER) -> EgressRule:
+    """Parse an egress rule; raise `LocalError` if it is invalid."""
+    return EgressRule(check_egress_ip(parse_address(address)), parse_selectors(members), owners)
 
 
 def parse_via_host(text: str) -> str:

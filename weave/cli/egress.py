@@ -16,15 +16,15 @@ def egress() -> None:
     """Give outbound traffic a fixed source IP."""
 
 
-def _rule_paths(addresses: Sequence[str], via_host: str | None) -> dict[str, tuple[str, ...]]:
-    """Return the API path of each rule that a command names, by the name of the rule."""
+def _via_path(addresses: Sequence[str], via_host: str | None) -> tuple[str, ...] | None:
+    """Return the API path for `--via`; None if the command names egress IPs instead."""
     if bool(addresses) == (via_host is not None):
         raise click.UsageError("specify either an egress IP, or a host with --via")
     if via_host is None:
-        return {address: ("egress", address) for address in addresses}
+        return None
     from weave.api.egress import parse_via_host
 
-    return {f"via:{via_host}": ("egress", "via", parse_via_host(via_host))}
+    return "egress", "via", parse_via_host(via_host)
 
 
 @egress.command(epilog="Example: weave egress add 192.168.1.60 --from label:app=bank")
@@ -65,6 +65,7 @@ def add(
     dual-stack containers, specify one IPv4 and one IPv6 address.
 
     With --via, the named host masquerades the containers. While that host is down, their outbound traffic is dropped.
+    Each --from then adds a rule, and the host's other rules stay.
     """
     if via_host is not None and (prefer_hosts or exclude_hosts):
         raise click.UsageError(
@@ -72,10 +73,14 @@ def add(
         )
     lists = {"from": members, "prefer_hosts": prefer_hosts, "exclude_hosts": exclude_hosts}
     body = {key: list(words) for key, words in lists.items() if words}  # older routers know only the first field
-    for name, path in _rule_paths(addresses, via_host).items():
-        report = cast("EgressReport", router_client().request_json("PUT", *path, body=body))
+    if (path := _via_path(addresses, via_host)) is not None:
+        reports = cast("list[EgressReport]", router_client().request_json("POST", *path, body=body))
+        for problem in dict.fromkeys(problem for report in reports for problem in report["Problems"]):
+            click.echo(f"warning: {problem}", err=True)
+    for address in addresses:
+        report = cast("EgressReport", router_client().request_json("PUT", "egress", address, body=body))
         for problem in report["Problems"]:
-            click.echo(f"warning: {name}: {problem}", err=True)
+            click.echo(f"warning: {address}: {problem}", err=True)
 
 
 @egress.command(name="ls", epilog="Example: weave egress ls")
@@ -90,8 +95,15 @@ def list_egress_ips(as_json: bool) -> None:
 
 @egress.command(epilog="Example: weave egress rm 192.168.1.60")
 @click.argument("addresses", nargs=-1, metavar="[ADDRESS]...")
-@click.option("--via", "via_host", metavar="NICKNAME", help="Remove the rule that uses this host's own address.")
-def rm(addresses: Sequence[str], via_host: str | None) -> None:
+@click.option("--via", "via_host", metavar="NICKNAME", help="Remove the rules that use this host's own address.")
+@click.option(
+    "--from", "members", multiple=True, metavar="WORD", help="With --via, remove only this selector. Repeatable."
+)
+def rm(addresses: Sequence[str], via_host: str | None, members: Sequence[str]) -> None:
     """Remove egress rules. The containers use their host's IP again."""
-    for path in _rule_paths(addresses, via_host).values():
-        router_client().request_or_raise("DELETE", *path)
+    if (path := _via_path(addresses, via_host)) is not None:
+        router_client().request_or_raise("DELETE", *path, body={"from": list(members)} if members else None)
+    elif members:
+        raise click.UsageError("--from needs --via; to change the selectors of an egress IP, run `weave egress add`")
+    for address in addresses:
+        router_client().request_or_raise("DELETE", "egress", address)

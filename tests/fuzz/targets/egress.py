@@ -5,7 +5,7 @@ from contextlib import suppress
 from weave.addresses import parse_address
 from weave.api.egress import parse_egress_rule
 from weave.controllers.lww import VersionedValue
-from weave.features.egress.gossip import decode_rule, encode_rule, parse_via_rule
+from weave.features.egress.gossip import decode_rule, encode_rule, parse_via_rules
 from weave.features.vip.gossip import decode_vip
 from weave.wire import WireError, pack
 
@@ -22,7 +22,7 @@ def target(data: bytes) -> None:
 
 SEEDS: list[bytes] = [
     encode_rule(VersionedValue(2, parse_egress_rule(str(EGRESS_IP), ["label:app=bank,tier=web", "10.32.2.0/24"]))),
-    encode_rule(VersionedValue(2, parse_via_rule("vps", ["label:app=mail"]))),
+    encode_rule(VersionedValue(2, parse_via_rules("vps", ["label:app=mail"])[0])),
     encode_rule(VersionedValue(3, None)),
     EGRESS_IP.packed,
     pack({"v": 1, "f": ["10.40.1.0/33"]}),

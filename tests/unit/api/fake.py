@@ -198,7 +198,7 @@ class FakeEgress:
             self.made[rule.egress_ip]["Via"] = rule.via_host
         return self.made[rule.egress_ip]
 
-    async def remove(self, address: IPAddress, _via_host: str = "") -> None:
+    async def remove(self, address: IPAddress) -> None:
         if self.made.pop(address, None) is None:
             raise NotFound(f"no rule says that containers leave by {address}")
 

@@ -115,3 +115,14 @@ def test_an_egress_rule_names_either_an_address_or_a_host(router: FakeControl, r
         assert "either an egress IP, or a host" in run("egress", "add", *argv, "--from=label:app=mail").stderr
     assert run("egress", "rm", "--via=vps").exit_code == 0
     assert "via:vps" not in run("egress", "ls").stdout
+
+
+def test_the_rules_of_one_host_are_added_and_removed_separately(router: FakeControl, run: Run) -> None:
+    for app in ("mail", "game"):
+        run("egress", "add", "--via=vps", f"--from=label:app={app}")
+    assert run("egress", "ls").stdout.count("via:vps") == 2
+    assert "--from label:app=web" in run("egress", "rm", "--via=vps", "--from=label:app=web").stderr
+    assert run("egress", "rm", "--via=vps", "--from=label:app=game").exit_code == 0
+    listing = run("egress", "ls").stdout
+    assert "app=mail" in listing
+    assert "app=game" not in listing

@@ -333,14 +333,13 @@ class EgressController:
                 "and egress IPs are not advertised by BGP; choose an unused address of the hosts' LAN"
             )
 
-    async def remove(self, address: IPAddress, via_host: str = "") -> None:
-        """Remove an egress rule from all hosts. For a rule with `via_host`, `address` is the rule's key."""
-        name = f"--via {via_host}" if via_host else str(address)
-        if self._rules.get(address) is None:
-            raise NotFound(f"there is no egress rule for {name}; to list the rules, run `weave egress ls`")
+    async def remove(self, address: IPAddress) -> None:
+        """Remove an egress rule from all hosts. For a rule with `--via`, `address` is the rule's key."""
+        if (rule := self._rules.get(address)) is None:
+            raise NotFound(f"there is no egress rule for {address}; to list the rules, run `weave egress ls`")
         await self._replicated_rules.put(address, None)
-        log.info("egress rule removed", extra=fields(address=name))
-        await self._apply_tables_or_raise(f"the removal of the egress rule for {name}")
+        log.info("egress rule removed", extra=fields(address=rule.display_name))
+        await self._apply_tables_or_raise(f"the removal of the egress rule for {rule.display_name}")
 
     def reports(self) -> list[EgressReport]:
         """Return all egress IPs with their containers."""

@@ -10,7 +10,15 @@ from dataclasses import replace
 from hashlib import blake2s
 
 from weave.addresses import IPAddress, ip_network
-from weave.api.egress import MAX_SELECTOR_CHARACTERS, MAX_SELECTORS, EgressRule, parse_egress_rule, parse_via_host
+from weave.api.egress import (
+    MAX_SELECTOR_CHARACTERS,
+    MAX_SELECTORS,
+    EgressRule,
+    EgressSelector,
+    parse_egress_rule,
+    parse_selectors,
+    parse_via_host,
+)
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
 from weave.features.vip.gossip import decode_owner_policy, decode_vip, encode_owner_policy
@@ -21,15 +29,20 @@ VIA_KEYS = ip_network("100::/64")
 egress IP that no host can own, and so drops the outbound traffic of the selected containers."""
 
 
-def via_rule_key(via_host: str) -> IPAddress:
-    """Return the key of the egress rule for a lower-case nickname."""
-    return VIA_KEYS[int.from_bytes(blake2s(via_host.encode(), digest_size=8).digest())]
+def parse_via_rules(host: str, members: Sequence[str]) -> list[EgressRule]:
+    """Parse the rules that use a host's own address; raise `LocalError` if one is invalid.
 
-
-def parse_via_rule(host: str, members: Sequence[str]) -> EgressRule:
-    """Parse an egress rule that uses a host's own address; raise `LocalError` if it is invalid."""
+    Unrelated applications share that address. So each selector is a rule of its own, which no other command replaces.
+    """
     via_host = parse_via_host(host)
-    return replace(parse_egress_rule(str(via_rule_key(via_host)), members), via_host=via_host)
+    return [
+        EgressRule(_via_rule_key(via_host, selector), (selector,), via_host=via_host)
+        for selector in parse_selectors(members)
+    ]
+
+
+def _via_rule_key(via_host: str, selector: EgressSelector) -> IPAddress:
+    return VIA_KEYS[int.from_bytes(blake2s(f"{via_host} {selector.text}".encode(), digest_size=8).digest())]
 
 
 def encode_rule(entry: VersionedValue[EgressRule]) -> bytes:

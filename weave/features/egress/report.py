@@ -97,7 +97,7 @@ def duplicate_selector_warnings(rule: EgressRule, rules: Iterable[EgressRule]) -
     """Yield a warning for each selector of `rule` that is also in another rule for the same IP version."""
     for other in rules:
         shares_version = rule.via_host or other.via_host or other.egress_ip.version == rule.egress_ip.version
-        if other.egress_ip != rule.egress_ip and shares_version:
+        if other.display_name != rule.display_name and shares_version:
             winner = min(rule, other, key=rule_precedence)
             source = (
                 f"the address of {winner.via_host}" if winner.via_host else f"the lower egress IP, {winner.egress_ip}"

@@ -3,11 +3,12 @@
 from functools import partial
 
 from weave.addresses import parse_address
-from weave.api.egress import parse_egress_rule, parse_via_host, render_egress_rules
+from weave.api.egress import parse_egress_rule, parse_selector, parse_via_host, render_egress_rules
+from weave.api.errors import NotFound
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.features.egress.controller import EgressController
-from weave.features.egress.gossip import parse_via_rule, via_rule_key
+from weave.features.egress.gossip import parse_via_rules
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 
 _FROM_FIELD = ArgumentSpec(
@@ -36,14 +37,23 @@ async def _remove_rule(controller: EgressController, call: ApiCall) -> ApiReply:
     return DONE
 
 
-async def _add_via_rule(controller: EgressController, call: ApiCall) -> ApiReply:
-    rule = await controller.add(parse_via_rule(call.path_parameters["host"], call.list_argument("from")))
-    return ApiReply(render_egress_rules([rule]), rule)
+async def _add_via_rules(controller: EgressController, call: ApiCall) -> ApiReply:
+    rules = parse_via_rules(call.path_parameters["host"], call.list_argument("from"))
+    reports = [await controller.add(rule) for rule in rules]
+    return ApiReply(render_egress_rules(reports), reports)
 
 
-async def _remove_via_rule(controller: EgressController, call: ApiCall) -> ApiReply:
+async def _remove_via_rules(controller: EgressController, call: ApiCall) -> ApiReply:
     via_host = parse_via_host(call.path_parameters["host"])
-    await controller.remove(via_rule_key(via_host), via_host)
+    keys = {row["From"][0]: row["Address"] for row in controller.reports() if row.get("Via") == via_host}
+    selectors = [parse_selector(text).text for text in dict.fromkeys(call.list_argument("from"))] or [*keys]
+    missing = [f" --from {selector}" for selector in selectors if selector not in keys]
+    if missing or not selectors:
+        raise NotFound(
+            f"there is no egress rule for --via {via_host}{''.join(missing)}; to list the rules, run `weave egress ls`"
+        )
+    for selector in selectors:
+        await controller.remove(parse_address(keys[selector]))
     return DONE
 
 
@@ -76,20 +86,25 @@ def api_operations(controller: EgressController) -> tuple[Operation, ...]:
             openapi_tag="egress",
         ),
         Operation(
-            "PUT",
+            "POST",
             "/egress/via/{host}",
-            "Add or change the egress rule of a host",
-            partial(_add_via_rule, controller),
-            "the rule and its containers",
+            "Add egress rules that use the address of a host",
+            partial(_add_via_rules, controller),
+            "one rule for each selector, with its containers",
             openapi_tag="egress",
             argument_specs=(_FROM_FIELD,),
         ),
         Operation(
             "DELETE",
             "/egress/via/{host}",
-            "Remove the egress rule of a host",
-            partial(_remove_via_rule, controller),
+            "Remove egress rules that use the address of a host",
+            partial(_remove_via_rules, controller),
             "nothing",
             openapi_tag="egress",
+            argument_specs=(
+                ArgumentSpec(
+                    "from", ArgumentType.TEXTS, "The selectors to remove. The default is all.", ("label:app=bank",)
+                ),
+            ),
         ),
     )

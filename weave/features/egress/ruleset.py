@@ -56,17 +56,7 @@ from weave.nft.hooks import (
     VIA_EGRESS_IP,
     quote_ifname,
 )
-from weave.nft.table import (
-    IP,
-    MASQUERADE,
-    Chain,
-    NftSet,
-    SetUpdateMethod,
-    Table,
-    address_sets,
-    base_chain,
-    element_command,
-)
+from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, base_chain, element_command
 
 NOT_ROUTABLE = tuple(
     map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"))
@@ -188,6 +178,7 @@ def reroute_table(interface: str, mtu: int, gateway: IPAddress, exempt_networks:
     """Return the table that moves a container's outbound connections from its default `gateway` to weave's `interface`.
 
     Only the container's own connections move. A TCP packet without SYN may be a reply that conntrack has picked up.
+    The source port is kept, because a game server or a SIP server registers the port from which it sends.
     The socket has chosen its MSS for the default route, whose MTU is larger.
     """
     networks = [network for network in (*NOT_ROUTABLE, *exempt_networks, ip_network(gateway)) if network.version == 4]
@@ -206,9 +197,7 @@ def reroute_table(interface: str, mtu: int, gateway: IPAddress, exempt_networks:
         [
             base_chain(EGRESS_REROUTE, "mark_outbound", outbound),
             base_chain(EGRESS_REROUTE, "clamp_mss", [f"ct mark & {VIA_EGRESS_IP:#x} != 0 {clamp_mss}"]),
-            base_chain(
-                EGRESS_REROUTE, "snat_outbound", [f"{is_marked} oifname {quote_ifname(interface)} {MASQUERADE}"]
-            ),
+            base_chain(EGRESS_REROUTE, "snat_outbound", [f"{is_marked} oifname {quote_ifname(interface)} masquerade"]),
         ],
     )
 

@@ -14,7 +14,7 @@ from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.lww import LwwMap, VersionedValue
 from weave.controllers.report_rows import EndpointRowCache
 from weave.features.egress.controller import EGRESS_CONTAINER
-from weave.features.egress.gossip import VIA_KEYS, decode_rule, encode_rule, parse_via_rule
+from weave.features.egress.gossip import VIA_KEYS, decode_rule, encode_rule, parse_via_rules
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.state import (
     block_protected_egress_ips,
@@ -216,7 +216,7 @@ def test_only_snat_clients_outside_the_subnets_of_the_bridge_need_a_host_route()
     assert find_unrouted_clients(clients, snat_ips, {connected.network}, {protected.ip}) == [unrouted]
 
 
-VIA_VPS, VIA_WEST = (parse_via_rule(host, ["label:app=bank"]) for host in ("VPS", "west"))
+VIA_VPS, VIA_WEST = (parse_via_rules(host, ["label:app=bank"])[0] for host in ("VPS", "west"))
 
 
 @pytest.mark.parametrize("rules", [*permutations([BANK, VIA_VPS, VIA_WEST])])
