@@ -1,6 +1,6 @@
 """Debian's ufw and firewalld on a host of the lab, started before and after its router, reloaded and flushed.
 
-    h1   router, the firewall; a, a2          h2   router; b, and the host itself as an external client
+    h1   router, the firewall; a, a2          h2   router; b, mail, and the host itself as an external client
 
 Each firewall runs in the network namespace of h1 with its own copy of the configuration, and so does firewalld's bus.
 `podman` is one that does nothing: the machine's own has nothing to do with this lab.
@@ -8,18 +8,22 @@ Each firewall runs in the network namespace of h1 with its own copy of the confi
 
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.lab.services.test_egress import OUTSIDE as MACHINE
+from tests.lab.services.test_egress import Probe, probing
 from tests.lab.traffic import OUTSIDE, talking
 from tests.lab.world import LAB, TRUSTED, World, fresh
 from tests.programs import package_file
+from tests.scripts import read_script
 from weave.defaults import RESET_ERROR_NAME
-from weave.lab import kernel
+from weave.lab import kernel, probes
 from weave.lab.lab import ETC_NETNS
-from weave.lab.names import namespace
+from weave.lab.names import SWITCH, namespace, underlay_address
 from weave.lab.state import load
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("ufw", "firewalld", "firewall-cmd", "dbus-daemon")]
@@ -27,6 +31,7 @@ BUS = """<busconfig><type>system</type><listen>unix:path={path}</listen><auth>EX
 <allow user="*"/><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/>
 <allow eavesdrop="true"/></policy></busconfig>"""
 STARTED_S = 60.0
+H1 = str(underlay_address(1))
 ETC_FIREWALLD = Path("/etc/firewalld")
 
 
@@ -156,9 +161,28 @@ def resolves(net: World) -> bool:
     return bool(net.lab.execute("a", "dig", "+short", "+tries=1", "+time=1", "b.weave.local.").stdout.strip())
 
 
-def works(net: World) -> bool:
-    """Return whether traffic that a firewall blocks by default passes: containers, DNS and egress."""
-    return net.reaches("a", "a2") and net.reaches("b", "a") and resolves(net) and net.reaches("a", OUTSIDE)
+@pytest.fixture
+def outside(net: World) -> Iterator[Probe]:
+    """Let h1 publish a port of `b`, which has no default route, and masquerade `mail`."""
+    net.container("h2", "mail", "--default-route", "--label=app=mail")
+    server = (sys.executable, "-ISc", read_script("tcp/client_address_server"))
+    with probing(net) as machine, probes.run_in_background(net.lab, "b", *server):
+        net.weave("h1", "service", "add", "published", "25:7000", "--of=b", "--publish=h1")
+        net.weave("h1", "egress", "add", "--via=h1", "--from=label:app=mail")
+        yield machine
+
+
+def is_published(net: World) -> bool:
+    """Return whether a machine without weave reaches `b` at the address of h1, and `b` sees that machine's IP."""
+    client = (sys.executable, "-ISc", read_script("tcp/read_once"), H1, "25")
+    command = kernel.inside(namespace(net.lab.name, SWITCH), *client)
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip() == str(MACHINE)
+
+
+def works(net: World, outside: Probe) -> bool:
+    """Return whether traffic that a firewall blocks by default passes: containers, DNS, egress, a published port."""
+    uses_h1 = is_published(net) and outside.sees("mail") == H1
+    return net.reaches("a", "a2") and net.reaches("b", "a") and resolves(net) and net.reaches("a", OUTSIDE) and uses_h1
 
 
 def reset(net: World) -> None:
@@ -175,23 +199,25 @@ def reset(net: World) -> None:
 
 
 @pytest.mark.timeout(360)  # firewalld starts twice and reloads several times, each for seconds of CPU time
-def test_containers_have_connectivity_with_every_host_firewall(net: World, firewall: Firewall) -> None:
+def test_containers_have_connectivity_with_every_host_firewall(net: World, outside: Probe, firewall: Firewall) -> None:
     net.inside("a", "ip", "route", "add", "default", "via", net.weave("h1", "expose").strip())
     with talking(net, "a2", "b"):
         with talking(net, OUTSIDE):
             firewall.start()
-            net.until(lambda: works(net), bool, "the firewall started after the router blocks containers", STARTED_S)
+            net.until(
+                lambda: works(net, outside), bool, "the firewall started after the router blocks containers", STARTED_S
+            )
             firewall.reload()
-            net.until(lambda: works(net), bool, "the firewall was reloaded and blocks containers", STARTED_S)
+            net.until(lambda: works(net, outside), bool, "the firewall was reloaded and blocks containers", STARTED_S)
         net.inside("h1", "nft", "flush", "ruleset")  # address translation too, which connections to the outside need
         firewall.restore()
-        net.until(lambda: works(net), bool, "the firewall was flushed and blocks containers", STARTED_S)
+        net.until(lambda: works(net, outside), bool, "the firewall was flushed and blocks containers", STARTED_S)
     net.lab.kill("h1")
     net.lab.kill("h2")
     net.lab.start("h2")
     net.lab.start("h1")
     net.connected("h1", "h2")
-    net.until(lambda: works(net), bool, "the firewall started before the router blocks containers", STARTED_S)
+    net.until(lambda: works(net, outside), bool, "the firewall started before the router blocks containers", STARTED_S)
     assert "weave" in firewall.rules().lower()
     reset(net)
     assert "weave" not in firewall.rules().lower()
