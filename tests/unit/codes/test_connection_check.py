@@ -413,3 +413,11 @@ def test_the_trace_of_a_published_port_shows_how_the_runtime_forwards_it() -> No
     docker = runtime(container("c1", published_ports=ports, has_userland_proxy=True))
     assert_traced("published-port-forwarded", OK, run_trace(f"{CLIENT} {H1.underlay_ip} 8080", docker))
     assert_traced("published-port-proxied", OK, run_trace("host 127.0.0.1 8080", docker))
+
+
+def test_a_service_without_an_ip_in_the_clients_network_is_no_fault_of_the_resolver() -> None:
+    nxdomain = foreign_dns(FOREIGN_DNS, lookup_error="NXDOMAIN")
+    report = run_check(TO_SERVICE, LOST, service(), h1(edit_report=move_c1_to_smaller_subnet), *nxdomain)
+    reported = {finding["Code"] for finding in report["Findings"]}
+    assert "service-in-other-subnet" in reported
+    assert "dns-foreign-server" not in reported

@@ -292,3 +292,9 @@ def test_a_fault_is_reported_and_replayed(code: str, verdict: Severity, changes:
 def test_the_default_readings_cause_no_finding(changes: Sequence[Change]) -> None:
     report = run_check("", *changes)
     assert (report["Findings"], report["Hosts"]) == ([], ["h1", "h2"])
+
+
+def test_a_forwarder_is_not_blamed_for_the_drops_of_other_containers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weave.features.diagnosis.trace.endpoints.FORWARDER_PREFIX", "c1")
+    report = run_check("", c1(read_forwarded_packet_count=12), h1(source_guard_drop_count=12))
+    assert report["Findings"] == []

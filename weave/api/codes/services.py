@@ -145,6 +145,7 @@ SERVICE_IN_OTHER_SUBNET = FindingType(
     "the service {service} has no {missing} in the client's subnet ({subnets}), and subnets are isolated",
     remedy="attach the client to the subnet of the backends, or add backends and a service IP (`--address "
     "net:SUBNET`) in the client's subnet",
+    explains=("networks-isolated",),
 )
 SERVICE_EMPTY = FindingType(
     "service-empty",
@@ -181,7 +182,7 @@ VIA_NETWORK_LIMIT = FindingType(
     "via-network-limit",
     "service",
     "the service {service} has reached the limit of {limit} service IPs, so it is missing in the networks {networks}",
-    remedy="remove the service, and add it with `--address net:SUBNET` for each network that needs it",
+    remedy="repeat `weave service add` with `--address net:SUBNET` for each network that needs it",
 )
 SERVICE_DRAINING = FindingType(
     "service-draining",

@@ -145,7 +145,7 @@ class TrafficChecker:
         captured = await trio.to_thread.run_sync(frames.capture_spoofed_sources, {port: assigned[port]})
         if spoofed := [source for source in captured if source.address is not None]:
             return [*spoofing_findings("", spoofed, self._reader.container_names_by_veth(), containers_by_ip(status))]
-        if await self._reader.run_in_endpoint_netns(src, traffic.may_masquerade):
+        if src.is_forwarder or await self._reader.run_in_endpoint_netns(src, traffic.may_masquerade):
             return []
         return [codes.FORWARDS_WITHOUT_SNAT.finding(container=src.display_name)]
 

@@ -58,7 +58,7 @@ def read_forwarded_packet_count() -> int:
 
 
 def may_masquerade() -> bool:
-    """Return whether the firewall has a rule in a source NAT chain, or a NAT table of iptables-legacy."""
+    """Return whether a table other than weave's has a source NAT rule, or iptables-legacy has a NAT table."""
     if any("nat" in read_text(THREAD_NET / name).split() for name in ("ip_tables_names", "ip6_tables_names")):
         return True
     return any(chain.is_nat and chain.hook == "postrouting" and chain.rules for chain in read_ruleset().chains.values())

@@ -117,7 +117,9 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
     source_host = path.trace.directions[0].host
     is_isolated = any(
-        cause.subject in ("router", "isolation") or (cause.subject == "container" and cause.host == source_host)
+        cause.subject in ("router", "isolation")
+        or cause.has_code(codes.SERVICE_IN_OTHER_SUBNET)
+        or (cause.subject == "container" and cause.host == source_host)
         for cause in causes
         if is_broken(cause)
     )
