@@ -31,7 +31,7 @@ from bench.docker_clusters import (
     in_parallel,
 )
 from bench.harness import CannotMeasure, need_root, run
-from bench.polling_client import POLL_INTERVAL_S, PollingClient
+from bench.polling_client import DEADLINE_S, POLL_INTERVAL_S, NoResponse, PollingClient
 from bench.processes import precise_cpu_seconds, usage
 from bench.report import AT_LEAST, AT_MOST, Result, Row, Verdict
 from bench.round_trips import echo_servers
@@ -86,8 +86,8 @@ RATIO_GOALS = (
 Metric = tuple[str, str]
 """The description and the unit of a row."""
 Sample = Mapping[Metric, float]
-Samples = Mapping[tuple[Metric, str], Sequence[float]]
-"""One value per round, by metric and cluster."""
+Samples = Mapping[tuple[Metric, str], Mapping[int, float]]
+"""The values by metric and cluster, and then by round."""
 
 
 def main(argv: Sequence[str]) -> int:
@@ -109,7 +109,7 @@ def measure(args: argparse.Namespace) -> Result:
         raise CannotMeasure(missing)
     if args.rounds < 1:
         raise CannotMeasure("--rounds must be at least 1")
-    samples: dict[tuple[Metric, str], list[float]] = defaultdict(list)
+    samples: dict[tuple[Metric, str], dict[int, float]] = defaultdict(dict)
     with ExitStack() as stack:
         hosts = stack.enter_context(docker_hosts("benchweave", HOSTS, args.docker))
         clusters: dict[str, Cluster] = {WEAVE: stack.enter_context(closing(WeaveCluster(hosts, args.python)))}
@@ -123,7 +123,7 @@ def measure(args: argparse.Namespace) -> Result:
                 in_parallel(lambda cluster: cluster.reset(), clusters.values())
             for name, sample in _measure_round({name: clusters[name] for name in islice(order, len(clusters))}, plain):
                 for metric, value in sample.items():
-                    samples[metric, name].append(value)
+                    samples[metric, name][number] = value
         version = hosts[SERVER_HOST].docker.run("version", "--format={{.Server.Version}}")
     return _result(samples, f"Docker {version}, {args.rounds} rounds")
 
@@ -145,8 +145,7 @@ def _measure_round(clusters: Mapping[str, Cluster], plain: DockerHost | None) ->
     yield PLAIN, _measure_plain_docker_run(plain)
     yield from ((name, _measure_traffic(cluster)) for name, cluster in clusters.items())
     yield from _measure_idle(clusters, plain)
-    for name, cluster in clusters.items():
-        yield name, {metric: _measure_outage(cluster, host) for host, metric in OUTAGES.items()}
+    yield from ((name, _measure_outages(cluster)) for name, cluster in clusters.items())
 
 
 def _client(cluster: Cluster) -> PollingClient:
@@ -236,6 +235,17 @@ def _measure_idle(clusters: Mapping[str, Cluster], plain: DockerHost) -> Iterato
             yield name, {metric: sum(by_pid[pid] for pid in daemons) - by_pid[plain.docker.pid]}
 
 
+def _measure_outages(cluster: Cluster) -> Sample:
+    """Kill one host's daemon after the other. If a cluster does not recover, its round ends."""
+    outages_s = {}
+    for host, metric in OUTAGES.items():
+        try:
+            outages_s[metric] = _measure_outage(cluster, host)
+        except NoResponse:
+            return {**outages_s, metric: DEADLINE_S}
+    return outages_s
+
+
 def _measure_outage(cluster: Cluster, host: int) -> float:
     """Kill and restart the daemon of a host; return the longest time between two responses to the client."""
     client = _client(cluster)
@@ -261,21 +271,28 @@ def _measure_outage(cluster: Cluster, host: int) -> float:
 
 def _result(samples: Samples, note: str) -> Result:
     rows = [
-        Row.of(f"{metric[0]}, {name}", samples[metric, name], metric[1])
+        Row.of(f"{metric[0]}, {name}", list(samples[metric, name].values()), metric[1])
         for metric in ROWS
         for name in (WEAVE, SWARM, PLAIN)
         if (metric, name) in samples
     ]
     verdicts = [
-        Verdict(
-            label,
-            paired_ratio(samples[metric, WEAVE], samples[metric, SWARM]),
-            bound,
-            sense,
-            what=f"{metric[0]}, {WEAVE} ÷ {SWARM}",
-        )
+        Verdict(label, paired_ratio(*zip(*pairs, strict=True)), bound, sense, what=f"{metric[0]}, {WEAVE} ÷ {SWARM}")
         for label, metric, bound, sense in RATIO_GOALS
-        if (metric, SWARM) in samples
+        if (pairs := _pair_by_round(samples, metric))
     ]
-    start = Verdict("start", median(samples[START, WEAVE]), START_GOAL_S, AT_MOST, "s", what=f"{START[0]}, {WEAVE}")
-    return Result(NAME, rows, [*verdicts, start], [note])
+    start = Verdict(
+        "start", median(samples[START, WEAVE].values()), START_GOAL_S, AT_MOST, "s", what=f"{START[0]}, {WEAVE}"
+    )
+    unrecovered = [
+        f"{metric[0]}: {name} did not recover in {count} of {len(values)} rounds, counted as {DEADLINE_S:g} s"
+        for (metric, name), values in samples.items()
+        if metric in OUTAGES.values() and (count := list(values.values()).count(DEADLINE_S))
+    ]
+    return Result(NAME, rows, [*verdicts, start], [note, *unrecovered])
+
+
+def _pair_by_round(samples: Samples, metric: Metric) -> list[tuple[float, float]]:
+    """Return the values of weave and Swarm from each round in which both were measured."""
+    weave, swarm = (samples.get((metric, name), {}) for name in (WEAVE, SWARM))
+    return [(weave[number], swarm[number]) for number in weave if number in swarm]

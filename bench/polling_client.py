@@ -18,8 +18,12 @@ RESOLVER = ("127.0.0.11", 53)
 HTTP_PORT = 80
 POLL_INTERVAL_S = 0.01
 CONNECT_TIMEOUT_S = 0.2
-DEADLINE_S = 60.0
+DEADLINE_S = 20.0
 MAX_REPLY_BYTES = 4096
+
+
+class NoResponse(CannotMeasure):
+    """The server did not respond within `DEADLINE_S`."""
 
 
 class PollingClient:
@@ -39,7 +43,7 @@ class PollingClient:
                     return time.monotonic()
             time.sleep(POLL_INTERVAL_S)
             self._pid = self._find_pid()
-        raise CannotMeasure(f"the container {name} did not respond within {DEADLINE_S:g} s")
+        raise NoResponse(f"the container {name} did not respond within {DEADLINE_S:g} s")
 
 
 def _poll_while_running(name: str, pid: int, deadline: float) -> bool:
