@@ -499,15 +499,19 @@ class SleeveCore:
         While the link sends large datagrams, every second probe is padded, to detect a path that drops them.
         """
         assert peer.current_session is not None, "only established peers are probed"
+        pending = peer.probe_stats.pending_probe_sent_at
+        may_pad = peer.padded_probe_sequence != peer.last_probe_sequence
+        was_pending = peer.padded_probe_sequence in pending
         peer.last_probe_sequence = (peer.last_probe_sequence + 1) % DELAY_PROBE
-        peer.mtu_search.record_traffic(peer.sent_bytes, now)
-        was_lost = peer.probe_stats.consecutive_losses
-        peer.probe_stats.record_sent(peer.last_probe_sequence, now)
         peer.last_probe_at = now
-        if peer.probe_stats.consecutive_losses > was_lost and peer.is_last_probe_padded:
+        peer.probe_stats.record_sent(peer.last_probe_sequence, now)
+        if was_pending and peer.padded_probe_sequence not in pending:
             peer.mtu_search.record_loss(now)
-        peer.is_last_probe_padded = not peer.is_last_probe_padded and peer.mtu_search.needs_verification(now)
-        size = peer.mtu_search.datagram_size if peer.is_last_probe_padded else 0
+        peer.mtu_search.record_traffic(peer.sent_bytes, now)
+        size = 0
+        if may_pad and peer.padded_probe_sequence not in pending and peer.mtu_search.take_padded_probe(now):
+            peer.padded_probe_sequence = peer.last_probe_sequence
+            size = peer.mtu_search.datagram_size
         self._send_control(
             peer, Probe(size, peer.last_probe_sequence, peer.current_session.session.batches_sent), size=size
         )

@@ -127,7 +127,7 @@ SIZE_REPEAT_S = 0.5
 SIZE_RETRY_S = 60.0
 """Interval at which larger sizes are probed again."""
 SIZE_RETRY_UNUSED_S = 600.0
-"""The same interval for a link that sends no large datagrams. Padded probes would be most of its traffic."""
+"""The interval of all padded probes on a link that sends no large datagrams. They would be most of its traffic."""
 SIZE_PROBES_LOST = 3
 MAX_FRAGMENTS = 160
 """The maximum number of fragments per frame batch: 64 KiB in datagrams of the smallest size."""
@@ -173,16 +173,18 @@ REPAIR_SHARE = 0.02
 """The share of a peer's datagrams that may be requested again. Random loss is rarely higher; a policer's loss is."""
 REPAIRS_PER_S = 2.0
 """Additional repairs for sparse traffic, such as a shell or DNS, which cannot congest a path."""
-REPAIR_BURST = 8.0
-"""The number of datagrams that may be requested in a row."""
+REPAIR_BURST = 16.0
+"""The number of datagrams that may be requested in a row. At high rates, one read finds several losses."""
 DELAY_PROBE_INTERVAL_S = 0.02
 """The minimum interval between two delay probes. One queue overflow usually drops several datagrams."""
 QUEUE_DELAY_SHARE = 0.25
 """A loss counts as congestion if the RTT exceeds the path's minimum by this share, within the next two limits."""
-QUEUE_DELAY_MIN_S = 0.004
+QUEUE_DELAY_MIN_S = 0.006
 """A busy host adds this much delay without any queue in the network."""
 QUEUE_DELAY_MAX_S = 0.015
 """On a long path, a full queue may be short relative to the RTT."""
+HIGH_DELAYS_TO_STOP = 2
+"""The number of delay probes in a row with a queue after which repairs stop. One may be jitter, or a busy host."""
 LOW_DELAYS_TO_RESUME = 3
 """The number of delay probes in a row without a queue after which repairs resume. The queue drains after a loss."""
 MIN_RTT_WINDOW_S = 600.0

@@ -55,7 +55,6 @@ class Peer:
         "current_session",
         "handshake_attempts",
         "idle_rendezvous_relay",
-        "is_last_probe_padded",
         "is_waking_from_idle",
         "last_frame_at",
         "last_probe_at",
@@ -65,6 +64,7 @@ class Peer:
         "next_handshake_at",
         "next_quality_probe_at",
         "observed_local_address",
+        "padded_probe_sequence",
         "path_selector",
         "pending_initiations",
         "pending_sessions",
@@ -108,7 +108,8 @@ class Peer:
         self.last_probe_at = NEVER
         """When the last liveness probe or NAT keepalive was sent."""
         self.last_probe_sequence = 0
-        self.is_last_probe_padded = False
+        self.padded_probe_sequence = 0
+        """The sequence number of the last liveness probe that had full size."""
         self.observed_local_address: Address | None = None
         """This host's address as the peer last saw it."""
         self.timer_fires_at = FAR
@@ -279,7 +280,7 @@ class Peer:
         if not self.is_established:
             return FAR
         suspect_at = FAR if self.unanswered_since is None else self.unanswered_since + limits.UNANSWERED_AFTER_S
-        if self.probe_stats.consecutive_losses or suspect_at <= now:
+        if self.probe_stats.consecutive_losses or self.mtu_search.is_size_suspect or suspect_at <= now:
             return self.last_probe_at + limits.PROBE_UNANSWERED_S
         is_watched = self.has_recent_traffic(now) or self.probe_stats.loss_ratio > limits.LOSS_WATCHED
         regular = self.last_probe_at + (limits.PROBE_BUSY_S if is_watched else limits.PROBE_IDLE_S)

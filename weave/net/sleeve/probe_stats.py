@@ -1,5 +1,7 @@
 """RTT, packet loss and path MTU, measured with probes and handshakes. No I/O."""
 
+from math import inf
+
 from weave.net.sleeve import limits
 
 
@@ -69,14 +71,16 @@ class PathMtuSearch:
     On a relayed path, each size is reduced by the length of the relay header. Datagrams then have the same size on the
     wire on the direct and the relayed path, so the same receive buffers fit both.
 
-    The current size is verified only while the link sends enough to fill a datagram.
+    The current size is verified often only while the link sends enough to fill a datagram.
     """
 
     __slots__ = (
         "_all_probe_sizes",
         "_in_use_until",
         "_initial_datagram_size",
+        "_is_verified",
         "_next_probe_at",
+        "_padded_probe_sent_at",
         "_pending_probe_sizes",
         "_sent_bytes",
         "consecutive_losses",
@@ -95,6 +99,9 @@ class PathMtuSearch:
         self._next_probe_at = 0.0
         self._sent_bytes = 0
         self._in_use_until = 0.0
+        self._padded_probe_sent_at = -inf
+        self._is_verified = False
+        """Whether the last padded probe was answered. A rekey discards a pending probe without counting a loss."""
 
     def record_traffic(self, sent_bytes: int, now: float) -> None:
         """Record the total bytes of frames sent to the peer. Call this before each liveness probe."""
@@ -102,15 +109,25 @@ class PathMtuSearch:
             self._in_use_until = now + limits.BUSY_FOR_S
         self._sent_bytes = sent_bytes
 
-    def needs_verification(self, now: float) -> bool:
-        """Return whether the link may have sent large datagrams recently, or has lost a full-size probe."""
-        return now < self._in_use_until or self.consecutive_losses > 0
+    @property
+    def is_size_suspect(self) -> bool:
+        """Return whether full-size probes were lost, but too few to reduce the size."""
+        return 0 < self.consecutive_losses < limits.SIZE_PROBES_LOST
+
+    def take_padded_probe(self, now: float) -> bool:
+        """Return whether to pad the liveness probe that is being sent."""
+        is_overdue = now >= self._padded_probe_sent_at + limits.SIZE_RETRY_UNUSED_S
+        if self._is_verified and not is_overdue and now >= self._in_use_until:
+            return False
+        self._is_verified = False
+        self._padded_probe_sent_at = now
+        return True
 
     def sizes_to_probe(self, now: float) -> list[int]:
         """Return the datagram sizes to probe now. Each size is probed twice, and again in the next search."""
         if now < self._next_probe_at:
             return []
-        retry_s = limits.SIZE_RETRY_S if self.needs_verification(now) else limits.SIZE_RETRY_UNUSED_S
+        retry_s = limits.SIZE_RETRY_S if now < self._in_use_until else limits.SIZE_RETRY_UNUSED_S
         if not self._pending_probe_sizes:
             larger = [size for size in self._all_probe_sizes if self.datagram_size < size <= self.max_datagram_size]
             self._pending_probe_sizes = larger * 2
@@ -130,6 +147,7 @@ class PathMtuSearch:
     def record_success(self, size: int) -> bool:
         """Record a successful path MTU probe of this size; return whether the datagram size was raised."""
         if size >= self.datagram_size:
+            self._is_verified = True
             self.consecutive_losses = 0
         if self.datagram_size < size <= self.max_datagram_size:
             self.datagram_size = size

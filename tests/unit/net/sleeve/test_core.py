@@ -225,7 +225,7 @@ def test_idle_path_costs_one_probe_in_twenty_seconds() -> None:
     assert len(net.seen) - before <= 2 * 2 * (100 / limits.PROBE_IDLE_S) + 16
 
 
-def test_a_link_without_large_frames_sends_no_padded_probes() -> None:
+def test_a_link_without_large_frames_rarely_sends_padded_probes() -> None:
     net = Net("ab")
     net.drop = lambda _, __, datagram: len(datagram) > 1464  # PPPoE: the search for a larger size never succeeds
     net.run(30.0)
@@ -277,15 +277,25 @@ def test_datagrams_grow_to_the_path_mtu() -> None:
     assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1392
 
 
-def test_a_size_that_stops_getting_through_is_left() -> None:
+@pytest.mark.parametrize("delay_s", [0.001, 0.1])
+def test_a_size_that_stops_getting_through_is_left(delay_s: float) -> None:
     net = Net("ab")
-    net.run(2.0)
+    net.delay = lambda: delay_s
+    net.run(70.0)
     assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1472
     net.drop = lambda _, __, datagram: len(datagram) > 1300
-    for _ in range(40):
+    for _ in range(14):
         net.unit("a", "b", bytes(1400))
         net.unit("b", "a", b"x")
         net.run(0.5)
+    assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1232
+
+
+def test_a_link_without_traffic_also_leaves_a_size_that_stops_getting_through() -> None:
+    net = Net("ab")
+    net.run(70.0)
+    net.drop = lambda _, __, datagram: len(datagram) > 1300
+    net.run(limits.SIZE_RETRY_UNUSED_S)
     assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1232
 
 

@@ -13,11 +13,14 @@ def detector_with_min_rtt(rtt_s: float) -> CongestionDetector:
     return detector
 
 
-def is_congested_after_loss(detector: CongestionDetector, rtt_s: float, now: float) -> bool:
-    detector.record_loss(now)
-    sequence = detector.take_probe(now)
-    assert sequence is not None
-    detector.record_reply(sequence, now + rtt_s)
+def is_congested_after_loss(
+    detector: CongestionDetector, rtt_s: float, now: float, count: int = limits.HIGH_DELAYS_TO_STOP
+) -> bool:
+    for loss in range(count):
+        detector.record_loss(now + loss / 10)
+        sequence = detector.take_probe(now + loss / 10)
+        assert sequence is not None
+        detector.record_reply(sequence, now + loss / 10 + rtt_s)
     return detector.is_congested
 
 
@@ -25,7 +28,7 @@ def is_congested_after_loss(detector: CongestionDetector, rtt_s: float, now: flo
     ("min_rtt_s", "rtt_s", "is_congested"),
     [
         (0.0002, 0.003, False),
-        (0.0002, 0.005, True),
+        (0.0002, 0.007, True),
         (0.03, 0.036, False),
         (0.03, 0.041, True),
         (0.3, 0.31, False),
@@ -36,11 +39,11 @@ def test_a_loss_with_queueing_delay_is_congestion(min_rtt_s: float, rtt_s: float
     assert is_congested_after_loss(detector_with_min_rtt(min_rtt_s), rtt_s, 1.0) == is_congested
 
 
-def test_repairs_resume_after_several_losses_without_delay() -> None:
+def test_repairs_stop_and_resume_only_after_several_losses_in_a_row() -> None:
     detector = detector_with_min_rtt(0.03)
-    rtts_s = [0.05, 0.03, 0.05, *[0.03] * limits.LOW_DELAYS_TO_RESUME]
-    verdicts = [is_congested_after_loss(detector, rtt_s, now) for now, rtt_s in enumerate(rtts_s)]
-    assert verdicts == [True] * (len(rtts_s) - 1) + [False]
+    rtts_s = [0.05, 0.03, 0.05, 0.05, 0.03, 0.03, 0.05, 0.03, 0.03, 0.03]
+    verdicts = [is_congested_after_loss(detector, rtt_s, now, count=1) for now, rtt_s in enumerate(rtts_s)]
+    assert verdicts == [False] * 3 + [True] * 6 + [False]
 
 
 def test_a_standing_queue_never_becomes_the_minimum_rtt() -> None:
@@ -75,7 +78,7 @@ def test_repairs_are_bounded_by_a_share_of_the_traffic(datagrams_per_loss: int, 
     for loss in range(1000):
         limiter.refill(loss * datagrams_per_loss * limits.FIRST_SIZE, 0.0)
         repairs += limiter.admit(1, 0.0)
-    assert repairs / 1000 == pytest.approx(repaired_share, abs=0.01)
+    assert repairs / 1000 == pytest.approx(repaired_share, abs=0.02)
 
 
 @pytest.mark.slow
@@ -87,7 +90,7 @@ def test_a_neighbour_keeps_its_share_of_the_uplink(path: Path) -> None:
 
 @pytest.mark.slow
 def test_without_the_delay_signal_the_neighbour_loses_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "LOW_DELAYS_TO_RESUME", 0)
+    monkeypatch.setattr(limits, "HIGH_DELAYS_TO_STOP", 1_000_000)
     neighbour, _ = upload_rates(Path(), Flow, SleeveFlow, seconds=15)
     assert neighbour < 0.7 / 2
 

@@ -3,7 +3,7 @@
 A repair hides a loss from the containers' TCP. That helps if the loss is random. If a full queue caused the loss, TCP
 must see it, or the sleeve starves every other flow in that queue. So two limits apply:
 
-* The receiver sends a *delay probe* at each loss. An RTT well above the path's minimum shows a queue, and stops the
+* The receiver sends a *delay probe* at each loss. RTTs well above the path's minimum show a queue, and stop the
   repairs until later losses come without that delay.
 * A token bucket bounds the repairs to a share of the traffic, because a policer drops packets without any delay.
 
@@ -23,17 +23,14 @@ class CongestionDetector:
     """Tracks whether the losses on one path coincide with queueing delay."""
 
     def __init__(self) -> None:
+        self.is_congested = False
         self._min_rtt_s = self._previous_min_rtt_s = inf
         """The lowest RTT of the current and of the previous window."""
         self._window_ends_at = -inf
         self._next_probe_at = -inf
         self._is_probe_needed = False
-        self._low_delays_needed = 0
-
-    @property
-    def is_congested(self) -> bool:
-        """Return whether one of the latest delay probes found a queue."""
-        return self._low_delays_needed > 0
+        self._contradicting_replies = 0
+        """The number of the latest replies that disagree with `is_congested`."""
 
     def record_loss(self, now: float) -> None:
         """Record a loss, which needs a delay probe unless one was just sent."""
@@ -50,10 +47,12 @@ class CongestionDetector:
     def record_reply(self, sequence: int, now: float) -> None:
         """Record the reply to a delay probe."""
         rtt_s = (int(now * _TICKS_PER_S) - sequence) % DELAY_PROBE / _TICKS_PER_S
-        if rtt_s <= self._congested_above_s():
-            self._low_delays_needed = max(0, self._low_delays_needed - 1)
-        else:
-            self._low_delays_needed = limits.LOW_DELAYS_TO_RESUME
+        has_queue = rtt_s > self._congested_above_s()
+        self._contradicting_replies = 0 if has_queue == self.is_congested else self._contradicting_replies + 1
+        if self._contradicting_replies >= (limits.HIGH_DELAYS_TO_STOP if has_queue else limits.LOW_DELAYS_TO_RESUME):
+            self.is_congested = has_queue
+            self._contradicting_replies = 0
+        if has_queue:
             # During a long transfer the queue never drains, and must not become the new minimum.
             self._window_ends_at = now + limits.MIN_RTT_WINDOW_S
         self.record_rtt(rtt_s, now)
