@@ -166,6 +166,12 @@ VIA_DISABLED = FindingType(
     "the service {service} names this host in --via, but the router runs with --no-via",
     remedy="remove the host from the service, or allow forwarding to its LAN with `weave config unset no-via`",
 )
+VIA_NICKNAME_AMBIGUOUS = FindingType(
+    "via-nickname-ambiguous",
+    "service",
+    "this host does not forward the service {service}, because --via also matches another host with the same nickname",
+    remedy="rename the host that must not forward: `weave config set nickname NAME`",
+)
 VIA_TARGET_UNUSABLE = FindingType(
     "via-target-unusable",
     "service",

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network, is_address, parse_address, parse_host_ip
 from weave.api.egress import LABEL, EgressRule, parse_egress_label
+from weave.api.via import FORWARDER_PREFIX
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.vip.election import VipRequest
 from weave.features.vip.eligibility import LanSnapshot, Nic
@@ -137,6 +138,8 @@ def select_egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[i
     The container's label overrides all rules. If several rules match, the lowest egress IP wins. A container with
     unknown labels gets no egress IP if any rule selects by label, so its outbound traffic is dropped.
     """
+    if endpoint.container.startswith(FORWARDER_PREFIX):  # it joins its clients' subnets, but must reach its own LAN
+        return None
     rules = tuple(rules)
     if LABELS_UNKNOWN in endpoint.labels and any(member.labels for rule in rules for member in rule.selectors):
         return {}

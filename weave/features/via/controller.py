@@ -77,7 +77,7 @@ class ViaController:
         services.on_changed.subscribe(self._reconciler.trigger)
         core.networks.registry.on_changed.subscribe(self._reconciler.trigger)
         core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._reconciler.trigger())
-        core.presence.on_changed.subscribe(self._network_reconciler.trigger)
+        core.presence.on_changed.subscribe(self._reconciler.trigger)
         core.runtime_inventory.describe_containers.subscribe(self._describe_containers)
 
     @property
@@ -109,6 +109,10 @@ class ViaController:
             common_subnets=core.address_manager.default_subnets,
             project_networks=core.networks.subnet_allocator.find_project_networks(),
             resolutions=self._resolver.resolutions,
+            shares_nickname=any(
+                peer.reachable and not peer.is_self and peer.nickname.lower() == core.settings.nickname.lower()
+                for peer in core.mesh.core.peers()
+            ),
         )
         return plan_forwarders(self._list_services(), host)
 

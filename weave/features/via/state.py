@@ -100,6 +100,8 @@ class ViaHost:
     project_networks: Mapping[IPNetwork, str]
     """The isolated networks that a forwarder joins unless the service has `--address`."""
     resolutions: Mapping[str, Resolution]
+    shares_nickname: bool = False
+    """Whether another reachable host has this nickname. Its LAN may have a different device at the target's address."""
 
 
 @dataclass(slots=True)
@@ -126,6 +128,8 @@ def plan_forwarders(services: Iterable[Service], host: ViaHost) -> Plan:
         common = next((subnet for subnet in host.common_subnets if subnet.version == version), None)
         if not host.is_enabled:
             plan.findings.append(codes.VIA_DISABLED.finding(service=spec.name))
+        elif host.shares_nickname:
+            plan.findings.append(codes.VIA_NICKNAME_AMBIGUOUS.finding(service=spec.name))
         elif common is None:
             plan.refuse(spec.name, ",".join(spec.targets), f"the router has no IPv{version} range")
         else:

@@ -109,6 +109,11 @@ def test_a_host_is_no_container() -> None:
     assert find_egress_clients([parse_egress_rule(str(FIXED), ["10.32.0.0/12"])], [bridge]) == []
 
 
+def test_a_subnet_does_not_select_the_forwarder_of_a_service() -> None:
+    forwarder = container("via:nas:192.168.1.20@a1b2c3", "10.32.0.7/12", "10.42.25.254/24")
+    assert find_egress_clients([parse_egress_rule(str(FIXED), ["10.42.25.0/24"])], [forwarder]) == []
+
+
 def test_the_egress_mac_is_not_listed_as_a_container() -> None:
     gateway = Endpoint("02:00:00:00:00:02", (), EGRESS_CONTAINER, "", H2)
     rows = EndpointRowCache(H1).rows([], [gateway, container("c1", "10.32.0.5/12")], {})

@@ -38,6 +38,12 @@ def test_each_address_gets_a_forwarder_that_the_service_selects() -> None:
         assert forwarder.client_subnets == (COMMON, SHOP)
 
 
+def test_no_host_forwards_under_an_ambiguous_nickname() -> None:
+    plan = plan_forwarders([service("192.168.1.20")], replace(HOST, shares_nickname=True))
+    assert plan.forwarders == {}
+    assert_replayed("via-nickname-ambiguous", WARNING, plan.findings)
+
+
 def test_a_host_that_has_turned_off_its_role_forwards_and_resolves_nothing() -> None:
     plan = plan_forwarders([service("192.168.1.20", "nas.lan")], replace(HOST, is_enabled=False))
     assert (plan.forwarders, plan.dns_names) == ({}, [])
