@@ -144,9 +144,9 @@ test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with
 	@scripts/programs.sh podman-5
 	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP)
 
-test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts (needs root and micromamba)
+test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts; the tutorial and the README's example (needs root and micromamba)
 	@scripts/programs.sh docker-28
-	@$(PY) -m pytest tests/sites -m "not variant"
+	@$(PY) -m pytest tests/sites -m "not variant" -n 2 $(BY_GROUP)
 
 proxies: setup
 	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)

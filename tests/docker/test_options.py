@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -10,8 +9,7 @@ from tests.lab.dockerd import IMAGE, INSTALLED, VERSIONS, Dockerd, DockerHosts, 
 from tests.lab.world import LAB
 from weave.lab.names import underlay_address
 
-pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "docker-compose"), pytest.mark.timeout(900)]
-README = Path(__file__).parents[2] / "README.md"
+pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker"), pytest.mark.timeout(900)]
 GET = ("busybox", "timeout", "3", "wget", "-qO-")
 RANGES = "--ipalloc-range=10.32.0.0/12,fd00:32::/64"
 
@@ -37,18 +35,6 @@ def serve(docker: Dockerd, name: str, network: str, *options: str) -> str:
 
 def fetch(docker: Dockerd, network: str, host: str) -> str:
     return docker.call("run", "--rm", f"--network={network}", IMAGE, *GET, f"http://{host}/").stdout
-
-
-def test_the_example_of_the_readme_works(hosts: DockerHosts, tmp_path: Path) -> None:
-    """No registry is available, so `nginx` is busybox's web server."""
-    [text] = re.findall(r"```yaml\n(services:.*?)```", README.read_text(), re.DOTALL)
-    (tmp_path / "compose.yaml").write_text(text)
-    first, second = hosts.docker.values()
-    first.run("import", '--change=CMD ["serve", "page"]', str(first.place / "image.tar"), "nginx")
-    first.start_project("demo", tmp_path / "compose.yaml", "web")
-    second.create_project("demo", tmp_path / "compose.yaml", "client")
-    assert second.compose("demo", tmp_path / "compose.yaml", "run", "--rm", "client").strip() == "page"
-    assert re.search(r"^demo_mesh +10\.\S+ +global +h1,h2$", hosts.net.weave("h1", "networks"), re.MULTILINE)
 
 
 def test_containers_reach_published_ports_but_no_other_port(hosts: DockerHosts) -> None:

@@ -240,12 +240,16 @@ class Dockerd:
         self.create_project(project, file, *arguments)
         self.compose(project, file, "up", "-d", *arguments)
 
-    def compose(self, project: str, file: Path, *words: str) -> str:
-        """Run the compose of the same release, or else the machine's; it must succeed. Return what it printed."""
+    def compose_program(self) -> str:
+        """Return the Compose of the daemon's release, or else the machine's."""
         beside = Path(self._program).parents[1] / "bin" / "docker-compose"
+        return str(beside) if beside.exists() else "docker-compose"
+
+    def compose(self, project: str, file: Path, *words: str) -> str:
+        """Run a Compose command that must succeed, and return what it printed."""
         environment = {**os.environ, "DOCKER_HOST": f"unix://{self.socket}", "IMAGE": IMAGE, "PROJECT": project}
         done = subprocess.run(
-            [beside if beside.exists() else "docker-compose", "-p", project, "-f", file, *words],
+            [self.compose_program(), "-p", project, "-f", file, *words],
             env=environment,
             text=True,
             capture_output=True,

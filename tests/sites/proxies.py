@@ -2,20 +2,21 @@
 
 import json
 import os
-import re
-import subprocess
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from tests.lab.busybox import find_libraries
 from tests.lab.dockerd import IMAGE
 from tests.lab.world import World
-from tests.programs import PROJECT, UNPACKED, program
+from tests.programs import PROJECT
 from tests.runtimes.hosts import Runtime
 from weave.api.sites import PROVIDER_URL
 from weave.lab.names import SWITCH
 
+DOCKER_VERSION = "28"
+"""Traefik's Docker provider needs a newer API than that of Debian 12's Docker."""
 TRAEFIK = PROJECT / "build/traefik/bin/traefik"
 CADDY = PROJECT / "build/caddy/bin/caddy"
 TRAEFIK_OPTIONS = (
@@ -37,13 +38,9 @@ def mount_program(path: Path) -> list[str]:
 
     An image would be too slow: the storage driver of the tests copies it for each container.
     """
-    search_path = ":".join(map(str, (UNPACKED / "root").glob("usr/lib/*-linux-gnu*")))
-    command = [program("ldd"), path, program("env")]  # Traefik needs the dynamic loader, which ldd omits for it
-    listing = subprocess.run(command, env={"LD_LIBRARY_PATH": search_path}, capture_output=True, text=True, check=False)
-    libraries = sorted(set(re.findall(r"(/\S+) \(0x", listing.stdout)))
     return [
         f"--volume={path.resolve()}:/bin/{path.name}:ro",
-        *(f"--volume={Path(name).resolve()}:{name.removeprefix(str(UNPACKED / 'root'))}:ro" for name in libraries),
+        *(f"--volume={library}:{name}:ro" for name, library in find_libraries(path).items()),
     ]
 
 

@@ -27,15 +27,13 @@ from tests.lab.world import LAB, Box
 from tests.programs import PROJECT
 from tests.sites import proxies
 from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
-from tests.sites.proxies import SETTLE_S, expect_within, read_traefik_api, request, start
+from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, expect_within, read_traefik_api, request, start
 from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
 from weave.lab import probes
 from weave.lab.names import SWITCH, namespace
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "dnsmasq", "curl")]
 HOSTS = ("h1", "h2", "h3")
-DOCKER_VERSION = "28"
-"""Traefik's Docker provider needs a newer API than that of Debian 12's Docker."""
 LAPTOP = "198.51.100.200"
 EXTERNAL_IP = "198.51.100.50"
 TRAEFIKS = ("198.51.100.1", "198.51.100.2")

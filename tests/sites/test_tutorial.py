@@ -1,0 +1,169 @@
+"""The commands of docs/tutorial.md and the README's Compose file, on three lab hosts with Docker, Traefik and Redis.
+
+The installation needs systemd, so all three hosts are connected from the start. The tutorial installs with the README's
+commands, which tests/install/readme.sh runs, as it does the final `apt-get purge`. Here, `poweroff` cuts the host's
+links, and `scp` copies between the hosts' directories. The images are built from this machine's programs.
+"""
+
+import os
+import pty
+import re
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+import pytest
+
+from tests.lab.busybox import rootfs, rootfs_with
+from tests.lab.dockerd import Dockerd, DockerHosts, docker_hosts
+from tests.lab.world import LAB
+from tests.programs import PROJECT, package_file, program
+from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, TRAEFIK
+from weave.lab import probes
+
+pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "redis-server", "curl"), pytest.mark.timeout(600)]
+TUTORIAL = (PROJECT / "docs" / "tutorial.md").read_text(encoding="utf-8")
+README = (PROJECT / "README.md").read_text(encoding="utf-8")
+HOSTS = ("h1", "h2", "h3")
+README_HOSTS = {"vps": "h1", "home1": "h3", "home2": "h2"}
+BLOCK = re.compile(r"```sh\n# on ([^\n]+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
+INSTALL = "sh dist/install.sh"
+PURGE = " && apt-get purge weave"
+PRELUDE = """
+docker() { if [ "$1" = compose ]; then shift; "$COMPOSE" "$@"; else "$DOCKER" "$@"; fi; }
+scp() { source=${2#root@}; cp "$1" "$HOME/../${source/://}" "$3"; }
+"""
+
+
+class Step(NamedTuple):
+    hosts: tuple[str, ...]
+    script: str
+    expected: list[str]
+
+
+def read_tutorial_steps() -> Iterator[Step]:
+    text = re.sub(r"\bhost(\d)", r"h\1", TUTORIAL.partition("\n## 2. ")[2])
+    for hosts, script, output in BLOCK.findall(text):
+        if not script.startswith(INSTALL):
+            yield Step(tuple(hosts.split(", ")), script, output.splitlines())
+
+
+def has_lines(output: str, expected: list[str]) -> bool:
+    """Return whether each expected line matches another line of the output.
+
+    `...` matches any text, and column widths do not matter.
+    """
+    lines = [" ".join(line.split()) for line in output.splitlines()]
+    for expected_line in expected:
+        pattern = " ?.* ?".join(re.escape(" ".join(part.split())) for part in expected_line.split("..."))
+        matching = [line for line in lines if re.fullmatch(pattern, line)]
+        if not matching:
+            return False
+        lines.remove(matching[0])
+    return True
+
+
+def add_image(daemon: Dockerd, name: str, files: bytes, instruction: str) -> None:
+    archive = daemon.place / "image.tar"
+    archive.write_bytes(files)
+    daemon.run("import", "--change", instruction, str(archive), name)
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[DockerHosts]:
+    assert TRAEFIK.exists(), "Traefik is not installed; run `make test-sites`"
+    with docker_hosts("tutorial", DOCKER_VERSION, hosts=HOSTS) as made:
+        redis = rootfs_with(package_file("/usr/bin/redis-server"))
+        add_image(made.docker["h1"], "traefik:v3.7", rootfs_with(TRAEFIK), 'ENTRYPOINT ["traefik"]')
+        add_image(made.docker["h2"], "redis:7", redis, 'CMD ["redis-server", "--protected-mode", "no"]')
+        add_image(made.docker["h3"], "nginx", rootfs(), 'CMD ["serve", "page"]')
+        yield made
+
+
+def run_in_terminal(hosts: DockerHosts, host: str, script: str) -> tuple[int, str]:
+    daemon = hosts.docker[host]
+    command, environment = hosts.net.lab.command(host, ["bash", "-c", PRELUDE + script])
+    environment |= {"HOME": str(daemon.place), "DOCKER_HOST": f"unix://{daemon.socket}"}
+    environment |= {"DOCKER": program("docker"), "COMPOSE": daemon.compose_program(), "COMPOSE_PROGRESS": "plain"}
+    environment |= {"NO_COLOR": "1", "COLUMNS": "200", "no_proxy": "*"}
+    reader, writer = pty.openpty()
+    output = b""
+    with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=writer, stderr=writer) as shell:
+        os.close(writer)
+        with suppress(OSError):  # a pseudo-terminal ends with EIO
+            while data := os.read(reader, 4096):
+                output += data
+    os.close(reader)
+    print(f"{host}# {script}{output.decode()}")
+    return shell.returncode, output.decode()
+
+
+def succeed(hosts: DockerHosts, host: str, script: str) -> None:
+    assert run_in_terminal(hosts, host, f"set -e\n{script}\n")[0] == 0
+
+
+def wait_for_lines(hosts: DockerHosts, host: str, script: str, expected: list[str]) -> None:
+    probes.wait_for(
+        lambda: run_in_terminal(hosts, host, script)[1],
+        lambda output: has_lines(output, expected),
+        f"`{script}` does not print {expected}",
+        SETTLE_S,
+    )
+
+
+def reconnect(hosts: DockerHosts) -> None:
+    hosts.net.lab.heal()
+    probes.wait_for(
+        lambda: [peer["Reachable"] for host in HOSTS for peer in hosts.net.lab.report(host)["Router"]["Peers"]],
+        all,
+        "the hosts do not reconnect",
+        SETTLE_S,
+    )
+
+
+def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
+    script = step.script
+    if script == "poweroff\n":
+        for other in set(HOSTS) - {host}:
+            hosts.net.lab.cut(host, other)
+    elif PURGE in script:
+        if host == step.hosts[0]:  # the reader has powered host3 on again
+            reconnect(hosts)
+        succeed(hosts, host, script.replace(PURGE, ""))
+        succeed(hosts, host, "! ip link show weave")
+    elif step.expected:
+        wait_for_lines(hosts, host, script, step.expected)
+    else:
+        succeed(hosts, host, script)
+
+
+def test_the_tutorial_installs_with_the_commands_of_the_readme() -> None:
+    commands = re.findall(f"^{INSTALL}.*", TUTORIAL, re.MULTILINE)
+    assert commands
+    assert [command for command in commands if command not in README] == []
+
+
+def test_the_example_of_the_readme_works(hosts: DockerHosts) -> None:
+    [compose_file] = re.findall(r"```yaml\n(.*?)```", README, re.DOTALL)
+    commands = re.findall(r"^    (.*?) +# on (vps|home\d)$", README, re.MULTILINE)
+    for daemon in hosts.docker.values():
+        (daemon.place / "compose.yaml").write_text(compose_file)
+    for command, host in commands:
+        succeed(hosts, README_HOSTS[host], f"cd && {command}")
+    wait_for_lines(hosts, "h1", "curl -s -m 5 -H 'Host: shop.example.com' http://127.0.0.1/", ["page"])
+    wait_for_lines(hosts, "h3", "weave check shop/web shop/db 6379/tcp", ["ok ..."])
+    wait_for_lines(hosts, "h1", "weave check shop/traefik shop/db 6379/tcp", ["BROKEN[policy-denies] ..."])
+    for host in HOSTS:
+        succeed(hosts, host, "cd && docker compose down --timeout 0")
+    succeed(hosts, "h1", "weave sites proxy rm shop/traefik")
+
+
+def test_the_tutorial_works(hosts: DockerHosts) -> None:
+    """This test is the last one of the lab, because the tutorial ends with `weave reset`."""
+    steps = list(read_tutorial_steps())
+    assert sum(bool(step.expected) for step in steps) >= 6
+    assert PURGE in steps[-1].script
+    for step in steps:
+        for host in step.hosts:
+            run_step(hosts, host, step)
