@@ -1,4 +1,4 @@
-"""The running containers of a host as Docker and Podman describe them, on the weave network or not. No I/O.
+"""The containers of a host as Docker and Podman describe them, on the weave network or not. No I/O.
 
 `weave check` and `weave trace` request the list of `RuntimeContainer` when they run. Sites use `ContainerDetails`.
 """
@@ -44,13 +44,16 @@ class ContainerNetworking:
 
 @dataclass(frozen=True, slots=True)
 class RuntimeContainer:
-    """A running container."""
+    """A container of Docker or Podman."""
 
     container_id: str
     name: str
     labels: Labels
     """The labels that policies can select on."""
     networking: ContainerNetworking
+    is_running: bool = True
+    status: str = ""
+    """The runtime's description of the state, such as `Exited (1) 5 minutes ago`."""
 
 
 class Health(Enum):

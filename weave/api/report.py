@@ -39,6 +39,7 @@ class LinkCondition(StrEnum):
     """A condition of a link. A link's `Reason` describes the same conditions as text."""
 
     SLEEVE_STARTING = "sleeve-starting"
+    SLEEVE_UNANSWERED = "sleeve-unanswered"
     VXLAN_FAILED = "vxlan-failed"
     BEHIND_NAT = "behind-nat"
     PROBES_UNANSWERED = "probes-unanswered"

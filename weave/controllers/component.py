@@ -242,10 +242,11 @@ class ComponentRegistry:
         queries = [component.query_findings for component in self.components]
         return [finding for query in queries if query is not None for finding in await query()]
 
-    async def list_runtime_containers(self) -> list[RuntimeContainer]:
-        """Return the running containers of the runtimes that the components are connected to."""
+    async def list_runtime_containers(self, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
+        """Return the containers of the runtimes that the components are connected to."""
         queries = [component.list_runtime_containers for component in self.components]
-        return [container for query in queries if query is not None for container in await query()]
+        containers = [container for query in queries if query is not None for container in await query()]
+        return [container for container in containers if container.is_running or includes_stopped]
 
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""

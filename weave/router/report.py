@@ -273,6 +273,7 @@ def _link_row(
         conditions.append(LinkCondition.SLEEVE_STARTING)
     elif link.mode == MODE_SLEEVE and (status is None or not status.established):
         reason = f"no answer to the sleeve yet, is UDP let through? {reason}"
+        conditions.append(LinkCondition.SLEEVE_UNANSWERED)
     elif status is not None and status.idle:
         reason = f"idle until the next packet; {reason}"
     elif status is not None and status.helper:

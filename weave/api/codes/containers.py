@@ -32,6 +32,18 @@ PODS_NOT_ATTACHED = FindingType(
     "running pods are not attached to weave, so its network policies do not apply to them: {pods}",
     remedy="delete these pods, so that they are recreated on the weave network",
 )
+CONTAINER_NOT_RUNNING = FindingType(
+    "container-not-running",
+    "container",
+    "the container {container} is not running: {status}",
+    remedy="start the container; if it keeps exiting, read `docker logs {container}`",
+)
+CONTAINER_OUTSIDE_WEAVE = FindingType(
+    "container-outside-weave",
+    "container",
+    "the container {container} is not on a weave network: it uses {networks}",
+    remedy="connect the container to a weave network; in Compose, set `driver: weave` for its network on each host",
+)
 INTERFACE_DOWN = FindingType(
     "interface-down",
     "container",

@@ -88,6 +88,14 @@ DNS_UPSTREAM_FAILED = FindingType(
     router_option="--resolv-conf",
     basis=Basis.MEASURED,
 )
+DNS_DOCKER_UPSTREAM_FAILED = FindingType(
+    "dns-docker-upstream-failed",
+    "names",
+    "{container} cannot resolve {name}: Docker's resolver gets no answer from {upstream} ({failure})",
+    remedy="check that server and the route to it; to use another server, set `dns:` in Compose, or change the host's "
+    "/etc/resolv.conf and restart the container",
+    basis=Basis.MEASURED,
+)
 DNS_TCP_BLOCKED = FindingType(
     "dns-tcp-blocked",
     "names",

@@ -1,6 +1,11 @@
 """The codes for peers, links and the underlay network."""
 
-from weave.api.codes.symptoms import ABSENT_HOST_SYMPTOMS, ABSENT_ROUTER_SYMPTOMS, UNREACHABLE_ROUTER_SYMPTOMS
+from weave.api.codes.symptoms import (
+    ABSENT_HOST_SYMPTOMS,
+    ABSENT_ROUTER_SYMPTOMS,
+    DEAD_LINK_SYMPTOMS,
+    UNREACHABLE_ROUTER_SYMPTOMS,
+)
 from weave.api.findings import Basis, FindingType
 
 ROUTER_STARTING = FindingType(
@@ -159,6 +164,7 @@ LINK_NO_REPLY = FindingType(
     "link",
     "no reply from {peer} on UDP {port}",
     remedy="allow UDP {port} on both hosts, and check the network between them",
+    explains=DEAD_LINK_SYMPTOMS,
 )
 DNS_NO_UPSTREAM = FindingType(
     "dns-no-upstream",

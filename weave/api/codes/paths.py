@@ -201,9 +201,10 @@ UPLINK_IPV6_DISABLED = FindingType(
 HOST_ROUTE_DEAD = FindingType(
     "host-route-dead",
     "forward",
-    "this host routes {packets} for {address} via {device}, which has no carrier or is a bridge without ports",
-    remedy="restore the link, or remove the address or route of {device} that covers {address}, such as that of an "
-    "unused Docker network",
+    "this host routes {packets} for {address} via {device}{rule}, but {device} has no carrier or is a bridge "
+    "without ports",
+    remedy="restore the link, or remove the address or route of {device} that covers {address}, such as that of a "
+    "VPN or an unused Docker network",
     basis=Basis.INFERRED,
 )
 RETURN_ROUTE_OVERLAPS = FindingType(
@@ -234,7 +235,15 @@ TTL_TOO_LOW = FindingType(
     remedy="set the sysctl net.ipv4.ip_default_ttl to 64 in {container}",
     basis=Basis.INFERRED,
 )
-HOST_ROUTE_OK = FindingType("host-route-ok", "forward", "this host has a route to {address} via {device}")
+HOST_ROUTE_OK = FindingType("host-route-ok", "forward", "this host has a route to {address} via {device}{rule}")
+LOOPBACK_OF_CLIENT = FindingType(
+    "loopback-of-client",
+    "address",
+    "{address} is the loopback address of {container} itself, not of its host or of another container",
+    remedy="connect to the name of the server's container, or to an address of the host",
+    basis=Basis.INFERRED,
+    explains=("connection-refused",),
+)
 ADDRESS_EXTERNAL = FindingType(
     "address-external", "address", "{address} is outside the weave network; the path beyond the gateway is not traced"
 )

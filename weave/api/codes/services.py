@@ -201,8 +201,8 @@ SERVICE_DOWN = FindingType(
     "service-down",
     "service",
     "the service {service} has no healthy backend, so it refuses connections",
-    remedy="check the backends that `weave service ls` lists; if they work, correct the ports or --check in this "
-    "command, and run it: `{command}`",
+    remedy="check the backends that `weave service ls` lists; if they work, correct the ports or the health check in "
+    "the label that defines the service, or else in this command, and run it: `{command}`",
     evidence="{evidence}",
 )
 IMPORTED_SERVICE_DOWN = FindingType(
@@ -216,7 +216,7 @@ VIP_OWNERLESS = FindingType(
     "vip-ownerless",
     "vip",
     "no host owns the VIP {address} ({reasons})",
-    remedy="remove that cause, or choose another address",
+    remedy="if another machine has that address, remove it there, or choose another VIP; else make a host eligible",
 )
 RETURN_ROUTE_BYPASSES_WEAVE = FindingType(
     "return-route-bypasses-weave",

@@ -5,6 +5,7 @@ WEAVE_DNS_FAILURES = ("dns-server-down", "dns-server-tcp-down", "dns-first-serve
 HOST_TO_CONTAINER_FAILURES = (*WEAVE_DNS_FAILURES, "dns-upstream-failed", "probes-lost-outside")
 """The packets that a host sends or routes to its containers do not arrive."""
 LOST_PROBES = ("probes-lost-on-host", "probes-lost-outside", "probes-lost-before-backend", "probes-partly-lost")
+DEAD_LINK_SYMPTOMS = ("probes-lost-before-backend", "probes-lost-in-tunnel")
 LOST_LARGE_PACKETS = ("large-pings-lost", "large-segments-lost", "large-replies-lost", "link-path-mtu")
 UNREACHABLE_ROUTER_SYMPTOMS = (
     "trace-host-unreachable",

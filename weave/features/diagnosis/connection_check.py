@@ -71,6 +71,12 @@ class ConnectionChecker:
             host = self._cached_status().nickname
             untested = codes.ADDRESS_NOT_TESTED.finding(host, target=destination, error=str(exc))
             return ConnectionObservations(source, destination, host, findings=[untested])
+        except NotFound:
+            status = self._cached_status()
+            name = destination if source == LAN or matches_any_endpoint(status, source) else source
+            if absent := await self._network_checker.find_absent_containers(name):
+                return ConnectionObservations(source, destination, status.nickname, findings=absent)
+            raise
         result = judge(observed)
         if result.path_results and any(error.has_code(*MISSING_RECORDS) for error in result.errors):
             mismatches = _domain_mismatches((await self._network_checker.observe_network()).findings)

@@ -4,6 +4,8 @@ operation  message   keys
 host       request   "v": 2 to ask for structured findings; "s": true to ask only for the findings about settings,
                      without probes. An older router ignores "s".
            response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings (see `trace.messages`)
+container  request   "n": the name of a container that is not on the weave network
+           response  "g": the findings that say why
 alive      response  none; the response proves that the router is responsive
 """
 
@@ -23,6 +25,7 @@ from weave.controllers.rpc import CHECKS_FEATURE, Body, PeerMustRestartError, Rp
 from weave.errors import WeaveError
 from weave.features.diagnosis.address_check import FLOWS_S, AddressChecker, Flows
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings
+from weave.features.diagnosis.findings.absent_containers import absent_container_findings
 from weave.features.diagnosis.findings.mesh import hosts_possibly_off_on_purpose, mesh_findings, unreachable_hosts
 from weave.features.diagnosis.findings.names import stale_record_findings
 from weave.features.diagnosis.findings.network import (
@@ -45,6 +48,7 @@ from weave.features.diagnosis.results import PathCheckResult
 from weave.features.diagnosis.status import Peer, RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.messages import (
+    MAX_TEXT,
     decode_findings,
     decode_host_settings,
     encode_findings,
@@ -55,7 +59,7 @@ from weave.features.diagnosis.vip_check import probe_vips_and_egress_ips
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.concurrency import gather
-from weave.wire import Plain
+from weave.wire import Plain, expect_str
 
 TIMEOUT_S = 6.0
 """The timeout for other hosts. Most hosts respond within two seconds, but an overloaded host needs longer."""
@@ -121,6 +125,32 @@ class NetworkChecker:
 
         peers = [peer for peer in status.peers if peer.is_reachable and peer.nickname in hosts]
         return [*suspects, *(finding for findings in await gather(read, peers) for finding in findings)]
+
+    async def find_absent_containers(self, name: str) -> list[Finding]:
+        """Ask each host whether its runtime has a stopped or unattached container with a name."""
+        status = self._cached_status()
+        request: Mapping[str, Plain] = {"o": "container", "n": name}
+
+        async def ask(peer: Peer) -> list[Finding]:
+            with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the caller reports the name as unknown
+                is_local = peer.name == status.peer_name
+                body = await (
+                    self.handle_container_request(request) if is_local else self._rpc.call(PeerName(peer.name), request)
+                )
+                return decode_findings(body, peer.nickname)
+            return []
+
+        peers = [peer for peer in status.peers if peer.is_reachable]
+        return [finding for findings in await gather(ask, peers) for finding in findings]
+
+    async def handle_container_request(self, request: Body) -> Mapping[str, Plain]:
+        """Respond to a router with the reasons why the local containers with a name are not on the weave network."""
+        name, status = expect_str(request.get("n"), "a name", max_len=MAX_TEXT), self._cached_status()
+        containers = await self._components.list_runtime_containers(includes_stopped=True)
+        attached = {endpoint.container_id for endpoint in status.endpoints if endpoint.is_local}
+        return encode_findings(
+            [*absent_container_findings(status.nickname, name, containers, attached)], structured=True
+        )
 
     async def _find_local_problems(
         self, status: RouterStatus, *, is_initiator: bool

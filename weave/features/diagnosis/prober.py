@@ -125,7 +125,7 @@ class ContainerProber:
         if dst.kind is EndpointKind.EXTERNAL:  # the address may be in a joined cluster
             located = self._components.find_endpoint(dst.address)
             dst = replace(dst, overlay_endpoint=None if located is None else parse_endpoint(located))
-        hop_devices, watched = await self._choose_capture_points(status, src, dst)
+        hop_devices, watched = await self._choose_capture_points(status, src, dst, flow)
 
         is_beyond_host = dst.kind is EndpointKind.EXTERNAL and kernel.find_route(dst.address).device != "lo"
 
@@ -179,7 +179,7 @@ class ContainerProber:
         return result, [*egress, *await self._probe_full_size_segments(src, dst, flow, source, mss=mss, mtu=mtu)]
 
     async def _choose_capture_points(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> tuple[dict[CapturePoint, str], TraceEndpoint | None]:
         """Return the local interfaces at which probes are counted, and the endpoint whose host also counts them."""
         if dst.is_on_overlay and not dst.is_local:
@@ -189,10 +189,17 @@ class ContainerProber:
             hop_devices[HTTP_PROXY_PORT] = HTTP_PROXY
         if dst.is_local:
             return hop_devices | self._reader.bridge_port_by_capture_point(dst), None
-        if await self._bypasses_bridge(src, dst):
-            return {}, None
+        if dst.virtual_server is not None:  # a backend's own probes may not leave its network namespace
+            return {} if src.address in dst.virtual_server.backends else hop_devices, None
+        route = await self._reader.run_in_endpoint_netns(
+            src, partial(kernel.find_route_of_flow, dst.address, flow.protocol, flow.port)
+        )
+        if src.overlay_endpoint is not None and route.device not in ("", src.overlay_endpoint.interface):
+            foreign = self._reader.find_foreign_interface(src, dst, route)
+            veth = CapturePoint(HopKind.VETH, src.display_name)
+            return {} if foreign is None else {veth: kernel.find_device_name(foreign.port_ifindex)}, None
         is_host = dst.address in hosts_by_underlay_ip(status)  # hosts are exempt from egress rules
-        uses_egress_rules = not dst.is_service and is_external(status, dst) and not is_host
+        uses_egress_rules = is_external(status, dst) and not is_host
         return hop_devices, _egress_ip_owner(status, src) if uses_egress_rules else None
 
     async def _explain_loss(
@@ -230,7 +237,12 @@ class ContainerProber:
             )
         if verdict.has_code(codes.PROBES_LOST_OUTSIDE) and not src.is_host and egress_ip_of(status, src) is None:
             entry = _find_conntrack_entry(sent.outcomes)
-            if entry is not None and entry.server_address == dst.address:
+            # The packets of a foreign interface are not masqueraded if they go to the host itself.
+            if (
+                entry
+                and entry.server_address == dst.address
+                and (entry.client_address == src.address or entry.snat_address != entry.client_address)
+            ):
                 is_host_address = kernel.find_route(entry.snat_address).device == "lo"
                 return explain_loss_by_snat(probes, src, entry.snat_address, is_host_address=is_host_address)
         if probes.has_failed and not src.is_host and dst.overlay_endpoint and dst.address in (src.subnet or ()):
@@ -354,13 +366,6 @@ class ContainerProber:
             await self._reader.run_in_endpoint_netns(src, partial(PingBurstSender, [dst.address], mtu, source))
         ) as burst:
             return (await burst.measure())[dst.address]
-
-    async def _bypasses_bridge(self, src: TraceEndpoint, dst: TraceEndpoint) -> bool:
-        """Return whether packets from `src` to a service or external address `dst` might skip `src`'s bridge port."""
-        if dst.virtual_server is not None:
-            return src.address in dst.virtual_server.backends
-        route = await self._reader.run_in_endpoint_netns(src, partial(kernel.find_route, dst.address))
-        return src.overlay_endpoint is not None and route.device not in ("", src.overlay_endpoint.interface)
 
     async def probe_from_lan(
         self, status: RouterStatus, dst: TraceEndpoint, ingress: TraceEndpoint, flow: TracedFlow

@@ -76,7 +76,7 @@ class DiagnosisService:
     ) -> None:
         self._secondary_interfaces = secondary_interfaces
         self._cached_status = status = CachedResult(lambda: parse_status(report()))
-        reader = KernelStateReader(settings, datapath, containers, status)
+        reader = KernelStateReader(settings, datapath, containers, status, foreign_interfaces)
         self._npc_client = policy = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
         self._published_tracer = PublishedPortTracer(
@@ -194,6 +194,8 @@ class DiagnosisService:
         match request.get("o"):
             case "host":
                 return await self._network_checker.handle_host_request(request)
+            case "container":
+                return await self._network_checker.handle_container_request(request)
             case "alive":
                 return {}
             case "path":

@@ -18,6 +18,7 @@ from weave.api.report import (
     DnsReport,
     EndpointReport,
     IpamReport,
+    LinkCondition,
     LinkReport,
     PaxosReport,
     PeerReport,
@@ -85,7 +86,8 @@ class PeerLink:
     @property
     def is_tunnel_up(self) -> bool:
         """Return whether the link's tunnel carries packets, as far as the router knows."""
-        return self.mode != MODE_NONE and (self.mode != MODE_SLEEVE or self.rtt_ms is not None)
+        has_replies = self.rtt_ms is not None and LinkCondition.SLEEVE_UNANSWERED not in self.condition_codes
+        return self.mode != MODE_NONE and (self.mode != MODE_SLEEVE or has_replies)
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,7 +87,7 @@ class DockerIntegration:
         )
 
     async def _list_containers(self) -> list[RuntimeContainer]:
-        """Return the running containers. A request to a stopped Docker would start it through socket activation."""
+        """Return the containers. A request to a stopped Docker would start it through socket activation."""
         return await list_docker_containers(DockerApiClient(self.api_socket)) if self.event_watcher.is_connected else []
 
     async def remove_networks(self, *, force: bool) -> list[str]:

@@ -1,4 +1,4 @@
-"""List Docker's running containers for `weave check` and `weave trace`."""
+"""List Docker's containers for `weave check` and `weave trace`."""
 
 from collections.abc import Mapping
 from typing import Any, cast
@@ -17,8 +17,8 @@ from weave.runtime_containers import ContainerNetworking, PublishedPort, Runtime
 
 
 async def list_docker_containers(engine: DockerApiClient) -> list[RuntimeContainer]:
-    """Return the running containers; raise `EnvironmentFailure` if Docker does not list them."""
-    entries = cast("list[Mapping[str, Any]]", await engine.call("GET", "containers", "json"))
+    """Return all containers, running or not; raise `EnvironmentFailure` if Docker does not list them."""
+    entries = cast("list[Mapping[str, Any]]", await engine.call("GET", "containers", "json", query={"all": "1"}))
     has_proxy = await _has_userland_proxy()
     with translate_parse_errors("the list of containers"):
         return [parse_container(entry, has_userland_proxy=has_proxy) for entry in entries]
@@ -52,4 +52,7 @@ def parse_container(entry: Mapping[str, Any], *, has_userland_proxy: bool) -> Ru
         has_userland_proxy=has_userland_proxy,
     )
     labels = labels_for_policy_selectors(entry.get("Labels") or {})
-    return RuntimeContainer(str(entry["Id"]), container_name_in_list(entry), labels, networking)
+    is_running = entry.get("State", "running") in ("running", "paused")
+    return RuntimeContainer(
+        str(entry["Id"]), container_name_in_list(entry), labels, networking, is_running, str(entry.get("Status", ""))
+    )

@@ -226,7 +226,7 @@ def test_quality_is_the_evidence_where_its_cause_is_known() -> None:
     small = step("container", "broken", "its port has MTU 1300", "", "ip link set x mtu 1450")
     assert outcome(path(OPEN, cause=small, names=(lossy,)))[2] == [("broken", "container", "0 of 29 came back")]
     assert outcome(path(OPEN, names=(lossy,)))[1:] == (
-        "c1 reaches c3 (10.40.0.1), with 1 problem",
+        "c1 may not reach c3 (10.40.0.1), with 1 problem",
         [("broken", "quality", "0 of 29 came back")],
     )
 

@@ -1,6 +1,7 @@
 """The findings about the mesh, derived from a router's report."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
@@ -325,6 +326,30 @@ def test_a_host_may_be_off_only_if_nothing_answers_at_its_address(error: str, ca
     refused(reported)
     reported["Router"]["Connections"][-1]["Info"] = error
     assert root_causes(reported) == [(cause, "broken")]
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [("connection refused", "peer-stopped"), (RefusalReason.WRONG_PASSWORD.message, "peer-unreachable")],
+)
+def test_a_router_that_answers_is_no_longer_stopped(error: str, cause: str) -> None:
+    reported = healthy()
+    refused(reported)
+    reported["Router"]["Peers"][-1]["State"] = "stopped"
+    reported["Router"]["Connections"][-1]["Info"] = error
+    assert root_causes(reported) == [(cause, "broken")]
+
+
+def test_a_dead_connection_to_a_host_that_is_reached_through_another_host_is_no_finding() -> None:
+    reported = healthy()
+    reported["Router"]["Connections"].append({**failure("10.0.0.77:6783", "has not answered"), "Attrs": {"peer": YOU}})
+    assert found(reported) == []
+
+
+def test_a_sleeve_that_has_stopped_answering_is_down_whatever_its_average_loss() -> None:
+    status = parse_status(healthy())
+    link = replace(status.links[0], mode="sleeve", rtt_ms=2.0, loss_percent=30.0, condition_codes=["sleeve-unanswered"])
+    assert [finding.code for finding in mesh_findings(replace(status, links=[link]))] == ["link-no-reply"]
 
 
 def test_an_isolated_host_does_not_blame_its_peers() -> None:

@@ -210,12 +210,16 @@ def _route_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Finding]
             if route is not None and route.device not in reported:
                 reported.add(route.device)
                 if route.device:
-                    rule = f", because an ip rule selects table {route.table}" if route.is_policy_routed else ""
                     yield codes.CONTAINERS_MISROUTED.finding(
-                        address=address, device=route.device, bridge=bridge, rule=rule
+                        address=address, device=route.device, bridge=bridge, rule=describe_ip_rule(route)
                     )
                 else:
                     yield codes.CONTAINERS_UNROUTABLE.finding(address=address, error=route.error)
+
+
+def describe_ip_rule(route: RouteLookup) -> str:
+    """Return the clause that a message adds to a route which an ip rule has selected, as that of a VPN."""
+    return f", because an ip rule selects table {route.table}" if route.is_policy_routed else ""
 
 
 def _vxlan_source_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Finding]:

@@ -181,14 +181,17 @@ def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
     for peer in peers_excluding_removed(status):
         if peer.is_reachable or peer.state not in FINDING_TYPE_BY_STATE:
             continue
-        if peer.state is not HostState.UNREACHABLE or _may_be_off(status, peer):
+        if not _is_presence_refuted(status, peer):
             yield FINDING_TYPE_BY_STATE[peer.state].finding(other_host=peer.display_name, peer=peer.display_name)
 
 
-def _may_be_off(status: RouterStatus, peer: Peer) -> bool:
-    """Return whether nothing else explains the silence of a host: this host's isolation, or a refused connection."""
-    return not status.is_isolated and all(
-        failure.code in NO_ANSWER
+def _is_presence_refuted(status: RouterStatus, peer: Peer) -> bool:
+    """Return whether newer evidence explains a router's absence: its host answers, or this host is isolated."""
+    if peer.state is HostState.UNREACHABLE and status.is_isolated:
+        return True
+    expected = NO_ANSWER if peer.state is HostState.UNREACHABLE else (*NO_ANSWER, FailureCode.REFUSED)
+    return peer.state is not HostState.UP and any(
+        failure.code not in expected
         for connection, failure in _failing_connections(status)
         if connection.last_seen_peer in ("", peer.name)
     )
@@ -219,7 +222,9 @@ def _failing_connections(status: RouterStatus) -> list[tuple[MeshConnection, Con
         and connection.failure.code not in ignored
         and connection.remote_ip not in connected
         # A connected host also publishes addresses that only its own site can reach.
-        and not (connection.failure.code in NO_ROUTER and status.is_reachable(connection.last_seen_peer))
+        and not (
+            connection.failure.code in (*NO_ROUTER, FailureCode.DEAD) and status.is_reachable(connection.last_seen_peer)
+        )
         and (not connection.last_seen_peer or connection.last_seen_peer in peers)
     ]
 
@@ -243,7 +248,7 @@ def _link_findings(status: RouterStatus, link: PeerLink, answering_hosts: Collec
     is_fallback = is_sleeve and LinkCondition.VXLAN_FAILED in link.condition_codes
     if link.mode == MODE_NONE:
         yield codes.LINK_DOWN.finding(other_host=name, peer=name, reason=link.mode_reason)
-    elif is_sleeve and name not in answering_hosts and link.rtt_ms is None:
+    elif not link.is_tunnel_up and name not in answering_hosts:
         yield sleeve_no_reply_finding(link, status.control_port)
     elif name not in answering_hosts and (loss_percent := link.loss_percent or 0) >= WARNING_LOSS_PERCENT:
         yield codes.LINK_LOSS.finding(

@@ -13,7 +13,7 @@ from weave.api import codes
 from weave.api.findings import Finding, Qualifier
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.resolv_conf import parse_name_servers
-from weave.features.diagnosis.facts import RouteLookup
+from weave.features.diagnosis.facts import DOCKER_DNS, RouteLookup
 from weave.features.diagnosis.findings.host import local_underlay_ips
 from weave.features.diagnosis.firewall.evaluator import TracedPacket
 from weave.features.diagnosis.firewall.required_flows import (
@@ -49,6 +49,8 @@ class ResolvConf:
     ndots: int = DEFAULT_NDOTS
     options: frozenset[str] = frozenset()
     """The options without a value, such as `rotate`, `use-vc` and `edns0`."""
+    docker_upstream: tuple[str, ...] = ()
+    """The servers to which Docker's resolver forwards queries. Docker 26 and later list them in a comment."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +104,9 @@ def parse_resolv_conf(text: str) -> ResolvConf:
         DEFAULT_NDOTS,
     )
     flags = frozenset(token for token in options if ":" not in token)
-    return ResolvConf(parse_name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags)
+    comment = next((" ".join(tokens[2:]) for tokens in lines if tokens[:2] == ["#", "ExtServers:"]), "")
+    upstream = tuple(filter(is_address, re.split(r"[][() ]", comment)))
+    return ResolvConf(parse_name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags, upstream)
 
 
 def has_crlf_nameserver(text: str) -> bool:
@@ -187,6 +191,8 @@ def dns_resolution_findings(
         findings = _answered_lookup_findings(display_name, name, conf, responses, failed, answer, known)
     elif lost and not failed:
         findings = [codes.DNS_HOST_UNREACHABLE.finding(container=display_name, name=name, lost=lost)]
+    elif conf.servers == (DOCKER_DNS,) and not known:
+        findings = [_explain_docker_resolver_failure(display_name, name, conf, failed)]
     elif set(conf.servers).isdisjoint(weave_dns):
         findings = [_explain_foreign_server_failure(display_name, name, conf, failed, weave_dns)]
     elif failed and tcp_blocked and denial is None:
@@ -229,6 +235,20 @@ def _answered_lookup_findings(
             for denier in deniers
         ),
     ]
+
+
+def _explain_docker_resolver_failure(
+    display_name: str, name: str, conf: ResolvConf, failed: Sequence[DnsResponse]
+) -> Finding:
+    """Return the reason why Docker's resolver does not resolve a name that weave DNS does not have."""
+    if not failed:
+        return _explain_missing_record(display_name, name, conf, ())
+    if failed[0].is_dropped_by_client_firewall:
+        return codes.DNS_BLOCKED_IN_CONTAINER.finding(container=display_name, name=name, server=DOCKER_DNS)
+    upstream = ", ".join(conf.docker_upstream) or "its upstream DNS server"
+    return codes.DNS_DOCKER_UPSTREAM_FAILED.finding(
+        container=display_name, name=name, upstream=upstream, failure=failed[0].lookup_error
+    )
 
 
 def _explain_foreign_server_failure(

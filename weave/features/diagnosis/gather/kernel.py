@@ -80,11 +80,7 @@ def read_netns_facts_for_destination(
 ) -> NetnsFactsForDestination:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
-        lookup = messages.get_route(
-            destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None
-        )
-        if _is_rerouted(netlink, lookup, destination):
-            lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP)
+        lookup = _build_flow_lookup(netlink, destination, protocol, port)
         return NetnsFactsForDestination(
             _look_up_route(netlink, lookup),
             read_ruleset() if reads_rules else FirewallRuleset(),
@@ -94,6 +90,19 @@ def read_netns_facts_for_destination(
             int(read_sysctls([TCP_IDLE_TIMEOUT]).get(TCP_IDLE_TIMEOUT, 0)),
             _read_routes_by_uid(netlink, lookup, destination.version),
         )
+
+
+def find_route_of_flow(destination: IPAddress, protocol: str, port: int) -> RouteLookup:
+    """Return the route of the connections to an address and port (0: any port)."""
+    with Netlink() as netlink:
+        return _look_up_route(netlink, _build_flow_lookup(netlink, destination, protocol, port))
+
+
+def _build_flow_lookup(netlink: Netlink, destination: IPAddress, protocol: str, port: int) -> Message:
+    lookup = messages.get_route(
+        destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None
+    )
+    return policy_routing.with_mark(lookup, VIA_EGRESS_IP) if _is_rerouted(netlink, lookup, destination) else lookup
 
 
 def _is_rerouted(netlink: Netlink, lookup: Message, destination: IPAddress) -> bool:
@@ -273,6 +282,12 @@ def _look_up_route(netlink: Netlink, lookup: Message) -> RouteLookup:
     if route is None:
         return RouteLookup(error="the kernel returned no route")
     return RouteLookup(device_name(netlink, route.ifindex), route.gateway, route.table, source=route.preferred_source)
+
+
+def find_device_name(index: int) -> str:
+    """Return the name of the device with an ifindex."""
+    with Netlink() as netlink:
+        return device_name(netlink, index)
 
 
 def device_name(netlink: Netlink, index: int) -> str:

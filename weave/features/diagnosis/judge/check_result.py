@@ -178,7 +178,8 @@ def _summarise_working_paths(paths: Sequence[PathCheckResult], findings: Sequenc
         finding.subject == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
     is_certain = is_evaluated and any(probes.has_passed for probes in probes_that_decide_verdict(paths[0]))
-    return f"{source.user_argument} {'reaches' if is_certain else 'may reach'} {', '.join(reached)}"
+    verb = "reaches" if is_certain else "may reach"
+    return f"{source.user_argument} {'may not reach' if any(map(is_broken, findings)) else verb} {', '.join(reached)}"
 
 
 def report_first_attempt(result: CheckResult, first_attempt: CheckResult, *, has_link_changed: bool) -> CheckResult:

@@ -33,7 +33,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     tunnel_flows,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
-from weave.features.diagnosis.trace.endpoints import egress_ip_of, underlay_ip_of
+from weave.features.diagnosis.trace.endpoints import underlay_ip_of
 from weave.features.diagnosis.trace.path import TraceContext
 from weave.nft.hooks import EGRESS, RP_FILTER_MARKS, VIP_DNAT, VIP_SNAT, priority_of
 
@@ -73,12 +73,9 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
 
 
 def _is_routed_outside_weave(path: TraceContext) -> bool:
-    """Return whether a container sends the request through another interface, such as that on `docker_gwbridge`.
-
-    The request then does not reach the host through the weave bridge, so the rules for that bridge do not apply.
-    """
+    """Return whether a container sends the request through an interface that is not on a bridge of this host."""
     netns = path.kernel_state.sender_netns_facts
-    if netns is None or path.src.is_host or path.flow.is_return_path:
+    if netns is None or path.src.is_host or path.flow.is_return_path or path.kernel_state.foreign_interface:
         return False
     return netns.route.device not in ("", path.sender_interface)
 
@@ -126,7 +123,7 @@ def _reverse_path_steps(path: TraceContext, host: HostNetnsFacts, uplink: str) -
     if flow.all_probes_succeeded or path.src.is_host or path.dst.overlay_endpoint:
         return []
     is_bridged = not (flow.lan_ingress_ip_and_port or flow.transit_container_ip) and (
-        flow.is_return_path or egress_ip_of(path.status, path.src, path.dst)
+        flow.is_return_path or path.egress_ip
     )
     if not is_bridged or not host.is_sysctl_enabled(BRIDGE_NF_CALL[version]):
         return []
@@ -159,17 +156,19 @@ def _sender_netns_flows(path: TraceContext) -> list[RequiredFlow]:
     """Return the packet that leaves the container or host, and the reply that enters it."""
     packet, version, peer = path.packet, path.src.address.version, path.dst.display_name
     device, container = (path.bridge_name, "") if path.src.is_host else ("", path.src.display_name)
+    foreign = path.kernel_state.foreign_interface
+    interface = path.sender_interface if foreign is None else foreign.name
     return [
         RequiredFlow(
             packet,
-            output_hooks(version, path.sender_interface),
+            output_hooks(version, interface),
             f"{packet.display_name} to {peer}",
             oif=device,
             container=container,
         ),
         RequiredFlow(
             packet.reply_packet,
-            input_hooks(version, path.sender_interface),
+            input_hooks(version, interface),
             f"{packet.reply_packet.display_name} from {peer}",
             iif=device,
             container=container,
@@ -222,10 +221,10 @@ def _bridged_flows(path: TraceContext, host: HostNetnsFacts) -> Iterator[Require
 def _external_flows(path: TraceContext, uplink: str) -> Iterator[RequiredFlow]:
     """Yield the simulated packets between an external address and this host, or a container behind this host."""
     flow, version, bridge = path.flow, path.src.address.version, path.bridge_name
-    outbound = replace(path.packet, source=flow.transit_container_ip or path.src.address, is_masqueraded=True)
+    outbound = replace(path.packet, source=flow.transit_container_ip or path.packet.source, is_masqueraded=True)
     # A firewall may block the LAN or the probes' port, and still allow what containers use an egress IP for.
     is_egress_sample = not (flow.is_explicit_port or flow.is_return_path) and bool(
-        flow.transit_container_ip or egress_ip_of(path.status, path.src, path.dst)
+        flow.transit_container_ip or path.egress_ip
     )
     egress_subnet = path.src.subnet if is_egress_sample else None
     https = TracedPacket("tcp", HTTPS_PORT, outbound.source, EXTERNAL[version], is_masqueraded=True)
@@ -263,9 +262,11 @@ def _external_flows(path: TraceContext, uplink: str) -> Iterator[RequiredFlow]:
             (outbound, https, bridge, uplink),
             (replace(outbound.reply_packet, is_masqueraded=True), https.reply_packet, uplink, bridge),
         ):
+            # Docker's raw table drops packets to a container's IP, which a reply has only after its NAT is undone.
+            skips_prerouting = packet.is_reply and path.kernel_state.foreign_interface is not None
             yield RequiredFlow(
                 packet,
-                forward_hooks(version, iif, oif),
+                forward_hooks(version, iif, oif)[1 if skips_prerouting else 0 :],
                 f"{packet.display_name} that this host forwards",
                 is_routed_via_uplink=True,
                 iif=iif,

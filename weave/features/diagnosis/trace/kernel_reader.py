@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -22,6 +23,7 @@ from weave.features.diagnosis.facts import (
     HostNetnsFacts,
     InterfaceState,
     ProcessFacts,
+    RouteLookup,
     TcAndXfrmState,
     nsenter_prefix,
 )
@@ -33,8 +35,9 @@ from weave.features.diagnosis.gather.process import find_process
 from weave.features.diagnosis.gather.underlay import read_tc_and_xfrm_state
 from weave.features.diagnosis.results import CapturePoint
 from weave.features.diagnosis.status import RouterStatus
-from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to_host_of, underlay_ip_of
+from weave.features.diagnosis.trace.endpoints import EndpointKind, TraceEndpoint, link_to_host_of, underlay_ip_of
 from weave.features.diagnosis.trace.path import PathKernelState, TracedFlow
+from weave.foreign_interfaces import ForeignInterface
 from weave.net import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 
@@ -47,12 +50,18 @@ class KernelStateReader:
     """Reads the kernel, and runs jobs in the network namespaces of containers."""
 
     def __init__(
-        self, settings: Settings, datapath: Datapath, containers: AttachmentManager, status: Callable[[], RouterStatus]
+        self,
+        settings: Settings,
+        datapath: Datapath,
+        containers: AttachmentManager,
+        status: Callable[[], RouterStatus],
+        foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
     ) -> None:
         self._settings = settings
         self._datapath = datapath
         self._attachment_manager = containers
         self._get_status = status
+        self._list_foreign_interfaces = foreign_interfaces
 
     async def read_path_state(self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> PathKernelState:
         """Return the kernel state that affects packets between two endpoints."""
@@ -88,6 +97,7 @@ class KernelStateReader:
                 )
         except WeaveError as exc:
             read_error = str(exc)
+        foreign = None if netns is None or flow.is_return_path else self.find_foreign_interface(src, dst, netns.route)
         return PathKernelState(
             inside,
             entries,
@@ -95,7 +105,7 @@ class KernelStateReader:
             src.is_host or self._datapath.are_admitted([src.address]),
             self._settings.route_subnets,
             netns,
-            await self._read_host_netns_facts(src, dst, flow),
+            await self._read_host_netns_facts(src, dst, flow, foreign),
             self.bridge_port_of(dst) if dst.is_local else device,
             self._settings.vxlan_port,
             where,
@@ -104,7 +114,23 @@ class KernelStateReader:
             inner_causes,
             await self._read_sleeve_process(dst),
             TcAndXfrmState() if flow.all_probes_succeeded else await self._read_host_tc_and_xfrm(src, dst),
+            foreign,
         )
+
+    def find_foreign_interface(
+        self, src: TraceEndpoint, dst: TraceEndpoint, route: RouteLookup
+    ) -> ForeignInterface | None:
+        """Return the foreign interface that a container's route to an external address uses, with the source IP."""
+        if src.overlay_endpoint is None or dst.kind is not EndpointKind.EXTERNAL or route.source is None:
+            return None
+        for interface in self._list_foreign_interfaces():
+            if interface.container == src.overlay_endpoint.container_id and route.source in interface.addresses:
+                return (
+                    None
+                    if route.device in ("lo", src.overlay_endpoint.interface)
+                    else replace(interface, addresses=(route.source,))
+                )
+        return None
 
     async def _read_sleeve_process(self, dst: TraceEndpoint) -> ProcessFacts | None:
         """Return the state of the sleeve process, if the link to the remote host is in sleeve mode."""
@@ -253,13 +279,16 @@ class KernelStateReader:
         )
 
     async def _read_host_netns_facts(
-        self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
+        self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, foreign: ForeignInterface | None
     ) -> HostNetnsFacts | None:
         status = self._get_status()
+        bridge, source = (
+            (status.bridge.name, src.address) if foreign is None else (foreign.bridge, foreign.addresses[0])
+        )
         job = partial(
             kernel.read_host_netns_facts,
-            status.bridge.name,
-            flow.transit_container_ip if src.is_host else src.address,
+            bridge,
+            flow.transit_container_ip if src.is_host else source,
             underlay_ip_of(status, dst),
             dst.address if dst.overlay_endpoint is None else None,
             vip=None if flow.lan_ingress_ip_and_port is None else flow.lan_ingress_ip_and_port[0],

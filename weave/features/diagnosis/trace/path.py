@@ -17,7 +17,7 @@ from weave.features.diagnosis.facts import (
 )
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.firewall.evaluator import TracedPacket
-from weave.features.diagnosis.status import PeerLink, RouterStatus
+from weave.features.diagnosis.status import EgressIp, PeerLink, RouterStatus
 from weave.features.diagnosis.trace.endpoints import (
     TraceEndpoint,
     egress_ip_of,
@@ -26,6 +26,7 @@ from weave.features.diagnosis.trace.endpoints import (
     is_external,
     link_to_host_of,
 )
+from weave.foreign_interfaces import ForeignInterface
 from weave.net import ContainerLinkState, NextHop
 
 VXLAN_PORT = 6784
@@ -150,6 +151,8 @@ class PathKernelState:
     """The sleeve process; None if the link to the remote host does not use the sleeve."""
     host_tc_and_xfrm: TcAndXfrmState = field(default_factory=TcAndXfrmState)
     """Causes of packet loss on this host, other than firewalls."""
+    foreign_interface: ForeignInterface | None = None
+    """The interface through which the packet bypasses the weave bridge, with the packet's source as its only IP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,8 +167,14 @@ class TraceContext:
 
     @property
     def bridge_name(self) -> str:
-        """Return the name of the bridge."""
-        return self.status.bridge.name
+        """Return the bridge through which the packet enters the host: weave's, or one such as `docker_gwbridge`."""
+        foreign = self.kernel_state.foreign_interface
+        return self.status.bridge.name if foreign is None else foreign.bridge
+
+    @property
+    def egress_ip(self) -> EgressIp | None:
+        """Return the egress IP to which weave SNATs the packet."""
+        return None if self.kernel_state.foreign_interface else egress_ip_of(self.status, self.src, self.dst)
 
     @property
     def sender_interface(self) -> str:
@@ -193,9 +202,9 @@ class TraceContext:
     @property
     def packet(self) -> TracedPacket:
         """Return the sender's packet: the first packet of a connection, or the reply."""
-        return TracedPacket(
-            self.flow.protocol, self.flow.port, self.src.address, self.dst.address, self.flow.is_return_path
-        )
+        foreign = self.kernel_state.foreign_interface
+        source = self.src.address if foreign is None else foreign.addresses[0]
+        return TracedPacket(self.flow.protocol, self.flow.port, source, self.dst.address, self.flow.is_return_path)
 
     @property
     def peer_link(self) -> PeerLink | None:

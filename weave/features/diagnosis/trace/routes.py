@@ -9,7 +9,12 @@ from weave.api import codes
 from weave.api.clusters import joined_cluster_trace_step
 from weave.api.findings import Finding, Qualifier
 from weave.features.diagnosis.facts import HostNetnsFacts, RouteLookup
-from weave.features.diagnosis.findings.host import forwarding_findings, hosts_by_underlay_ip, peer_route_findings
+from weave.features.diagnosis.findings.host import (
+    describe_ip_rule,
+    forwarding_findings,
+    hosts_by_underlay_ip,
+    peer_route_findings,
+)
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.status import EgressIp
 from weave.features.diagnosis.trace.endpoints import egress_ip_of, is_external, is_group_address, underlay_ip_of
@@ -40,7 +45,11 @@ def route_steps(path: TraceContext) -> Iterator[Finding]:
         host is not None
         and lookup is not None
         and not path.dst.is_on_overlay
-        and (path.flow.transit_container_ip or lookup.gateway in path.bridge_addresses)
+        and (
+            path.flow.transit_container_ip
+            or path.kernel_state.foreign_interface
+            or lookup.gateway in path.bridge_addresses
+        )
     ):
         yield from _egress_steps(path, host)
 
@@ -81,8 +90,7 @@ def _sender_route_step(path: TraceContext, lookup: RouteLookup) -> Finding:
             container=display_name, flow=flow.display_name, address=address, error=lookup.error, command=command
         )
     if lookup.device not in (path.sender_interface, "lo") and is_on_link:
-        rule = f", because an ip rule selects table {lookup.table}" if lookup.is_policy_routed else ""
-        culprit = "rule" if rule else "route"
+        rule, culprit = describe_ip_rule(lookup), "rule" if lookup.is_policy_routed else "route"
         return codes.ROUTE_CONFLICT.finding(
             container=display_name,
             address=address,
@@ -145,8 +153,8 @@ def _egress_steps(path: TraceContext, host: HostNetnsFacts) -> Iterator[Finding]
     address, route = path.dst.address, host.route_to_external_ip
     if route is not None and route.device == "lo":
         yield codes.ADDRESS_OF_HOST.finding(address=address)
-    elif (egress := egress_ip_of(path.status, path.src, path.dst)) is not None:
-        yield _egress_ip_step(egress, unreachable_hosts(path.status))
+    elif path.egress_ip is not None:
+        yield _egress_ip_step(path.egress_ip, unreachable_hosts(path.status))
     elif (egress := _egress_ip_of_other_family(path)) is not None:
         yield codes.EGRESS_FAMILY_MISSING.finding(
             container=path.src.display_name, egress_ip=egress.address, version=address.version
@@ -157,7 +165,7 @@ def _egress_steps(path: TraceContext, host: HostNetnsFacts) -> Iterator[Finding]
         packets = "replies" if path.flow.is_return_path else "packets"
         sender = path.flow.transit_container_ip or path.src.display_name
         if route.errno == errno.EXDEV:
-            source = path.flow.transit_container_ip or path.src.address
+            source = path.flow.transit_container_ip or path.packet.source
             yield codes.REVERSE_PATH_FILTER.finding(
                 packets=packets, sender=sender, address=address, error=route.error, source=source
             )
@@ -176,7 +184,9 @@ def _host_route_step(path: TraceContext, host: HostNetnsFacts, route: RouteLooku
     address, device = path.dst.address, route.device
     if device in host.devices_without_carrier:
         packets = "replies" if path.flow.is_return_path else "packets"
-        return codes.HOST_ROUTE_DEAD.finding(packets=packets, address=address, device=device)
+        return codes.HOST_ROUTE_DEAD.finding(
+            packets=packets, address=address, device=device, rule=describe_ip_rule(route)
+        )
     if device in host.third_party_veth_only_bridges and route.gateway is None:
         overlap = codes.RETURN_ROUTE_OVERLAPS if path.flow.is_return_path else codes.HOST_ROUTE_OVERLAPS
         return overlap.finding(address=address, device=device)
@@ -184,13 +194,18 @@ def _host_route_step(path: TraceContext, host: HostNetnsFacts, route: RouteLooku
         return codes.RETURN_ROUTE_ASYMMETRIC.finding(
             address=address, device=device, vip_device=min(host.devices_on_vip_subnet)
         )
-    return codes.HOST_ROUTE_OK.finding(address=address, device=device)
+    return codes.HOST_ROUTE_OK.finding(address=address, device=device, rule=describe_ip_rule(route))
 
 
 def _egress_ip_of_other_family(path: TraceContext) -> EgressIp | None:
     """Return the sender's egress IP of the other IP version, whose rule drops the packets that it cannot SNAT."""
     sender, address = path.src.overlay_endpoint, path.dst.address
-    if sender is None or path.flow.is_return_path or path.flow.all_probes_succeeded:
+    if (
+        sender is None
+        or path.flow.is_return_path
+        or path.flow.all_probes_succeeded
+        or path.kernel_state.foreign_interface
+    ):
         return None
     if address.is_link_local or address.is_multicast or address in hosts_by_underlay_ip(path.status):
         return None
@@ -214,6 +229,8 @@ def _egress_ip_step(egress: EgressIp, unreachable: Collection[str]) -> Finding:
 def unassigned_address_step(path: TraceContext) -> Finding:
     """Return the trace step for a destination address that is not assigned to any endpoint."""
     status, address = path.status, path.dst.address
+    if address.is_loopback and not path.src.is_host:
+        return codes.LOOPBACK_OF_CLIENT.finding(address=address, container=path.src.display_name)
     if is_group_address(address, path.src):
         return codes.GROUP_ADDRESS.finding(address=address)
     if is_external(status, path.dst):

@@ -187,26 +187,23 @@ def _peer_link_step(path: TraceContext) -> Finding:
         return codes.PEER_LEFT.finding(host=host)
     if link.mode == MODE_NONE:
         return codes.NO_LINK.finding(host=host, reason=link.mode_reason)
-    if link.mode == MODE_SLEEVE and link.rtt_ms is None:
+    if not link.is_tunnel_up:
         is_starting = LinkCondition.SLEEVE_STARTING in link.condition_codes
-        return replace(sleeve_no_reply_finding(link, path.status.control_port), evidence=link.mode_reason).qualified_if(
-            is_starting, Qualifier.UNCONFIRMED
-        )
+        return sleeve_no_reply_finding(link, path.status.control_port).qualified_if(is_starting, Qualifier.UNCONFIRMED)
     summary = _summarise_link(link)
     if not path.status.is_reachable(link.peer):
         return codes.LINK_WITHOUT_ROUTER.finding(host=host, summary=summary)
     if (link.loss_percent or 0) >= WARNING_LOSS_PERCENT:
         remedy = link_loss_remedy(link, path.status.control_port)
         return codes.LINK_LOSSY.finding(loss_percent=link.loss_percent, host=host, summary=summary, remedy=remedy)
-    return codes.LINK_OK.finding(summary=summary)
+    return codes.LINK_OK.finding(summary="; ".join(filter(None, (summary, link.mode_reason))))
 
 
 def _summarise_link(link: PeerLink) -> str:
     towards = link.address if LinkCondition.RELAYED in link.condition_codes else f"to {link.address}"
     rtt = "" if link.rtt_ms is None else f", RTT {link.rtt_ms:g} ms"
     loss = "" if link.loss_percent is None else f", loss {link.loss_percent:g}%"
-    reason = f"; {link.mode_reason}" if link.mode_reason else ""
-    return f"{link.mode} {towards}, MTU {link.mtu}{rtt}{loss}{reason}"
+    return f"{link.mode} {towards}, MTU {link.mtu}{rtt}{loss}"
 
 
 def _listener_step(path: TraceContext, netns: NetnsFactsForDestination) -> Finding:
