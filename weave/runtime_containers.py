@@ -40,6 +40,8 @@ class ContainerNetworking:
     published_ports: tuple[PublishedPort, ...] = ()
     has_userland_proxy: bool = False
     """`docker-proxy` forwards the connections that the kernel does not DNAT."""
+    uses_weave_driver: bool = False
+    """Docker connects the container to a weave network whenever the container runs."""
 
 
 @dataclass(frozen=True, slots=True)

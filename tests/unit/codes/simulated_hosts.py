@@ -339,6 +339,7 @@ COLLECTORS: Mapping[str, Any] = {
     "find_process": None,
     "find_resolver_files": lambda *_: resolver(_current.get().host.bridge_ip),
     "find_route": _find_route,
+    "find_route_of_flow": lambda destination, _protocol, _port: _find_route(destination),
     "find_routes": lambda addresses: {address: _find_route(address) for address in addresses},
     "has_accepted_connection": False,
     "has_policy_admission_table": lambda: bool(read("npc_responses")),

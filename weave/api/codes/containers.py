@@ -35,7 +35,7 @@ PODS_NOT_ATTACHED = FindingType(
 CONTAINER_NOT_RUNNING = FindingType(
     "container-not-running",
     "container",
-    "the container {container} is not running: {status}",
+    "the container {container} is stopped or restarting: {status}",
     remedy="start the container; if it keeps exiting, read `docker logs {container}`",
 )
 CONTAINER_OUTSIDE_WEAVE = FindingType(

@@ -88,7 +88,10 @@ class DockerIntegration:
 
     async def _list_containers(self) -> list[RuntimeContainer]:
         """Return the containers. A request to a stopped Docker would start it through socket activation."""
-        return await list_docker_containers(DockerApiClient(self.api_socket)) if self.event_watcher.is_connected else []
+        if not self.event_watcher.is_connected:
+            return []
+        networks = self.network_controller.registry.docker_network_names()
+        return await list_docker_containers(DockerApiClient(self.api_socket), networks)
 
     async def remove_networks(self, *, force: bool) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""

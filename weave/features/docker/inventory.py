@@ -1,6 +1,6 @@
 """List Docker's containers for `weave check` and `weave trace`."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, cast
 
 from weave.addresses import ip_address
@@ -16,12 +16,12 @@ from weave.features.docker.hairpin import is_userland_proxy_disabled, run_iptabl
 from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 
 
-async def list_docker_containers(engine: DockerApiClient) -> list[RuntimeContainer]:
+async def list_docker_containers(engine: DockerApiClient, weave_networks: Collection[str]) -> list[RuntimeContainer]:
     """Return all containers, running or not; raise `EnvironmentFailure` if Docker does not list them."""
     entries = cast("list[Mapping[str, Any]]", await engine.call("GET", "containers", "json", query={"all": "1"}))
     has_proxy = await _has_userland_proxy()
     with translate_parse_errors("the list of containers"):
-        return [parse_container(entry, has_userland_proxy=has_proxy) for entry in entries]
+        return [parse_container(entry, weave_networks, has_userland_proxy=has_proxy) for entry in entries]
 
 
 async def _has_userland_proxy() -> bool:
@@ -31,7 +31,9 @@ async def _has_userland_proxy() -> bool:
         return True
 
 
-def parse_container(entry: Mapping[str, Any], *, has_userland_proxy: bool) -> RuntimeContainer:
+def parse_container(
+    entry: Mapping[str, Any], weave_networks: Collection[str] = (), *, has_userland_proxy: bool
+) -> RuntimeContainer:
     """Parse an entry of the response to `GET /containers/json`."""
     networks = (entry.get("NetworkSettings") or {}).get("Networks") or {}
     ports = tuple(
@@ -50,6 +52,7 @@ def parse_container(entry: Mapping[str, Any], *, has_userland_proxy: bool) -> Ru
         netns_owner=netns_owner_in_list(entry),
         published_ports=ports,
         has_userland_proxy=has_userland_proxy,
+        uses_weave_driver=not networks.keys().isdisjoint(weave_networks),
     )
     labels = labels_for_policy_selectors(entry.get("Labels") or {})
     is_running = entry.get("State", "running") in ("running", "paused")

@@ -106,24 +106,25 @@ def test_docker_s_resolver_is_foreign_only_if_it_misses_a_weave_name(
 
 @pytest.mark.parametrize("name", ["db", "shop/db", "shop-db-1"])
 @pytest.mark.parametrize(
-    ("state", "attached", "expected"),
+    ("state", "network", "attached", "expected"),
     [
-        ("exited", [], ["container-not-running"]),
-        ("restarting", [], ["container-not-running"]),
-        ("running", [], ["container-outside-weave"]),
-        ("running", ["c0ffee"], []),
+        ("exited", "bridge", [], ["container-not-running"]),
+        ("restarting", "shop_default", [], ["container-not-running"]),
+        ("running", "shop_default", [], ["container-not-running"]),
+        ("running", "bridge", [], ["container-outside-weave"]),
+        ("running", "bridge", ["c0ffee"], []),
     ],
 )
 def test_a_container_that_is_not_on_the_network_is_explained(
-    name: str, state: str, attached: list[str], expected: list[str]
+    name: str, state: str, network: str, attached: list[str], expected: list[str]
 ) -> None:
     entry = {
         "Id": "c0ffee",
         "Names": ["/shop-db-1"],
         "State": state,
         "Labels": {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"},
-        "NetworkSettings": {"Networks": {"shop_default": {}}},
+        "NetworkSettings": {"Networks": {network: {}}},
     }
-    containers = [parse_container(entry, has_userland_proxy=True)]
+    containers = [parse_container(entry, ["shop_default"], has_userland_proxy=True)]
     assert [finding.code for finding in absent_container_findings("h2", name, containers, attached)] == expected
     assert not [*absent_container_findings("h2", "blog/db", containers, attached)]

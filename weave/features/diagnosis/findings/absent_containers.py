@@ -13,12 +13,16 @@ def absent_container_findings(
     host: str, name: str, containers: Sequence[RuntimeContainer], attached_ids: Collection[str]
 ) -> Iterator[Finding]:
     """Yield a finding for each stopped or unattached container with a name, a Compose service or a PROJECT/SERVICE."""
-    running = [container for container in containers if container.is_running]
-    for container in containers:
-        if not container.is_running and _has_name(container, name):
+    outside = {
+        container.container_id: networks
+        for container, networks in list_containers_outside_weave(containers, attached_ids)
+    }
+    for container in (container for container in containers if _has_name(container, name)):
+        networks = outside.get(container.container_id)
+        # In a restart loop, Docker may list a container as running while it has no interface.
+        if not container.is_running or (networks is not None and container.networking.uses_weave_driver):
             yield codes.CONTAINER_NOT_RUNNING.finding(host, container=container.name, status=container.status)
-    for container, networks in list_containers_outside_weave(running, attached_ids):
-        if _has_name(container, name):
+        elif networks is not None:
             yield codes.CONTAINER_OUTSIDE_WEAVE.finding(host, container=container.name, networks=networks)
 
 
