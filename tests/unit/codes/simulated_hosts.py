@@ -345,6 +345,7 @@ COLLECTORS: Mapping[str, Any] = {
     "has_policy_admission_table": lambda: bool(read("npc_responses")),
     "host_nftables": lambda: SimpleNamespace(sum_rule_packet_counters=partial(read, "source_guard_drop_count")),
     "is_neighbour_unresolved": False,
+    "is_on_lan": lambda address: address in LAN,
     "is_query_ignored": False,
     "is_tcp_fallback_blocked": False,
     "local_underlay_macs": (),

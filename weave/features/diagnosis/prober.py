@@ -65,6 +65,7 @@ from weave.features.diagnosis.trace.endpoints import (
     find_bridge_endpoint,
     is_external,
     is_group_address,
+    underlay_ip_of,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import TracedFlow
@@ -194,6 +195,8 @@ class ContainerProber:
         route = await self._reader.run_in_endpoint_netns(
             src, partial(kernel.find_route_of_flow, dst.address, flow.protocol, flow.port)
         )
+        if route is None:  # the SNAT in the container changes the source ports, by which captures recognise probes
+            return {}, None
         if src.overlay_endpoint is not None and route.device not in ("", src.overlay_endpoint.interface):
             foreign = self._reader.find_foreign_interface(src, dst, route)
             veth = CapturePoint(HopKind.VETH, src.display_name)
@@ -372,8 +375,9 @@ class ContainerProber:
     ) -> tuple[ProbeResult, IPAddress] | None:
         """Probe as an external client. Return the result and the source address; None if this host cannot play one.
 
-        It cannot if it has no suitable route, drops the probes, or takes them itself, as kube-proxy does. Nor can
-        it if it advertises `dst` by BGP: the upstream router would return some probes, which it drops as martians.
+        It cannot if it has no suitable route, is not on the LAN of the VIP's owner, drops the probes, or takes them
+        itself, as kube-proxy does. Nor can it if it advertises `dst` by BGP: the upstream router would return some
+        probes, which it drops as martians.
         If `ingress` is an endpoint (a container, or the bridge of the VIP's owner), its host also counts the probes.
         """
         if str(ip_network(dst.address)) in status.bgp_routes:
@@ -382,7 +386,9 @@ class ContainerProber:
         is_overlay = route.device == status.bridge.name
         if is_overlay:
             route = kernel.find_route(EXTERNAL[dst.address.version])
-        if route.source is None or route.device == "lo" or (ingress.is_host and route.gateway and not is_overlay):
+        if route.source is None or route.device == "lo":
+            return None
+        if ingress.is_host and not is_overlay and (route.gateway or not _shares_lan_with(status, ingress)):
             return None
         if flow.runs_extra_tests:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
             try:
@@ -464,6 +470,12 @@ class ContainerProber:
         )
         other_port = 0 if counter.reply_source_port == flow.port else counter.reply_source_port
         return ProbeOutcomesAndHops(outcomes, [*here, *remote], mtu, target, counter.other_reply_source, other_port)
+
+
+def _shares_lan_with(status: RouterStatus, owner: TraceEndpoint) -> bool:
+    """Return whether this host reaches a VIP's owner directly on a LAN. Another site may use the same subnet."""
+    underlay_ip = underlay_ip_of(status, owner)
+    return underlay_ip is not None and kernel.is_on_lan(underlay_ip)
 
 
 async def _check_gateway(verdict: Finding, destination: IPAddress) -> Finding:

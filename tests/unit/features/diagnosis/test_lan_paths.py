@@ -4,6 +4,7 @@ client 203.0.113.9 --> VIP 192.0.2.50:80 on h1 (here, eth0) --> backend 10.40.0.
 """
 
 import subprocess
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any
@@ -232,6 +233,25 @@ def test_a_host_that_cannot_flush_the_mac_of_a_vip_sends_no_lan_probes() -> None
         patch("weave.features.diagnosis.prober.open_probes", side_effect=AssertionError("probed with a cached MAC")),
     ):
         assert trio.run(prober.probe_from_lan, status, vip, vip, TracedFlow()) is None
+
+
+@pytest.mark.parametrize("is_same_lan", [True, False])
+def test_only_a_host_on_the_lan_of_the_owner_probes_a_vip(is_same_lan: bool) -> None:
+    status, vip = parse_status(report()), TraceEndpoint("shop", ip_address("192.168.1.50"), None)
+    [remote] = [endpoint for endpoint in status.endpoints if not endpoint.is_local]
+    owner = TraceEndpoint("h2", remote.addresses[0].ip, replace(remote, container_id="weave:expose"))
+    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock())
+    with (
+        patch(
+            "weave.features.diagnosis.gather.kernel.find_route",
+            return_value=RouteLookup("eth0", source=vip.address + 1),
+        ),
+        patch("weave.features.diagnosis.gather.kernel.is_on_lan", return_value=is_same_lan),
+        patch("weave.features.diagnosis.prober.open_probes", side_effect=InterruptedError) as open_probes,
+        suppress(InterruptedError),
+    ):
+        assert trio.run(prober.probe_from_lan, status, vip, owner, TracedFlow(runs_extra_tests=False)) is None
+    assert open_probes.called == is_same_lan
 
 
 def test_a_host_that_advertises_a_vip_by_bgp_sends_no_lan_probes() -> None:

@@ -80,7 +80,9 @@ def read_netns_facts_for_destination(
 ) -> NetnsFactsForDestination:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
-        lookup = _build_flow_lookup(netlink, destination, protocol, port)
+        lookup = _build_flow_lookup(destination, protocol, port)
+        if _is_rerouted(netlink, lookup, destination):
+            lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP)
         return NetnsFactsForDestination(
             _look_up_route(netlink, lookup),
             read_ruleset() if reads_rules else FirewallRuleset(),
@@ -92,17 +94,15 @@ def read_netns_facts_for_destination(
         )
 
 
-def find_route_of_flow(destination: IPAddress, protocol: str, port: int) -> RouteLookup:
-    """Return the route of the connections to an address and port (0: any port)."""
+def find_route_of_flow(destination: IPAddress, protocol: str, port: int) -> RouteLookup | None:
+    """Return the route to an address and port (0: any port); None if weave reroutes the flow to an egress IP."""
     with Netlink() as netlink:
-        return _look_up_route(netlink, _build_flow_lookup(netlink, destination, protocol, port))
+        lookup = _build_flow_lookup(destination, protocol, port)
+        return None if _is_rerouted(netlink, lookup, destination) else _look_up_route(netlink, lookup)
 
 
-def _build_flow_lookup(netlink: Netlink, destination: IPAddress, protocol: str, port: int) -> Message:
-    lookup = messages.get_route(
-        destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None
-    )
-    return policy_routing.with_mark(lookup, VIA_EGRESS_IP) if _is_rerouted(netlink, lookup, destination) else lookup
+def _build_flow_lookup(destination: IPAddress, protocol: str, port: int) -> Message:
+    return messages.get_route(destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None)
 
 
 def _is_rerouted(netlink: Netlink, lookup: Message, destination: IPAddress) -> bool:
@@ -245,6 +245,13 @@ def _query_route_to_host(netlink: Netlink, host: IPAddress, links: Iterable[Netw
     route = query_route(netlink, host)
     names = _connected_subnet_devices(netlink, host, links)
     return replace(route, connected_subnet_device=min(names, key=route.device.__ne__, default=""))
+
+
+def is_on_lan(address: IPAddress) -> bool:
+    """Return whether an address is in the subnet of an interface that resolves neighbours, unlike a VPN's tunnel."""
+    with Netlink() as netlink:
+        links = [link for link in inspection.list_links(netlink) if link.has_arp]
+        return bool(_connected_subnet_devices(netlink, address, links))
 
 
 def _connected_subnet_devices(netlink: Netlink, address: IPAddress, links: Iterable[NetworkDevice]) -> list[str]:
