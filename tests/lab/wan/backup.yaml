@@ -10,5 +10,5 @@ services:
 networks:
   default:
     driver: weave
-    ipam: {driver: host-local, config: [{subnet: 10.42.9.0/24}]}
+    ipam: {driver: weave, config: [{subnet: 10.42.9.0/24}]}
   sealed: {driver: weave, internal: true}
