@@ -17,7 +17,8 @@ FAIL_AFTER_S = 11.5
 """The silence after which a host's UDP flows move, and its unacknowledged TCP connections are reset.
 
 When this host is cut off, the mesh loses its peers within 3.25 s, the last one after `HOST_DEAD_AFTER_S`. No host
-may fail before that. A client behind a VIP gets its reset at the next retransmission; Linux sends one after 12.6 s.
+may fail before that; with one-sided keep-alive on a WAN, one may fail up to a second earlier.
+A client behind a VIP gets its reset at the next retransmission; Linux sends one after 12.6 s.
 """
 HOLD_S = 60.0
 """The time for a restarting router to return, even in a new pod. A silent host stays on standby for this time."""

@@ -189,6 +189,8 @@ LOW_DELAYS_TO_RESUME = 3
 """The number of delay probes in a row without a queue after which repairs resume. The queue drains after a loss."""
 MIN_RTT_WINDOW_S = 600.0
 """The minimum RTT covers one to two windows of this length, so that it follows a route change."""
+CONGESTION_HOLD_S = 60.0
+"""No window ends this soon after a raised RTT. TCP overflows a queue more often than that."""
 
 # --- control socket ---------------------------------------------------------------------------------------------
 ORPHAN_S = 1800.0

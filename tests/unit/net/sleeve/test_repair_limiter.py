@@ -48,13 +48,15 @@ def test_repairs_stop_and_resume_only_after_several_losses_in_a_row() -> None:
 
 def test_a_standing_queue_never_becomes_the_minimum_rtt() -> None:
     detector = detector_with_min_rtt(0.03)
-    assert all(is_congested_after_loss(detector, 0.06, now) for now in range(1, 36_000, 60))
+    assert all(is_congested_after_loss(detector, 0.06, now) for now in range(1, 36_000, 30))
 
 
 def test_the_minimum_rtt_follows_a_route_change() -> None:
     detector = detector_with_min_rtt(0.03)
     for now in range(0, int(3 * limits.MIN_RTT_WINDOW_S), 20):
         detector.record_rtt(0.06, now)
+        if now % 120 == 0:
+            is_congested_after_loss(detector, 0.06, now)
     assert not is_congested_after_loss(detector, 0.06, 3 * limits.MIN_RTT_WINDOW_S)
 
 

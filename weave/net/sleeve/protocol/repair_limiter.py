@@ -54,7 +54,7 @@ class CongestionDetector:
             self._contradicting_replies = 0
         if has_queue:
             # During a long transfer the queue never drains, and must not become the new minimum.
-            self._window_ends_at = now + limits.MIN_RTT_WINDOW_S
+            self._window_ends_at = max(self._window_ends_at, now + limits.CONGESTION_HOLD_S)
         self.record_rtt(rtt_s, now)
 
     def record_rtt(self, rtt_s: float, now: float) -> None:
