@@ -137,6 +137,8 @@ class FakeDatapath:
 
 
 class FakeSleeve:
+    sends_nat_keepalives = True
+
     def __init__(self) -> None:
         self.statuses: dict[str, object] = {}
         self.peers: list = []
@@ -339,6 +341,9 @@ async def test_a_link_between_sites_is_on_demand_and_is_no_standby_relay(autojum
         assert (host.mesh.wan_neighbours, requested) == ({vps}, [vps])
         roles = [(peer.name, peer.on_demand, peer.rendezvous) for peer in host.sleeve.peers]
         assert roles == [(vps, False, True), (home, True, False)]
+        host.sleeve.sends_nat_keepalives = False
+        await host.set_peers(*host.mesh.views)
+        assert not any(peer.on_demand for peer in host.sleeve.peers)
 
 
 async def test_an_active_relay_keeps_its_session_while_its_router_is_down(autojump_clock: MockClock) -> None:

@@ -81,6 +81,8 @@ class ProcessInfo:
 
     version: int
     pid: int
+    sends_nat_keepalives: bool = True
+    """False for the sleeve of an earlier release, which may outlive the upgrade of its router."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +158,11 @@ def decode(body: bytes) -> Message:
         case "quit":
             return Quit()
         case "hello":
-            return ProcessInfo(expect_int(values.get("version"), "a version"), expect_int(values.get("pid"), "a pid"))
+            return ProcessInfo(
+                expect_int(values.get("version"), "a version"),
+                expect_int(values.get("pid"), "a pid"),
+                values.get("nat_keepalives") is True,
+            )
         case "status":
             rows = expect_list(values.get("peers"), "peers", max_len=limits.MAX_PEERS)
             counters = expect_map(values.get("counters"), "counters")
@@ -194,8 +200,8 @@ def _to_fields(message: Message) -> dict[str, Plain]:
             return {"t": "macs", "fresh": is_fresh, "macs": [[mac, name] for mac, name in macs]}
         case Quit():
             return {"t": "quit"}
-        case ProcessInfo(version, pid):
-            return {"t": "hello", "version": version, "pid": pid}
+        case ProcessInfo(version, pid, sends_nat_keepalives):
+            return {"t": "hello", "version": version, "pid": pid, "nat_keepalives": sends_nat_keepalives}
         case SleeveStatus(peers, counters, has_fast_path):
             return {
                 "t": "status",
