@@ -375,7 +375,7 @@ class AttachmentManager:
                     await self._address_manager.allocate(
                         ipam_owner_id(new_container, interface), StaticIpRequest(address)
                     )
-                self._endpoint_publisher.withdraw(held.mac, container, interface)
+                # The announcement replaces the endpoint of this MAC. After a withdrawal, egress rules would not apply.
                 await self._attachment_records.persist_and_announce(renamed)
                 await self._attachment_records.delete(held)
                 self._attachments.pop((container, interface), None)

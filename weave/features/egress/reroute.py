@@ -100,7 +100,7 @@ class ContainerRerouter:
         now = trio.current_time()
         self._direct_until = {key: end for key, end in self._direct_until.items() if key in interfaces and now < end}
         failures = []
-        # Removals come first: a container whose id has changed keeps its namespace.
+        self._follow_changed_ids(interfaces)
         for container in [*sorted(self._reroutes.keys() - interfaces.keys()), *sorted(interfaces)]:
             try:
                 if container not in interfaces:
@@ -113,6 +113,16 @@ class ContainerRerouter:
                 failures.append(f"container {short_id(container)}: {exc}")
         if failures:
             raise EnvironmentFailure(failures[0])
+
+    def _follow_changed_ids(self, interfaces: Mapping[str, Sequence[ContainerAttachment]]) -> None:
+        """Keep the reroute of a namespace whose container has a new id, as after a restart of Docker."""
+        if not (former_ids := self._reroutes.keys() - interfaces.keys()):
+            return
+        by_inode = {read_netns_inode(str(first.netns)): key for key, (first, *_) in interfaces.items() if first.netns}
+        for former_id in former_ids:
+            inode = self._reroutes[former_id].netns_inode
+            if inode and inode in by_inode:
+                self._reroutes.setdefault(by_inode[inode], self._reroutes.pop(former_id))
 
     async def _reroute(
         self, container: str, interfaces: Sequence[ContainerAttachment], exempt_networks: Collection[IPNetwork]
