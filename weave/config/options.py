@@ -239,7 +239,7 @@ def _add_datapath_options(group: argparse._ArgumentGroup) -> None:
         action="store_true",
         help="add no rules to the firewall of this host; `weave launch` prints the rules to add manually",
     )
-    add("--no-via", action="store_true", help="never forward to this host's LAN for `weave service add --via`")
+    add("--no-via", action="store_true", help="never forward for a service or an egress rule with `--via`")
     add("--no-flows", action="store_true", help="do not record connections for `weave flows`")
     add(
         "--flow-cache",

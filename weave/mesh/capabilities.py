@@ -26,6 +26,16 @@ def require_capability(peers: Iterable[PeerView], capability: str, option: str) 
         raise Conflict(f"cannot use {option}: the weave version on {hosts} is too old for it; upgrade weave there")
 
 
+def require_via_allowed(hosts: Iterable[PeerView], capability: str) -> None:
+    """Raise `Conflict` if one of these hosts advertises the capability as false, which `--no-via` causes."""
+    for peer in hosts:
+        if peer.features.get(capability) is False:
+            raise Conflict(
+                f"--via {peer.nickname}: that host's router runs with --no-via; choose another host, or run "
+                "`weave config unset no-via` there"
+            )
+
+
 def require_known_hosts(peers: Collection[PeerView], nicknames: Iterable[str], option: str) -> list[PeerView]:
     """Return the hosts with these lower-case nicknames; raise `LocalError` if a nickname is unknown or ambiguous."""
     hosts = []

@@ -41,7 +41,12 @@ from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.client_routes import read_host_routes, sync_client_routes
 from weave.features.egress.gossip import RULES
 from weave.features.egress.inbound import InboundConnectionRestorer
-from weave.features.egress.report import duplicate_selector_warnings, egress_reports, via_version_warnings
+from weave.features.egress.report import (
+    duplicate_selector_warnings,
+    egress_reports,
+    no_via_warnings,
+    via_version_warnings,
+)
 from weave.features.egress.reroute import EXTERNAL_ADDRESS, ContainerRerouter
 from weave.features.egress.rule_copies import RuntimeEgressRuleCache
 from weave.features.egress.ruleset import (
@@ -67,7 +72,7 @@ from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_th
 from weave.features.vip.controller import VipController
 from weave.features.vip.election import VipRequest
 from weave.logs import fields
-from weave.mesh.capabilities import require_capability, require_known_hosts
+from weave.mesh.capabilities import require_capability, require_known_hosts, require_via_allowed
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -89,7 +94,7 @@ _MAC_PURPOSE = "egress"
 FEATURE = "egress"
 """The capability that this host advertises, and the source of its VIP requests."""
 HAS_VIA = "egress-via"
-"""The capability of a router that supports rules with `--via`."""
+"""The capability of a router that supports rules with `--via`. Its value is false with `--no-via`."""
 HOST_ADDRESSES = tuple(map(unspecified_address, IP))
 """Stand for the addresses of the `--via` hosts in the request for gateways."""
 TABLES = (EGRESS_REDIRECT, EGRESS)
@@ -187,6 +192,7 @@ class EgressController:
         self._remote_endpoints = remote_endpoints
         self._container_ranges = settings.container_ranges
         self._has_bgp = bool(settings.bgp_peers)
+        self._allows_via = not settings.no_via
         self._bridge = EgressBridge(settings.bridge, datapath.bridge_mac, derive_peer_mac(_MAC_PURPOSE, me))
         self._rules = LwwMap[IPAddress, EgressRule]()
         self._replicated_rules = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
@@ -281,7 +287,7 @@ class EgressController:
             on_peers_changed=lambda _reachable: self.trigger_reconcile(),
             on_containers_changed=self.trigger_reconcile,
             before_attach=self.apply_rules_before_attach,
-            capabilities={FEATURE: True, HAS_VIA: True},
+            capabilities={FEATURE: True, HAS_VIA: self._allows_via},
             warnings=codes.EGRESS_FAULT.make_warnings_callback(self._warnings),
             virtual_servers=lambda: [
                 VirtualServer("an egress IP", ip_address(row["Address"]), is_external_ip=True)
@@ -324,7 +330,7 @@ class EgressController:
         if len(self._rules.live_values()) >= MAX_RULES:
             raise Conflict(f"limit of {MAX_RULES} egress IPs reached; remove one with `weave egress rm ADDRESS`")
         if rule.via_host:
-            require_known_hosts(self._mesh.core.peers(), [rule.via_host], "--via")
+            require_via_allowed(require_known_hosts(self._mesh.core.peers(), [rule.via_host], "--via"), HAS_VIA)
             return
         await self._vip_controller.check_address_available(rule.egress_ip)
         if self._has_bgp and not await self._vip_controller.is_on_lan(rule.egress_ip):
@@ -364,6 +370,7 @@ class EgressController:
         for report in reports:
             if "Via" in report:
                 report["Problems"] += via_version_warnings(core.peers(), HAS_VIA, outdated)
+                report["Problems"] += no_via_warnings(core.peers(), HAS_VIA, report["Via"])
         return reports
 
     def _find_working_owner(self, address: IPAddress) -> PeerName | None:
@@ -547,7 +554,9 @@ class EgressController:
             source_routes=find_source_routes(self._vip_requests, self._vip_controller.lan),
             ips_exempt_from_hold=self._find_ips_exempt_from_hold(),
             masqueraded_clients=frozenset(
-                client.address.ip for client in all_clients if via_peers.get(client.via_host) == self._local_peer
+                client.address.ip
+                for client in all_clients
+                if self._allows_via and via_peers.get(client.via_host) == self._local_peer
             ),
         )
 
@@ -668,6 +677,8 @@ class EgressController:
         starting = {attachment.container for attachment, _ in self._starting_containers.values()}
         if not starting:
             return None
+        attachments = self._attachment_manager.attachments()  # a provisional id may have been replaced
+        starting |= {attachment.container for attachment in attachments if attachment.mac in self._starting_containers}
         others = (interface for interface in self._foreign_interfaces.interfaces if interface.container not in starting)
         return frozenset(address for interface in others for address in interface.addresses)
 

@@ -93,6 +93,16 @@ def via_version_warnings(peers: Iterable[PeerView], capability: str, without_egr
     ]
 
 
+def no_via_warnings(peers: Iterable[PeerView], capability: str, via_host: str) -> list[str]:
+    """Return a warning if the host of a rule with `--via` refuses that role."""
+    return [
+        f"the router on {via_host} runs with --no-via, so the outbound traffic of the selected containers is dropped; "
+        "choose another host, or run `weave config unset no-via` there"
+        for peer in peers
+        if peer.nickname.lower() == via_host and peer.features.get(capability) is False
+    ]
+
+
 def duplicate_selector_warnings(rule: EgressRule, rules: Iterable[EgressRule]) -> Iterator[str]:
     """Yield a warning for each selector of `rule` that is also in another rule for the same IP version."""
     for other in rules:

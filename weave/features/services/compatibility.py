@@ -2,11 +2,10 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
-from weave.api.errors import Conflict
 from weave.api.services import ServiceSpec
 from weave.api.text.formatting import abbreviate_list
 from weave.features.services.gossip import Service, legacy_health_check, legacy_port_list
-from weave.mesh.capabilities import require_capability, require_known_hosts
+from weave.mesh.capabilities import require_capability, require_known_hosts, require_via_allowed
 from weave.mesh.views import PeerView
 
 HAS_SERVICES = "services"
@@ -33,12 +32,7 @@ def require_capable_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers:
     if spec.via_hosts:
         require_capability(peers, HAS_VIA, "--via")
         added = [host for host in spec.via_hosts if present is None or host not in present.via_hosts]
-        for peer in require_known_hosts(peers, added, "--via"):
-            if peer.features.get(HAS_VIA) is False:
-                raise Conflict(
-                    f"--via {peer.nickname}: that host's router runs with --no-via; choose another host, or run "
-                    "`weave config unset no-via` there"
-                )
+        require_via_allowed(require_known_hosts(peers, added, "--via"), HAS_VIA)
     if spec.publish_hosts:
         require_capability(peers, HAS_PUBLISH, "--publish")
         added = [host for host in spec.publish_hosts if present is None or host not in present.publish_hosts]
