@@ -121,6 +121,10 @@ class Configuration:
     domains: Mapping[str, frozenset[str]] = field(default_factory=dict)
     """The only external domain names that an app may connect to."""
     device: Device | None = None
+    published: Mapping[int, str] = field(default_factory=dict)
+    """The host that publishes the service of a slot on its own address, while that service exists."""
+    egress_hosts: Mapping[str, str] = field(default_factory=dict)
+    """The hosts that an egress rule names with `--via`, each with the app that the rule selects."""
     used_names: frozenset[tuple[str, str]] = frozenset()
     """Each host, with each DNS name that one of its containers has had. This is no setting: routers remember it."""
 

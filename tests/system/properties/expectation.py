@@ -63,7 +63,7 @@ _Row = tuple[Probe, set[str], set[str | None]]
 
 def expect(configuration: Configuration, *, lost: str | None = None) -> Observation:
     """Return the right answers of all probes, except for probes that depend on the state of the host `lost`."""
-    rows = [*_peers(configuration), *_pairs(configuration), *_external_ips(configuration)]
+    rows = [*_peers(configuration), *_pairs(configuration), *_external_clients(configuration)]
     for slot in configuration.containers:
         rows += [*_lookups(configuration, slot), *_services(configuration, slot), *_sites(configuration, slot)]
         rows.append(_device(configuration, slot))
@@ -177,7 +177,7 @@ def _device(configuration: Configuration, client_slot: int) -> _Row:
     return probe, {host_address(host)} if is_answered else set(), {client.host, host}
 
 
-def _external_ips(configuration: Configuration) -> Iterator[_Row]:
+def _external_clients(configuration: Configuration) -> Iterator[_Row]:
     for slot, service in configuration.services.items():
         backends = configuration.backends(service).values()
         verdicts = {_is_allowed(configuration, None, backend, Kind.GET) for backend in backends}
@@ -189,13 +189,24 @@ def _external_ips(configuration: Configuration) -> Iterator[_Row]:
             {LAN_ADDRESS} if owner and verdicts == {True} else set(),
             {owner, *(backend.host for backend in backends)},
         )
+        if (host := configuration.published.get(slot)) is not None:
+            yield (
+                Probe(LAN_MACHINE, Kind.GET, host_address(host), SERVICE_PORT),
+                {LAN_ADDRESS} if host in configuration.hosts and verdicts == {True} else set(),
+                {host, *(backend.host for backend in backends)},
+            )
 
 
 def _sites(configuration: Configuration, client_slot: int) -> Iterator[_Row]:
     client = configuration.containers[client_slot]
     settings = configuration.hosts[client.host]
     slots = [slot for slot, rule in configuration.egress.items() if rule.app == client.app]
-    if slots and client.host in configuration.west:
+    via_hosts = [host for host, app in configuration.egress_hosts.items() if app == client.app]
+    gateway: str | None
+    if via_hosts and client.host in configuration.west:
+        gateway = min(via_hosts)
+        sources = {host_address(gateway)} if gateway in configuration.hosts else set()
+    elif slots and client.host in configuration.west:
         gateway = configuration.owner(configuration.egress[min(slots)].owners)
         sources = {egress_ip(min(slots))} if gateway else set()
     else:

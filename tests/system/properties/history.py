@@ -35,6 +35,8 @@ Key = TypeVar("Key")
 Value = TypeVar("Value")
 
 STEPS = 30
+HOST_ADDRESS_INTERVAL = 4
+"""After this many steps, a further step changes the published ports or the egress rules with `--via`."""
 MAX_RESTARTS = 3
 """The steps of a history that may start a router or `weave-npc`. Each start costs a second or two of CPU time."""
 DEVICE_CHANGES = 4
@@ -104,6 +106,8 @@ class _Generator:
 
     def __init__(self, random: Random, fixed_host: str | None) -> None:
         self._random = random
+        self._host_address_random = Random(repr(random.getstate()))
+        """Decides the operations on the hosts' own addresses, so that they do not change the other operations."""
         self._fixed_host = fixed_host
         self._attached = 0
         self._current = Configuration(
@@ -130,7 +134,40 @@ class _Generator:
                 pass
             self._current = _with_used_names(step.configuration)
             steps.append(replace(step, configuration=self._current))
-        return steps
+            if index % HOST_ADDRESS_INTERVAL == 0:
+                steps.append(self._use_host_address(is_published=index % (2 * HOST_ADDRESS_INTERVAL) == 0))
+                self._current = steps[-1].configuration
+        return [*steps, *self._publish_last()]
+
+    def _publish_last(self) -> list[Step]:
+        """End most histories with a published service that has a backend. Few histories would have one by chance."""
+        random, current = self._host_address_random, self._current
+        apps = sorted(container.app for container in current.containers.values() if container.host in current.west)
+        if not apps or random.random() > 0.8:
+            return []
+        slot = min(current.published or SERVICE_SLOTS)
+        service = Service(random.choice(apps), is_sticky=False, owners=None)
+        published = current.published or {slot: random.choice(current.west)}
+        final = replace(current, services={slot: service, **current.services}, published=published)
+        return [Step(f"publish services[{slot}] = {final.services[slot]} on {published[slot]}", final)]
+
+    def _use_host_address(self, *, is_published: bool) -> Step:
+        """Add, change or remove a published port or an egress rule with `--via`. All services have the same ports."""
+        random, current = self._host_address_random, self._current
+        rows: dict[Any, str]
+        key: int | str
+        if is_published:
+            table, rows = "published", dict(current.published)
+            key, values = random.choice(SERVICE_SLOTS), [host for host in current.west if host not in rows.values()]
+        else:
+            table, rows = "egress_hosts", dict(current.egress_hosts)
+            key, values = random.choice(current.west), [*APPS]
+        if key in rows and (not values or random.random() < 0.6):
+            del rows[key]
+        else:
+            rows[key] = random.choice(values)
+        changes: dict[str, Any] = {table: rows}
+        return Step(f"set {table} = {rows}", replace(current, **changes), via=random.choice(current.west))
 
     def _attach(self) -> Step:
         free = [slot for slot in CONTAINER_SLOTS if slot not in self._current.containers]

@@ -16,6 +16,7 @@ from tests.system.properties.configuration import (
     East,
     container_name,
     external_ip,
+    host_address,
     service_address,
     service_name,
 )
@@ -123,6 +124,7 @@ def _nat_entries(netns: str, configuration: Configuration) -> Iterator[str]:
 def _backend_name(configuration: Configuration, destination: str, server: str) -> str:
     for slot, service in configuration.services.items():
         backends = [configuration.container_addresses(backend)[0] for backend in configuration.backends(service)]
-        if destination in (service_address(slot), external_ip(slot)) and server in backends:
+        published = [host_address(configuration.published[slot])] if slot in configuration.published else []
+        if destination in (service_address(slot), external_ip(slot), *published) and server in backends:
             return f"a backend of {service_name(slot)}"
     return server

@@ -276,7 +276,12 @@ class Network:
             self._call(via, "DELETE", "service", service_name(slot))
         for slot, service in self.configuration.services.items():
             before = previous.services.get(slot)
-            if before is None or replace(before, drained=service.drained) != service:
+            host = self.configuration.published.get(slot)
+            if (
+                before is None
+                or replace(before, drained=service.drained) != service
+                or host != previous.published.get(slot)
+            ):
                 self._call(
                     via,
                     "PUT",
@@ -287,6 +292,7 @@ class Network:
                     sticky=service.is_sticky,
                     addresses=[f"{service_address(slot)}/16"],
                     external_ips=[external_ip(slot)] if service.owners else [],
+                    publish=[host] if host else [],
                     **(self._owner_arguments(service.owners) if service.owners else {}),
                 )
             toggled = service.drained ^ (before.drained if before else frozenset())
@@ -320,6 +326,10 @@ class Network:
             if rule != previous.egress.get(slot):
                 arguments = {"from": [f"label:app={rule.app}"], **self._owner_arguments(rule.owners)}
                 self._call(via, "PUT", "egress", egress_ip(slot), **arguments)
+        old, new = previous.egress_hosts.items(), self.configuration.egress_hosts.items()
+        for method, rules in (("POST", new - old), ("DELETE", old - new)):
+            for host, app in sorted(rules):
+                self._call(via, method, "egress", "via", host, **{"from": [f"label:app={app}"]})
 
     def _owner_arguments(self, owners: Owners) -> dict[str, list[str]]:
         others = [host for host in self.configuration.west if host not in (owners.preferred, owners.standby)]
@@ -333,6 +343,12 @@ class Network:
             *map(service_name, configuration.services),
             *([DEVICE_SERVICE] if configuration.device else []),
             *map(egress_ip, configuration.egress),
+            *(
+                f"{service_name(slot)} on {host}"
+                for slot, host in configuration.published.items()
+                if slot in configuration.services
+            ),
+            *(f"label:app={app} via {host}" for host, app in configuration.egress_hosts.items()),
         }
         optional = {container.id for container in configuration.containers.values() if container.host in self._stopped}
         for host in sorted(set(configuration.west) - self._stopped):
@@ -374,5 +390,6 @@ def _listed_objects(report: Mapping[str, Any]) -> set[str]:
     return {
         *(row["ContainerID"] for row in report["Endpoints"] if row["Interface"] and not is_forwarder(row)),
         *(row["Name"] for row in report["Services"]),
-        *(row["Address"] for row in report["Egress"]),
+        *(f"{row['Name']} on {host}" for row in report["Services"] for host in row.get("Publish", ())),
+        *(f"{row['From'][0]} via {row['Via']}" if "Via" in row else row["Address"] for row in report["Egress"]),
     }

@@ -24,7 +24,7 @@ def test_consecutive_seeds_have_each_disruption_on_each_host() -> None:
 
 def test_the_histories_change_every_setting_and_remove_every_kind_of_object() -> None:
     changes = [pair for seed in SEEDS for pair in pairwise(step.configuration for step in generate(seed))]
-    for table in ("containers", "services", "egress", "ingress", "domains"):
+    for table in ("containers", "services", "egress", "ingress", "domains", "published", "egress_hosts"):
         assert any(getattr(old, table).keys() - getattr(new, table).keys() for old, new in changes), table
     assert any(old.device and not new.device for old, new in changes)
     hosts = [(old.hosts[host], new.hosts[host]) for old, new in changes for host in HOSTS]

@@ -19,12 +19,14 @@ from dnslib import QTYPE, RR, A, DNSRecord
 
 from tests.system.properties.configuration import (
     FLOW_PORT,
+    HOSTS,
     HTTP_PORT,
     LAN_ADDRESS,
     LAN_MACHINE,
     SERVICE_SLOTS,
     SITES,
     external_ip,
+    host_address,
     service_address,
 )
 from tests.system.properties.expectation import Kind, Observation, Probe
@@ -81,7 +83,7 @@ class Traffic:
     def start_flows(self, name: str) -> None:
         """Send UDP from fixed ports to every address that NAT may apply to, whether the address is in use or not."""
         machine = self._machines[name]
-        targets = EXTERNAL_IPS if name == LAN_MACHINE else CONTAINER_FLOWS
+        targets = [*EXTERNAL_IPS, *map(host_address, HOSTS)] if name == LAN_MACHINE else CONTAINER_FLOWS
         for port, target in enumerate(targets, FIRST_FLOW_PORT):
             self._run(_spawn(machine, _send_flow(_bind(machine, socket.SOCK_DGRAM, "0.0.0.0", port), target)))
 
