@@ -29,12 +29,12 @@ LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/te
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
 CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
-NIGHTLY := test-system test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
+NIGHTLY := test-system test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-labs test-background test-without-labs ci nightly \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
-	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-install test-release test-fresh \
+	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
 	release publish wheel deb image cni
 
 ##@ Start
@@ -196,6 +196,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py
+	@WAN_CHECK_TIMES=1 $(PY) -m pytest tests/lab/wan
 
 test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)
 	@scripts/programs.sh docker-28 podman-5
@@ -231,6 +232,15 @@ test-arm64: setup  ## the unit tests of C code, ctypes and structure layouts on 
 test-haproxy: setup  ## HTTP rules with the haproxy of Debian 13 (needs root)
 	@scripts/programs.sh haproxy
 	@HAPROXY_SUITE=trixie $(PY) -m pytest tests/lab/npc/test_policy_http.py
+
+test-home-lab: proxies build/home-lab  ## the reference test: examples/home-lab through day two (needs root and micromamba, and 15 minutes)
+	@PARTS="debs installer" ARCHES=$$(dpkg --print-architecture) deploy/release.sh
+	@$(PY) -m pytest -xs --timeout=900 tests/home_lab
+
+build/home-lab: tests/home_lab/prepare.sh
+	@rm -rf $@
+	@KEEP=$@ scripts/fresh.sh trixie $<
+	@touch $@
 
 test-install: release test-release  ## install in each way that docs/install.md has, in fresh systems of SUITES (needs root, and 15 minutes)
 	@for suite in $(SUITES); do for way in pip deb; do scripts/fresh.sh $$suite tests/install/$$way.sh || exit 1; done; done

@@ -5,7 +5,7 @@
 #
 # The system is made by debootstrap (root), once per suite, below build/fresh; MIRROR names its archive. Each run works
 # on a copy, in namespaces of its own for mounts and processes: nothing stays mounted, running or on the disk. What is
-# committed is copied, and what was built in dist/.
+# committed is copied, and what was built in dist/. If KEEP names a new directory, a run that succeeds leaves its copy there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -64,3 +64,4 @@ env -i "${kept[@]}" unshare --mount --pid --fork --kill-child --ipc --uts bash -
     "$@"
     exit  # bash stays as process 1, which must reap orphans
 ' fresh "$root" "$@"
+if [ -n "${KEEP:-}" ]; then mv -T "$root" "$KEEP"; fi

@@ -52,7 +52,8 @@ class Machines:
         assert process.stdout.readline() == "ready\n"
         self._pids[name] = process.pid
 
-    def _argv(self, host: str, command: str) -> list[str]:
+    def argv(self, host: str, command: str) -> list[str]:
+        """Return the arguments that run a shell command on a machine."""
         return ["nsenter", "-m", "-u", "-n", "-t", str(self._pids[host]), "sh", "-c", command]
 
     def _environment(self, host: str) -> dict[str, str]:
@@ -65,7 +66,7 @@ class Machines:
     def run(self, host: str, command: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
         """Run a shell command as root on a host."""
         return subprocess.run(
-            self._argv(host, command),
+            self.argv(host, command),
             env=self._environment(host),
             input=stdin,
             capture_output=True,
@@ -84,7 +85,7 @@ class Machines:
     def running(self, host: str, command: str) -> Iterator["subprocess.Popen[str]"]:
         """Run a shell command while the block runs, with pipes for its input and its output."""
         with subprocess.Popen(
-            self._argv(host, command),
+            self.argv(host, command),
             env=self._environment(host),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

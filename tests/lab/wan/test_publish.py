@@ -18,7 +18,8 @@ import pytest
 import yaml
 
 from tests.lab.dockerd import IMAGE
-from tests.lab.wan.network import DOCKER_HOSTS, GUIDE, INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP, Wan
+from tests.lab.wan.network import DOCKER_HOSTS, GUIDE, Wan
+from tests.lab.wan.underlay import INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
 from tests.scripts import read_script
 

@@ -20,7 +20,8 @@ from typing import Any
 import pytest
 
 from tests.lab.dockerd import IMAGE
-from tests.lab.wan.network import HOSTS, LAN_GATEWAY_IP, NAS_IP, Wan
+from tests.lab.wan.network import HOSTS, Wan
+from tests.lab.wan.underlay import LAN_GATEWAY_IP, NAS_IP
 from tests.lab.world import LAB
 from tests.scripts import read_script
 

@@ -1,0 +1,14 @@
+# A container that may reach one domain, and nothing else.
+name: feeds
+services:
+  reader:
+    image: busybox
+    command: sh -c 'while :; do wget -qO /tmp/feed http://example.org/; sleep 600; done'
+    init: true
+    labels:
+      weave.egress: example.org:80
+    restart: unless-stopped
+networks:
+  default:
+    driver: weave
+    ipam: {driver: host-local, config: [{subnet: 10.42.3.0/24}]}

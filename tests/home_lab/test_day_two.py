@@ -1,0 +1,131 @@
+"""Install examples/home-lab, and go through day two under traffic. The tests share the lab, and run in this order."""
+
+import math
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.home_lab.day_two import STEPS, Operator, Step
+from tests.home_lab.deployment import DOCKER_HOSTS, FORBIDDEN_IP, HOSTS, HomeLab, in_parallel
+from tests.home_lab.traffic import (
+    CONNECTIONS,
+    DENIED,
+    FAILED,
+    INTRUDER,
+    LOST,
+    PASSED,
+    REQUEST_TIMEOUT_S,
+    REQUESTS,
+    Traffic,
+    start_intruder,
+)
+from tests.lab.world import LAB
+from weave.api.severity import BROKEN
+
+pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "curl", "redis-server")]
+QUIET_S = REQUEST_TIMEOUT_S + 2
+"""Traffic is healthy when every client has passed, and none has failed, for longer than a request can take."""
+LIST_TRACES = """
+find /etc /opt /usr /var/lib /run -path /var/lib/docker -prune -o -path '*weave*' ! -path '*/systemd/*' -print
+ip -oneline link | cut -d: -f2 | grep -vE '^ (lo|eth0|docker0|docker_gwbridge)' || true
+ip -oneline address show dev eth0 | grep ' inet ' | tail -n +2
+ip rule | grep -vE 'lookup (local|main|default)$' || true
+nft list ruleset 2>/dev/null | grep -i weave || true
+cat /proc/[0-9]*/comm 2>/dev/null | grep weave || true
+"""
+"""Docker creates `docker_gwbridge`, and keeps it."""
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[HomeLab]:
+    with TemporaryDirectory(prefix="home") as directory, ExitStack() as stack:
+        home_lab = HomeLab(Path(directory), stack)
+        stack.callback(lambda: print(home_lab.describe()))
+        in_parallel(home_lab.provision, HOSTS)
+        for heading in ("Connect the hosts", "Start the projects", "Configure the network"):
+            home_lab.follow(heading)
+        start_intruder(home_lab)
+        home_lab.underlay.succeed("laptop", f"timeout 5 busybox nc {FORBIDDEN_IP} 80 -e true")
+        yield home_lab
+
+
+@pytest.fixture(scope="class")
+def traffic(lab: HomeLab) -> Iterator[Traffic]:
+    clients = Traffic(lab)
+    with clients.running():
+        wait_until_healthy(lab, clients)
+        yield clients
+
+
+def wait_until_healthy(lab: HomeLab, traffic: Traffic) -> None:
+    def list_unhealthy_clients() -> list[str]:
+        before = traffic.counts()
+        time.sleep(QUIET_S)
+        new = traffic.counts() - before
+        unhealthy = [name for name in REQUESTS | CONNECTIONS if new[name, FAILED] or not new[name, PASSED]]
+        return unhealthy + [name for name in DENIED if not new[name, FAILED] + new[name, PASSED]]
+
+    def list_unreachable_peers() -> list[str]:
+        return [
+            f"{peer['NickName']} from {host}"
+            for host in HOSTS
+            for peer in lab.query(host, "report")["Router"]["Peers"]
+            if not peer["Reachable"]
+        ]
+
+    lab.underlay.until(list_unreachable_peers, [].__eq__, "the hosts do not reconnect")
+    Operator(lab).wait_for_replicas()
+    lab.underlay.until(list_unhealthy_clients, [].__eq__, "the traffic does not recover")
+
+
+def list_violations(step: Step, downtime_s: float, counts: Counter[tuple[str, str]]) -> list[str]:
+    """Print the step's row of the table, and return what exceeds its limits."""
+    limits = {
+        name: step.failures.get(name, 0) + (math.ceil(downtime_s) if name in step.needs_stopped_part else 0)
+        for name in REQUESTS
+    }
+    lost = [name for name in CONNECTIONS if counts[name, LOST]]
+    passed_denied = [name for name in DENIED if counts[name, PASSED]]
+    failures = ", ".join(f"{name} {counts[name, FAILED]} (limit {limit})" for name, limit in limits.items())
+    print(
+        f"\n{step.name}: down {downtime_s:.0f} s; failed: {failures}; lost connections: {', '.join(lost) or 'none'}; "
+        f"denied probes: {sum(counts[name, FAILED] for name in DENIED)} blocked, "
+        f"{sum(counts[name, PASSED] for name in DENIED)} passed"
+    )
+    return [
+        *(f"{name}: too many requests failed" for name, limit in limits.items() if counts[name, FAILED] > limit),
+        *(f"the connection {name} was lost" for name in lost if name not in step.may_lose),
+        *(f"the denied probe {name} passed" for name in passed_denied),
+    ]
+
+
+def assert_not_broken(lab: HomeLab, host: str) -> None:
+    assert lab.query(host, "check")["Verdict"]["State"] != BROKEN, lab.hosts[host].run("weave check").stdout
+
+
+class TestUnderTraffic:
+    def test_the_new_deployment_is_healthy(self, lab: HomeLab, traffic: Traffic) -> None:
+        assert not [name for name in DENIED if traffic.counts()[name, PASSED]]
+        assert_not_broken(lab, "home1")
+
+    @pytest.mark.parametrize("step", STEPS, ids=lambda step: step.name.replace(" ", "_"))
+    def test_step(self, lab: HomeLab, traffic: Traffic, step: Step) -> None:
+        before = traffic.counts()
+        operator = Operator(lab)
+        step.perform(operator)
+        wait_until_healthy(lab, traffic)
+        assert list_violations(step, operator.downtime_s, traffic.counts() - before) == []
+        assert_not_broken(lab, HOSTS[STEPS.index(step) % len(HOSTS)])
+
+
+def test_the_uninstallation_leaves_nothing(lab: HomeLab) -> None:
+    lab.hosts["home1"].succeed(f"docker rm --force {INTRUDER}")
+    lab.follow("Remove everything", one_at_a_time=True)
+    assert {name: host.succeed(LIST_TRACES) for name, host in lab.hosts.items()} == dict.fromkeys(HOSTS, "")
+    for name in DOCKER_HOSTS:
+        lab.hosts[name].succeed("docker run --rm busybox timeout 5 wget -qO- http://example.org/")

@@ -1,0 +1,145 @@
+"""The traffic of the home lab: requests, open connections, and probes that a policy denies.
+
+Each client is a shell loop that prints a line per result. A thread restarts the loop when its container returns.
+"""
+
+import os
+import select
+import shlex
+import signal
+import subprocess
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+from tests.home_lab.deployment import ALBUM, FORBIDDEN_IP, HomeLab
+from tests.lab.wan.underlay import VPS_PUBLIC_IP
+
+REQUEST_TIMEOUT_S = 5
+STALL_S = 30.0
+"""An open connection that is silent for this long counts as lost."""
+EXTERNAL_IP = "192.168.1.50"
+INTRUDER = "intruder"
+"""A container of the test in the network of `notes`, on home1."""
+PASSED, FAILED, LOST = "passed", "failed", "lost"
+
+
+@dataclass(frozen=True, slots=True)
+class Client:
+    """A loop on a machine, or in a container of a host."""
+
+    machine: str
+    container: str
+    script: str
+
+
+def requests(machine: str, container: str, command: str) -> Client:
+    """Return a client that starts a request every second, so that a failure stands for a second of outage."""
+    attempt = f"if ({command}) >/dev/null 2>&1; then echo {PASSED}; else echo {FAILED}; fi"
+    return Client(machine, container, f"while sleep 1; do {attempt} & done")
+
+
+def connection(machine: str, container: str, server: str, message: str) -> Client:
+    """Return a client that repeats a message on one TCP connection, and prints the replies."""
+    return Client(machine, container, f"while printf '{message}'; do sleep 1; done | busybox nc {server}")
+
+
+def curl(url: str, expected: str, host_name: str = "") -> str:
+    header = f"-H 'Host: {host_name}'" if host_name else ""
+    return f"curl -s -m{REQUEST_TIMEOUT_S} --noproxy '*' {header} {url} | grep -q {expected}"
+
+
+def wget(url: str) -> str:
+    return f"timeout {REQUEST_TIMEOUT_S} wget -qO- {url}"
+
+
+KEEP_ALIVE = r"HEAD / HTTP/1.1\r\nHost: none\r\n\r\n"
+REQUESTS = {
+    "public photos": requests("internet", "", curl(f"http://{VPS_PUBLIC_IP}/", ALBUM, "photos.home.example.com")),
+    "LAN photos": requests("laptop", "", curl("http://photos.home.example.com/", ALBUM)),
+    "LAN notes": requests("laptop", "", curl("http://notes.home.example.com/", "visit")),
+    "feed": requests("office1", "feeds-reader-1", wget("http://example.org/")),
+}
+CONNECTIONS = {
+    "public": connection("internet", "", f"{VPS_PUBLIC_IP} 80", KEEP_ALIVE),
+    "LAN": connection("laptop", "", f"{EXTERNAL_IP} 80", KEEP_ALIVE),
+    "database": connection("home1", "notes-web-1", "db 6379", r"PING\r\n"),
+}
+DENIED = {
+    "intruder to database": requests("home1", INTRUDER, "timeout 2 nc db 6379 -e true"),
+    "feeds to another domain": requests("office1", "feeds-reader-1", f"timeout 2 nc {FORBIDDEN_IP} 80 -e true"),
+}
+
+
+def start_intruder(lab: HomeLab) -> None:
+    """Start `INTRUDER`, and verify that only the policy keeps its probes from the database."""
+    home1 = lab.hosts["home1"]
+    home1.succeed(f"docker run -d --init --restart=always --name={INTRUDER} --network=notes_default busybox sleep 1d")
+    control = f"docker exec {INTRUDER} sh -c 'timeout 2 nc web 8080 -e true && nslookup -type=a db'"
+    lab.underlay.until(lambda: home1.run(control), lambda done: done.returncode == 0, f"{control} fails")
+
+
+class Traffic:
+    """Counts the results of all clients, by the name of the client and `PASSED`, `FAILED` or `LOST`."""
+
+    def __init__(self, lab: HomeLab) -> None:
+        self._lab = lab
+        self._counts: Counter[tuple[str, str]] = Counter()
+        self._lock = threading.Lock()
+        self._is_stopping = threading.Event()
+
+    def counts(self) -> Counter[tuple[str, str]]:
+        with self._lock:
+            return self._counts.copy()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        clients = REQUESTS | CONNECTIONS | DENIED
+        threads = [threading.Thread(target=self._supervise, args=client) for client in clients.items()]
+        for thread in threads:
+            thread.start()
+        try:
+            yield
+        finally:
+            self._is_stopping.set()
+            for thread in threads:
+                thread.join()
+
+    def _count(self, name: str, result: str) -> None:
+        with self._lock:
+            self._counts[name, result] += 1
+
+    def _supervise(self, name: str, client: Client) -> None:
+        while not self._is_stopping.wait(1):
+            has_replied = False
+            for line in self._read_lines(client):
+                has_replied = True
+                self._count(name, PASSED if name in CONNECTIONS else line)
+            if has_replied and name in CONNECTIONS and not self._is_stopping.is_set():
+                self._count(name, LOST)
+
+    def _read_lines(self, client: Client) -> Iterator[str]:
+        """Run a client, and yield its lines until it ends or stalls."""
+        if not client.container:
+            argv = self._lab.underlay.argv(client.machine, client.script)
+        elif (host := self._lab.hosts[client.machine]).is_on:
+            is_running = f"docker ps -q --filter name={client.container} | grep -q ."
+            argv = host.argv(f"{is_running} && exec docker exec {client.container} sh -c {shlex.quote(client.script)}")
+        else:
+            return
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+        with subprocess.Popen(argv, bufsize=0, start_new_session=True, **pipes) as process:
+            try:
+                last_line_at = time.monotonic()
+                while not self._is_stopping.is_set() and time.monotonic() - last_line_at < STALL_S:
+                    if select.select([process.stdout], (), (), 1)[0]:
+                        if not (line := process.stdout.readline()):
+                            return
+                        last_line_at = time.monotonic()
+                        yield line.decode().strip()
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
