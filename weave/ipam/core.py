@@ -331,6 +331,8 @@ class IpamCore(IpamStatus):
         self.nicknames = dict(nicknames)
         self.bootstrap.peers_changed(self.reachable)
         self.bootstrap.paxos.reschedule_ballot(now)
+        if self._ring_member is None and self.reachable - before:
+            self.startup_sync.reset_settling()
         if self._ring_member is not None:
             self._ring_member.peers_became_reachable(self.reachable - before, now)
             if self.reachable and not before and self._was_any_peer_reachable and self._ring_member.ring_peers():
@@ -422,7 +424,8 @@ class IpamCore(IpamStatus):
             self.startup_sync.is_done = True
         elif not is_new or not self.startup_sync.is_done:
             # a previous process of this peer may have owned a part of the ring
-            self.startup_sync.start_for_first_ring(now)
+            start_sync = self.startup_sync.start_after_election if self.me in initial.peers else self.startup_sync.start
+            start_sync(now)
         self._merge_early_ranges(member, now)
 
     def _join_awaited_ring(self, ring_id: bytes, now: float) -> None:

@@ -29,7 +29,7 @@ s.
 """
 START_SETTLE_S = 0.3
 """A starting peer delays allocation this long, so that gossip can converge. The delay starts with the first sync
-request, or in a new network with the first vote of a reachable peer.
+request. For the voters of a new ring, it starts during the election, when the last peer became reachable.
 """
 JOIN_SETTLE_S = 2.0
 """A solo host that joins a network waits this long for its endpoints and services, before it claims addresses."""

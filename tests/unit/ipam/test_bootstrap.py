@@ -42,11 +42,27 @@ def test_voters_that_have_just_met_let_gossip_settle_before_the_first_allocation
     assert answer(cluster, request) == "10.32.0.1/24"
 
 
-def test_a_peer_that_joins_an_existing_ring_lets_gossip_settle_after_it_has_the_ring() -> None:
-    cluster = Cluster(World(1), [ConsensusMode(2)] * 3)
+def test_a_late_voter_restarts_the_time_in_which_gossip_settles() -> None:
+    cluster = Cluster(World(1), [ConsensusMode(3)] * 3)
+    cluster.start(1, 2)
+    wait(cluster, 1)
+    cluster.start(3)
+    while peer(3) not in core_of(cluster, 1).reachable:
+        wait(cluster, 0.005)
+    request = cluster.allocate(1, "c")
+    assert answer(cluster, request, within=START_SETTLE_S - 0.02) == ""
+    assert answer(cluster, request) == "10.32.0.1/24"
+
+
+@pytest.mark.parametrize("joiners", [(3,), (3, 4)])
+def test_peers_that_join_an_existing_ring_let_gossip_settle_after_they_have_the_ring(joiners: tuple[int, ...]) -> None:
+    cluster = Cluster(World(1), [ConsensusMode(2)] * 4)
+    cluster.split([1, 2], joiners)
     cluster.start(1, 2)
     assert allocated(cluster, 1, "c")
-    cluster.start(3)
+    cluster.start(*joiners)
+    wait(cluster, 1)
+    cluster.heal()
     while core_of(cluster, 3).ownership is None:
         wait(cluster, 0.005)
     wait(cluster, START_SETTLE_S - 0.02)

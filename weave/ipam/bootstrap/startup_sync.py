@@ -47,8 +47,8 @@ class StartupRingSync:
         self._nonce = -1  # a response to an earlier request may be stale
         self.is_done = False
 
-    def start_for_first_ring(self, now: float) -> None:
-        """Start syncing a ring that this peer has just joined. Gossip has been settling since `start_settling`."""
+    def start_after_election(self, now: float) -> None:
+        """Start syncing a ring that this peer has voted on. Gossip has been settling since `start_settling`."""
         settles_at = self._min_duration_ends_at
         self.start(now)
         self._min_duration_ends_at = settles_at
@@ -56,6 +56,10 @@ class StartupRingSync:
     def start_settling(self, now: float) -> None:
         """Start the minimum duration of the sync unless it has started, because gossip with a peer has begun."""
         self._min_duration_ends_at = min(self._min_duration_ends_at, now + self._min_sync_duration_s)
+
+    def reset_settling(self) -> None:
+        """Make the minimum duration of the sync start again, because the gossip of another peer is about to arrive."""
+        self._min_duration_ends_at = inf
 
     def has_timed_out(self, now: float) -> bool:
         """Return whether the sync has timed out."""
