@@ -4,6 +4,9 @@ The client runs on h2 and the server on h3; h1 is Swarm's manager. The hosts and
 Each round starts both overlays from nothing, and measures them in turns. The client resolves the server's name every
 10 ms, and gives each connection 200 ms. Memory and idle CPU are those of h3's dockerd and router, minus those of a
 dockerd with one container on a bridge network.
+
+`kill -9` hits the daemon that runs the overlay. For Swarm that is dockerd, whose next start restarts the containers;
+weave's containers keep running.
 """
 
 import argparse
@@ -49,7 +52,7 @@ HAS_PYTHON_OPTION = True
 WEAVE, SWARM, PLAIN = "weave", "Swarm", "plain Docker"
 CLIENT, SERVER = "client", "server"
 START_GOAL_S = 2.6
-"""Half of the 5.3 s that the commit 66ec85b takes on two cores."""
+"""Half of the 5.3 s that 66ec85b took in one run on two cores. `--against 66ec85b` gives the ratio on this machine."""
 NEW_CONTAINERS = ("new1", "new2", "new3")
 """The containers per round; the round's sample is their median."""
 STREAM_S = 1
