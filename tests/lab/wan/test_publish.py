@@ -4,6 +4,7 @@ The servers run in the network namespace of a Compose container on home1, whose 
 """
 
 import json
+import re
 import shlex
 import subprocess
 import sys
@@ -19,7 +20,7 @@ import yaml
 
 from tests.lab.dockerd import IMAGE
 from tests.lab.wan.network import DOCKER_HOSTS, GUIDE, Wan
-from tests.lab.wan.underlay import INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
+from tests.lab.wan.underlay import INTERNET_IP, NAS_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
 from tests.scripts import read_script
 
@@ -38,6 +39,10 @@ COUNT_DIRECT_PACKETS = f"""table ip direct; delete table ip direct; table ip dir
     tcp dport 7000 ip saddr {VPS_PUBLIC_IP} counter name through_vps
   }}
 }}"""
+
+COUNT_CONTAINER_PACKETS = """table ip containers {
+  chain prerouting { type filter hook prerouting priority -300; ip saddr 10.32.0.0/12 counter; }
+}"""
 
 
 def script(name: str, *arguments: object) -> str:
@@ -167,6 +172,27 @@ def test_a_port_that_docker_publishes_later_wins(mail: Mail) -> None:
 def test_the_ports_of_ssh_and_of_another_service_are_refused(mail: Mail) -> None:
     for ports, reason in (("20-23", "reserved for SSH"), ("587", "published for the service mail")):
         assert reason in mail.wan.run("home1", f"weave service add other {ports} --publish vps").stderr
+
+
+def test_a_container_cannot_route_into_the_lan_of_another_site(mail: Mail) -> None:
+    wan, list_guard = mail.wan, "nft list chain inet weave_via drop_routed"
+    mail.expect("office1", list_guard, "packets 0 ")
+    mail.expect("office1", "ip -4 -brief address show weave", "/12")
+    [gateway] = re.findall(r"(\S+)/12", wan.succeed("office1", "ip -4 -brief address show weave"))
+    netns = wan.netns("intruder")
+    wan.succeed("vps", f"ip netns add {netns} && weave attach /run/netns/{netns}")
+    try:
+        wan.succeed("office-nas", "nft -f -", COUNT_CONTAINER_PACKETS)
+        wan.succeed("vps", f"ip -n {netns} route add {NAS_IP} via {gateway}")
+
+        def knock() -> str:
+            wan.succeed("vps", f"ip netns exec {netns} {script('packets/knock', NAS_IP, 445)}")
+            return wan.succeed("office1", list_guard)
+
+        wan.until(knock, lambda guard: "packets 0 " not in guard, "office1 drops no packet")
+        assert "packets 0 " in wan.succeed("office-nas", "nft list table ip containers")
+    finally:
+        wan.succeed("vps", f"weave detach /run/netns/{netns} && ip netns delete {netns}")
 
 
 def test_open_connections_survive_a_restart_of_each_router(mail: Mail) -> None:

@@ -43,12 +43,15 @@ class GatewayUser(Enum):
 
     SERVICES = auto()
     EGRESS = auto()
+    EGRESS_HOSTS = auto()
     VIA = auto()
     PUBLISHED_PORTS = auto()
 
 
 VIP_USERS = (GatewayUser.SERVICES, GatewayUser.EGRESS)
 """The users whose addresses fail over. The work of the other users stays on a drained host."""
+HOST_ADDRESS_USERS = (GatewayUser.EGRESS_HOSTS, GatewayUser.PUBLISHED_PORTS)
+"""The users of one host's own addresses. They make the hosts of all sites forward."""
 
 
 class VipGatewayController:
@@ -115,6 +118,12 @@ class VipGatewayController:
     def requested_ip_versions(self) -> frozenset[int]:
         """Return the IP versions for which any feature has requested gateways."""
         return frozenset(vip.version for request in self._subnets_by_user.values() for vip in request)
+
+    @property
+    def forwards_for_host_addresses(self) -> bool | None:
+        """Return whether `HOST_ADDRESS_USERS` have requested gateways; None until all of them have made a request."""
+        requests = [self._subnets_by_user.get(user) for user in HOST_ADDRESS_USERS]
+        return None if None in requests else any(requests)
 
     async def release(self, user: GatewayUser) -> None:
         """Withdraw a feature's request, and wait until it has no effect; raise `EnvironmentFailure` on failure."""

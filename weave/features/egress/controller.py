@@ -522,8 +522,8 @@ class EgressController:
 
     def _request_vips(self) -> None:
         has_via_rule = any(rule.via_host for rule in self._rules.live_values().values())
-        addresses = [*self._vip_requests, *(HOST_ADDRESSES if has_via_rule else ())]
-        self._gateways.request(GatewayUser.EGRESS, dict.fromkeys(addresses, ()))
+        self._gateways.request(GatewayUser.EGRESS_HOSTS, dict.fromkeys(HOST_ADDRESSES if has_via_rule else (), ()))
+        self._gateways.request(GatewayUser.EGRESS, dict.fromkeys(self._vip_requests, ()))
         self._vip_controller.request_vips(
             FEATURE, {vip: request for vip, request in self._vip_requests.items() if self._gateways.is_prepared(vip)}
         )

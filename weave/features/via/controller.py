@@ -4,7 +4,8 @@ A *forwarder* is a network namespace that is attached like a container, and NATs
 host's LAN. It is an ordinary backend, so health checks, failover, policy, flows and exports need no code of their own.
 
 The host's table is loaded before the host forwards anything, and deleted last. A restarted router changes nothing
-until it has synced.
+until it has synced. A host without a forwarder also has the table while it forwards for `--publish` or `egress --via`,
+because these must not open its LAN either.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -68,13 +69,14 @@ class ViaController:
             conntrack=self._conntrack,
         )
         self._plan = Plan()
-        self._is_forwarding: bool | None = None
-        """Whether the host forwards for any forwarder; None until the first pass."""
+        self._has_table: bool | None = None
+        """Whether the host needs `weave_via`; None while that is unknown after a restart."""
         self._masqueraded_pairs: frozenset[SourceAndTarget] = frozenset()
         self._started: dict[str, tuple[object, ...]] = {}
         """The inputs with which each forwarder was last started."""
         self._sites: Sequence[ContainerDetails] = ()
         services.on_changed.subscribe(self._reconciler.trigger)
+        core.vip_gateways.on_requests_changed.subscribe(self._reconciler.trigger)
         core.networks.registry.on_changed.subscribe(self._reconciler.trigger)
         core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._reconciler.trigger())
         core.presence.on_changed.subscribe(self._reconciler.trigger)
@@ -132,17 +134,22 @@ class ViaController:
         await _run_for_each(plan.forwarders.values(), self._start_forwarder)
 
     async def _start_forwarding(self, forwarders: Sequence[Forwarder]) -> None:
-        self._is_forwarding = True
+        self._has_table = True
         await self._table.apply()
         subnets_by_target = {forwarder.target: [forwarder.common_subnet] for forwarder in forwarders}
         self._core.vip_gateways.request(GatewayUser.VIA, subnets_by_target)
         await self._core.vip_gateways.prepare(subnets_by_target)
 
     async def _stop_forwarding(self) -> None:
-        if self._is_forwarding is not False:
-            await self._core.vip_gateways.release(GatewayUser.VIA)
-            self._is_forwarding = False
+        gateways = self._core.vip_gateways
+        if gateways.forwards_for_host_addresses:
+            self._has_table = True
             await self._table.apply()
+        if self._has_table is not False:
+            await gateways.release(GatewayUser.VIA)
+            if gateways.forwards_for_host_addresses is False:
+                self._has_table = False
+                await self._table.apply()
 
     async def _start_forwarder(self, forwarder: Forwarder) -> None:
         if self._started.get(forwarder.container) != self._start_inputs(forwarder):
@@ -167,7 +174,7 @@ class ViaController:
         )
 
     def _desired_tables(self) -> list[Table] | None:
-        if self._is_forwarding is None:
+        if self._has_table is None:
             return None
         attachments = self._forwarders.attachments()
         by_source = {
@@ -179,7 +186,7 @@ class ViaController:
         self._conntrack.record_removed_rules(self._masqueraded_pairs - pairs)
         self._masqueraded_pairs = pairs
         table = host_table(by_source, self._core.settings.bridge, self._core.exposure.exposed_subnets)
-        return [table] if self._is_forwarding else []
+        return [table] if self._has_table else []
 
     def _build_conntrack_filter(self, removed: frozenset[SourceAndTarget]) -> StaleEntryFilter | None:
         stale = removed - self._masqueraded_pairs

@@ -1,4 +1,4 @@
-"""Register the role of a `--via` host with the router. The controller is loaded once a service names this host."""
+"""Register the role of a `--via` host with the router. The controller is loaded at its first use."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -42,19 +42,22 @@ def build(core: RouterCore, services: ServiceController, restart: Callable[[], A
         "via", build_controller, core.component_registry, has_previous_state=has_previous_state, restart=restart
     )
 
-    def load_if_named(names: Iterable[str] | None = None) -> None:
-        if via.loaded is None and core.synced.is_finished() and list_services(names):
+    def load_if_needed(names: Iterable[str] | None = None) -> None:
+        if via.loaded is not None or not core.synced.is_finished():
+            return
+        if core.vip_gateways.forwards_for_host_addresses or list_services(names):
             with suppress(RouterNotReady):  # `LazyFeature` retries, and reports the error
                 via.load()
 
     async def load_after_sync(task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         await core.synced.wait()
-        load_if_named()
+        load_if_needed()
         if via.loaded is None and not list_services():
             core.vip_gateways.request(GatewayUser.VIA, {})
 
-    services.on_definitions_changed.subscribe(load_if_named)
+    services.on_definitions_changed.subscribe(load_if_needed)
+    core.vip_gateways.on_requests_changed.subscribe(lambda: load_if_needed(()))
     return Component(
         name="via hosts",
         stage=Stage.AFTER_LINKS,
