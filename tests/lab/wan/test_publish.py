@@ -180,19 +180,19 @@ def test_a_container_cannot_route_into_the_lan_of_another_site(mail: Mail) -> No
     mail.expect("office1", "ip -4 -brief address show weave", "/12")
     [gateway] = re.findall(r"(\S+)/12", wan.succeed("office1", "ip -4 -brief address show weave"))
     netns = wan.netns("intruder")
-    wan.succeed("vps", f"ip netns add {netns} && weave attach /run/netns/{netns}")
+    wan.succeed("home2", f"ip netns add {netns} && weave attach /run/netns/{netns}")
     try:
         wan.succeed("office-nas", "nft -f -", COUNT_CONTAINER_PACKETS)
-        wan.succeed("vps", f"ip -n {netns} route add {NAS_IP} via {gateway}")
+        wan.succeed("home2", f"ip -n {netns} route add {NAS_IP} via {gateway}")
 
         def knock() -> str:
-            wan.succeed("vps", f"ip netns exec {netns} {script('packets/knock', NAS_IP, 445)}")
+            wan.succeed("home2", f"ip netns exec {netns} {script('packets/knock', NAS_IP, 445)}")
             return wan.succeed("office1", list_guard)
 
         wan.until(knock, lambda guard: "packets 0 " not in guard, "office1 drops no packet")
         assert "packets 0 " in wan.succeed("office-nas", "nft list table ip containers")
     finally:
-        wan.succeed("vps", f"weave detach /run/netns/{netns} && ip netns delete {netns}")
+        wan.succeed("home2", f"weave detach /run/netns/{netns} && ip netns delete {netns}")
 
 
 def test_open_connections_survive_a_restart_of_each_router(mail: Mail) -> None:
