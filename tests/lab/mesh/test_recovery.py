@@ -81,7 +81,7 @@ def test_rebuilt_first_host_joins_its_network_and_the_old_peer_is_removed() -> N
         service_ip = net.weave("h1", "service", "add", "shop", "80", "--of=db").split()[0]
         net.wait("h2", lambda seen: "shop" in names_of(seen), "lacks the service")
         rebuild(net, "h1")
-        kept = net.container("h1", "web")
+        kept = net.container("h1", "web", "10.36.0.20/12")  # h2's bridge may have the first IP of the range
         for name, address in (("twin", taken), ("shadow", service_ip)):
             net.container("h1", name, f"{address}/12")
 

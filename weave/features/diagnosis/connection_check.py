@@ -71,12 +71,8 @@ class ConnectionChecker:
             host = self._cached_status().nickname
             untested = codes.ADDRESS_NOT_TESTED.finding(host, target=destination, error=str(exc))
             return ConnectionObservations(source, destination, host, findings=[untested])
-        except NotFound:
-            status = self._cached_status()
-            name = destination if source == LAN or matches_any_endpoint(status, source) else source
-            if absent := await self._network_checker.find_absent_containers(name):
-                return ConnectionObservations(source, destination, status.nickname, findings=absent)
-            raise
+        except NotFound as exc:
+            return await self._observe_absent_container(source, destination, exc)
         result = judge(observed)
         if result.path_results and any(error.has_code(*MISSING_RECORDS) for error in result.errors):
             mismatches = _domain_mismatches((await self._network_checker.observe_network()).findings)
@@ -85,6 +81,14 @@ class ConnectionChecker:
             return observed
         hosts = {*result.checked_hosts, *(finding.host for finding in result.findings)}
         return replace(observed, suspects=await self._network_checker.read_suspects(hosts))
+
+    async def _observe_absent_container(self, source: str, destination: str, error: NotFound) -> ConnectionObservations:
+        """Explain a name of a container that is stopped or not attached; raise `error` for any other name."""
+        status = self._cached_status()
+        name = destination if source == LAN or matches_any_endpoint(status, source) else source
+        if absent := await self._network_checker.find_absent_containers(name):
+            return ConnectionObservations(source, destination, status.nickname, findings=absent)
+        raise error
 
     async def _observe_all_addresses(self, source: str, destination: str, flow: TracedFlow) -> ConnectionObservations:
         status = status_with_resolved_name(self._cached_status(), destination, self._components.resolve_name)
