@@ -25,6 +25,7 @@ from weave.features.external_ips.uplinks import Uplink, uplink_fwmark_table
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.podman.ruleset import published_ports_table
 from weave.features.services.publish.ruleset import PublishedAddress, reply_source_table
+from weave.features.via.ruleset import host_table
 from weave.features.vip.eligibility import Nic
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.net.bridge.dns_port import port_rewrite_table
@@ -89,6 +90,7 @@ TABLES = [
     port_rewrite_table([FIRST, SIX]),
     anti_spoofing_table([], match_nd_target=can_match_nd_target("nftables v0.9.8")),
     build_flow_counter_table(),
+    host_table({}, "weave", [V4, V6]),
     published_ports_table(
         [(address, PortMapping("tcp", host_ip, 8080, 80)) for address in (FIRST, SIX) for host_ip in (None, address)],
         [V4, V6],
