@@ -40,8 +40,10 @@ NFT_MSG_DELSETELEM = 14
 NFT_MSG_NEWGEN = 15
 NFT_MSG_GETGEN = 16
 NFT_MSG_DESTROYTABLE = 26
+NFPROTO_UNSPEC = 0
 NFPROTO_INET = 1
 NFPROTO_IPV4 = 2
+NFPROTO_ARP = 3
 NFPROTO_NETDEV = 5
 NFPROTO_BRIDGE = 7
 NFPROTO_IPV6 = 10
@@ -160,6 +162,16 @@ def get_table(family: int, name: str) -> Message:
     return Message(
         _message_type(NFT_MSG_GETTABLE), 0, GENERIC.pack(family, 0, 0) + string_attribute(NFTA_TABLE_NAME, name)
     )
+
+
+def dump_tables() -> Message:
+    """Request the tables of all families."""
+    return Message(_message_type(NFT_MSG_GETTABLE), 0, GENERIC.pack(NFPROTO_UNSPEC, 0, 0))
+
+
+def read_table_family_and_name(body: bytes) -> tuple[int, str]:
+    """Decode one reply to `dump_tables`."""
+    return GENERIC.unpack_from(body)[0], read_text(read_attributes(body, GENERIC.size).get(NFTA_TABLE_NAME))
 
 
 def delete_table(family: int, name: str) -> Message:

@@ -1,4 +1,4 @@
-"""Check through netlink whether a table exists, which is a hundred times faster than running `nft`."""
+"""Check through netlink which tables exist, which is a hundred times faster than running `nft`."""
 
 from collections.abc import Iterable
 
@@ -6,13 +6,16 @@ from weave.errors import EnvironmentFailure
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import (
+    NFPROTO_ARP,
     NFPROTO_BRIDGE,
     NFPROTO_INET,
     NFPROTO_IPV4,
     NFPROTO_IPV6,
     NFPROTO_NETDEV,
     NOT_FOUND,
+    dump_tables,
     get_table,
+    read_table_family_and_name,
 )
 from weave.nft.hooks import TableName
 
@@ -22,7 +25,16 @@ FAMILIES = {
     "netdev": NFPROTO_NETDEV,
     "ip": NFPROTO_IPV4,
     "ip6": NFPROTO_IPV6,
+    "arp": NFPROTO_ARP,
 }
+
+
+def list_tables() -> list[TableName]:
+    """Return the tables of the calling thread's namespace. `nft list tables` would also fetch every rule and set."""
+    names_by_family = {number: name for name, number in FAMILIES.items()}
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        tables = map(read_table_family_and_name, netlink.dump(dump_tables(), "list the nftables tables"))
+    return [TableName(names_by_family[family], name) for family, name in tables if family in names_by_family]
 
 
 def has_table(netlink: Netlink, table: TableName) -> bool:

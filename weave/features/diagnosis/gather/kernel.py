@@ -42,6 +42,7 @@ from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NET
 from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
 from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET, VIA_EGRESS_IP
 from weave.nft.kernel import Nftables
+from weave.nft.presence import list_tables
 from weave.nft.runner import strip_warnings
 from weave.system.proc_net import parse_counters, parse_socket_address
 
@@ -388,11 +389,7 @@ def _read_bound_queues() -> frozenset[int] | None:
 
 def _list_non_weave_nft_tables() -> list[Json]:
     """List the tables of other programs. weave's own tables are large, and are not evaluated."""
-    tables = [
-        f"list {line};"
-        for line in run_command("nft", "list", "tables", must_finish=True).splitlines()
-        if line.startswith("table ") and not line.split()[-1].startswith(WEAVE_PREFIX)
-    ]
+    tables = [f"list table {table};" for table in list_tables() if not table.name.startswith(WEAVE_PREFIX)]
     try:  # the first command fails if a table has just been removed, and in nft 1.0.6 for more than one table
         return _list_nft_objects(*tables) or _list_nft_objects("list ruleset") if tables else []
     except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the tables
