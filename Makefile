@@ -12,7 +12,7 @@ LAB_DIRECTORIES := tests/lab tests/system tests/conformance/cni
 OTHER_DIRECTORIES := tests/unit tests/sim tests/store_faults tests/fuzz tests/conformance/policy
 BY_GROUP := --dist loadgroup --no-loadscope-reorder
 MARKERS := not (exhaustive or compat)
-BACKGROUND := test-without-labs
+EXHAUSTIVE_MARKERS := (exhaustive or compat) and not variant
 COVERAGE_TESTS ?= $(OTHER_DIRECTORIES) $(LAB_DIRECTORIES)
 DOCKER_VERSIONS ?= installed 26 28
 DOCKER_TESTS ?= tests/lab/npc/test_policy_docker.py tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
@@ -32,7 +32,7 @@ CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
 NIGHTLY := test-system test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
-	test test-all test-labs test-background test-without-labs ci nightly \
+	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs ci nightly \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
 	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
 	release publish wheel deb image cni
@@ -114,16 +114,21 @@ test: setup      ## every feature: unit, properties, simulation, store faults, t
 	@$(PY) -m compileall -q -j 0 weave store  # otherwise the first processes all compile the same modules
 	@$(MAKE) --no-print-directory --jobs=2 --keep-going test-labs test-background
 
-# The labs of this second pass are larger, so fewer run at a time.
-test-all: test   ## `make test`, then lint and the tests marked `exhaustive` or `compat` (needs root, and 30 minutes)
-	@$(MAKE) --no-print-directory --jobs=2 --keep-going test-labs test-background \
-		MARKERS="(exhaustive or compat) and not variant" LAB_JOBS=$(LARGE_LAB_JOBS) BACKGROUND="lint test-without-labs"
+test-all: test   ## `make test`, then lint and the tests marked `exhaustive` or `compat` (needs root, and 35 minutes)
+	@$(MAKE) --no-print-directory --keep-going lint test-exhaustive test-exhaustive-labs
+
+test-exhaustive: setup
+	@$(MAKE) --no-print-directory test-without-labs MARKERS="$(EXHAUSTIVE_MARKERS)"
+
+# These labs are larger, and their routers miss real deadlines if simulations compete for the CPU. So nothing runs beside them.
+test-exhaustive-labs: setup
+	@$(MAKE) --no-print-directory test-labs MARKERS="$(EXHAUSTIVE_MARKERS)" LAB_JOBS=$(LARGE_LAB_JOBS)
 
 test-labs: setup
 	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "$(MARKERS)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
 
 test-background: setup
-	@output=$$(nice -n 5 $(MAKE) --no-print-directory --keep-going $(BACKGROUND) 2>&1); status=$$?; \
+	@output=$$(nice -n 5 $(MAKE) --no-print-directory test-without-labs 2>&1); status=$$?; \
 	printf '\n%s\n' "$$output"; exit $$status
 
 test-without-labs: setup

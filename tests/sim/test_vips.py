@@ -10,6 +10,8 @@ from weave.features.vip import events
 from weave.features.vip.lifecycle import Phase
 
 SEEDS = range(6)
+SEEDS_PER_BATCH = 50
+"""Keeps each test far below the timeout, also on a busy machine."""
 
 
 @pytest.mark.parametrize("seed", [*range(1, 21), 133, 431, 611, 680])
@@ -19,8 +21,9 @@ def test_random_faults(seed):
 
 @pytest.mark.slow
 @pytest.mark.exhaustive
-def test_a_thousand_seeds():
-    for seed in range(1, 1001):
+@pytest.mark.parametrize("first_seed", range(1, 1001, SEEDS_PER_BATCH))
+def test_a_thousand_seeds(first_seed):
+    for seed in range(first_seed, first_seed + SEEDS_PER_BATCH):
         vips.run_seed(seed)
 
 
