@@ -2,7 +2,6 @@
 
 import re
 import time
-import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -54,8 +53,8 @@ def run(
             for overlapping in scenario.chaos:
                 runner.disturb(overlapping)
             verdict.failures += invariants.tracebacks(site.lab)
-    except Exception:
-        verdict.failures.insert(0, traceback.format_exc())
+    except Exception as exc:
+        verdict.add_error(exc)
     return verdict
 
 

@@ -1,5 +1,6 @@
 """Compare results with the model and with the known failures. No I/O."""
 
+import traceback
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -27,6 +28,10 @@ class Verdict:
     failures: list[str] = field(default_factory=list)
     known: Counter[str] = field(default_factory=Counter)
     """The number of failed cells for each known cause."""
+
+    def add_error(self, error: Exception) -> None:
+        """Make an error the first failure. Its notes are long logs, so its message is repeated after them."""
+        self.failures.insert(0, f"{''.join(traceback.format_exception(error))}the scenario ended with: {error!r}")
 
     def describe_failures(self, replay_command: str) -> str:
         more = [f"and {len(self.failures) - MAX_SHOWN} more"] if len(self.failures) > MAX_SHOWN else []

@@ -134,10 +134,12 @@ def add_address(name: str, device: str, address: str) -> None:
 
 
 def list_interfaces(name: str) -> list[str]:
-    """Return the names of the devices in a namespace."""
-    from weave.netlink import iproute
+    """Return the names of the devices in a namespace. pyroute2 would fail if a device vanished during the dump."""
+    from weave.net.host.inspection import list_links
+    from weave.netlink.connection import Netlink
 
-    return _run_in_netns(name, iproute.list_interfaces)
+    with _run_in_netns(name, Netlink) as netlink:
+        return [link.name for link in list_links(netlink)]
 
 
 def _run_in_netns(name: str, job: Callable[[], T]) -> T:

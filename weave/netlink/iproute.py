@@ -51,12 +51,6 @@ def remove_namespace(path: Path) -> None:
         netns.remove(str(path), _libc)
 
 
-def list_interfaces() -> list[str]:
-    """Return the names of all devices."""
-    with _open_iproute("list the devices") as route:
-        return [link.get("ifname") for link in route.get_links()]
-
-
 def set_link_up(device: str) -> None:
     """Set a device up."""
     with _open_iproute(f"set {device} up") as route:

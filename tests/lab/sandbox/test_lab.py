@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -138,3 +139,16 @@ def test_a_failed_up_is_rolled_back() -> None:
         weave_lab(lab.name, "up", "2", "--vxlan-port", "0", status=1)
         assert [host.name for host in lab.hosts()] == ["h1"]
         assert kernel.namespaces(namespace(lab.name, "h2")) == []
+
+
+def test_devices_are_listed_while_the_kernel_removes_the_veths_of_deleted_containers() -> None:
+    with temporary_lab("vanishing") as lab:
+        host, *containers = (namespace(lab.name, f"n{number}") for number in range(25))
+        for netns in (host, *containers):
+            kernel.add_namespace(netns)
+        veths = (f"link add veth{number} type veth peer eth0 netns {name}\n" for number, name in enumerate(containers))
+        kernel.run("ip", "-n", host, "-batch", "-", stdin="".join(veths))
+        with ThreadPoolExecutor(1) as pool:
+            deletions = [pool.submit(kernel.run, "ip", "netns", "delete", netns) for netns in containers]
+            while not deletions[-1].done():
+                assert "lo" in kernel.list_interfaces(host)

@@ -7,7 +7,6 @@
 
 import threading
 import time
-import traceback
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -44,8 +43,8 @@ def run(
                 runner.step(event)
                 on_step(event, verdict)
             verdict.failures += invariants.tracebacks(site.lab)
-    except Exception:
-        verdict.failures.insert(0, traceback.format_exc())
+    except Exception as exc:
+        verdict.add_error(exc)
     return verdict
 
 
