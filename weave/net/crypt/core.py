@@ -285,6 +285,13 @@ class EncryptedTunnelCore:
         if known is not None and probe.tunnel in known.monitors:
             known.monitors[probe.tunnel].record_send_error(probe.nonce, error)
 
+    def record_sent_bytes(self, qualities: Mapping[PeerName, TunnelQuality]) -> None:
+        """Pass the byte counter of each tunnel in use to its monitor. An idle tunnel gets fewer large probes."""
+        for name, quality in qualities.items():
+            tunnel, monitors = self._link_status_by_peer[name].mode, self._peers[name].monitors
+            if tunnel is not None and tunnel in monitors:
+                monitors[tunnel].record_sent_bytes(quality.sent)
+
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due."""
         due = [name for name in sorted(self._peers) if self._peers[name].deadline() <= now]

@@ -71,6 +71,10 @@ FEW_LOST = 1
 """After a failure due to loss, at most 1 of 12 probes may be lost before the tunnel is used again."""
 LARGE_EVERY = 5
 """Every Nth probe is padded to the maximum packet size."""
+IDLE_LARGE_EVERY = 300
+"""The same for an idle tunnel: every 10 minutes, as for the sleeve. Large probes would be over half of its traffic."""
+IDLE_SENT_BYTES = 4096
+"""A tunnel is idle if it sends at most this much in `CHECK_INTERVAL_S`. Its probes and replies take up to 3,000."""
 PEER_FRESH_S = 7.0
 """How long the `proven` flag in a peer's probe stays valid."""
 

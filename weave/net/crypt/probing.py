@@ -100,7 +100,9 @@ class TunnelMonitor:
         """For each of the latest small probes, whether it was lost."""
         self._is_lossy = False
         """Whether the tunnel failed because of high packet loss."""
-        self._probe_round_count = 0
+        self._rounds_since_large_probe = 0
+        self._sent_bytes = 0
+        self._is_idle = False
         self._next_probe_at = now
         self._initial_probing_since = now
         self._retry_at = -inf
@@ -202,6 +204,14 @@ class TunnelMonitor:
         if token in self._probes_in_flight:
             self._send_error = error
 
+    def record_sent_bytes(self, total: int) -> None:
+        """Record the kernel's byte counter of the tunnel, once per `CHECK_INTERVAL_S`, to detect an idle tunnel.
+
+        Probes always advance the counter. Otherwise it was reset or could not be read, and the tunnel may be busy.
+        """
+        self._is_idle = 0 < total - self._sent_bytes <= limits.IDLE_SENT_BYTES
+        self._sent_bytes = total
+
     def set_peer_unreachable(self, now: float, *, suspended: bool) -> None:
         """Record whether the peer's router is down. Reset the count of lost probes when that router returns."""
         if suspended == self._is_peer_unreachable:
@@ -263,9 +273,11 @@ class TunnelMonitor:
         return self._initial_probing_since + (limits.PROVE_S + longer_s) * self._timeout.timeout_factor
 
     def _start_probe_round(self, now: float) -> list[ProbeToSend]:
-        self._probe_round_count += 1
+        self._rounds_since_large_probe += 1
+        large_every = limits.IDLE_LARGE_EVERY if self._is_idle else limits.LARGE_EVERY
         sizes = [False]
-        if self.probe_state == PROVING or self._lost_large_probes or self._probe_round_count % limits.LARGE_EVERY == 0:
+        if self.probe_state == PROVING or self._lost_large_probes or self._rounds_since_large_probe >= large_every:
+            self._rounds_since_large_probe = 0
             sizes.append(True)
         is_stale = now - self._peer_probes_passed_at > limits.PEER_FRESH_S * self.probe_interval_factor
         is_fast = self.probe_state == PROVING or self._lost_small_probes > 0 or self._lost_large_probes > 0 or is_stale

@@ -268,10 +268,11 @@ class SecureLinks:
                 self._apply_effects(self._core.handle_xfrm_acquire(destination, now))
 
     async def _resync_kernel_periodically(self) -> None:
-        """Periodically check the kernel's tunnel configuration, and restore any missing parts."""
+        """Periodically check the kernel's tunnel configuration, restore any missing parts, and read the counters."""
         while True:
             await sleep_aligned_to_second(limits.CHECK_INTERVAL_S)
             self._reconcile_kernel_tunnels()
+            self._core.record_sent_bytes(self.tunnel_qualities())
             if self._ipsec is not None:
                 try:
                     missing = self._ipsec.remove_orphans(self._core.ipsec_sa_ids(), self._core.adopted_ipsec_pairs())

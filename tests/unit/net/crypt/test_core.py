@@ -129,6 +129,24 @@ def test_large_packets_that_vanish_are_noticed_and_named() -> None:
     assert "large packets vanish" in hosts.reason(A)
 
 
+def test_a_smaller_mtu_of_an_idle_tunnel_is_noticed_once_traffic_starts() -> None:
+    hosts = settled(a=NO_ESP)
+
+    def report_sent_bytes(name: PeerName, total: int) -> None:
+        core = hosts.nodes[name].core
+        counters = {hosts.claim(hosts.other(name)).wireguard_key: (total, 0)}
+        core.record_sent_bytes(core.tunnel_quality_by_peer(counters))
+
+    for name in (A, B):
+        report_sent_bytes(name, 1000)
+    hosts.large_cut = {KernelTunnel.WIREGUARD}
+    hosts.run(60.0)
+    assert hosts.modes() == {KernelTunnel.WIREGUARD}
+    report_sent_bytes(A, 10_000)
+    hosts.run(6.0)
+    assert "large packets vanish" in hosts.reason(A)
+
+
 def test_ipsec_is_not_tried_through_nat() -> None:
     hosts = Hosts(a=NO_WIREGUARD)
     hosts.translated = True

@@ -1,5 +1,6 @@
 """A tunnel is used when both ends have proven it, and left when probes stay unanswered."""
 
+from collections.abc import Iterator
 from itertools import count, pairwise
 
 import pytest
@@ -268,3 +269,26 @@ def test_local_stall_is_not_counted_as_loss(stall_s: float) -> None:
     for ask in asks:  # it lay unread all the time
         clock.monitor.record_reply(ask.nonce, clock.now, peer_verified=True)
     assert usable_throughout(clock, 30)
+
+
+def count_large_probes(clock: Clock, seconds: float, counter_values: Iterator[int]) -> int:
+    """Run the clock, and report the next value of the byte counter after each resync interval."""
+    large_count = 0
+    for _ in range(int(seconds / limits.CHECK_INTERVAL_S)):
+        clock.monitor.record_sent_bytes(next(counter_values))
+        large_count += sum(probe.is_large for probe in clock.run(limits.CHECK_INTERVAL_S))
+    return large_count
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_interval", "large_per_hour"),
+    [
+        pytest.param(3000, 6, id="only probes"),
+        pytest.param(3000 + 1400, 360, id="one large packet"),
+        pytest.param(0, 360, id="unreadable counter"),
+    ],
+)
+def test_an_idle_tunnel_gets_a_large_probe_every_ten_minutes(bytes_per_interval: int, large_per_hour: int) -> None:
+    clock = proven()
+    assert count_large_probes(clock, 3600, count(bytes_per_interval, bytes_per_interval)) == large_per_hour
+    assert clock.monitor.is_usable(clock.now)
