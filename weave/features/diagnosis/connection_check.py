@@ -44,6 +44,8 @@ NAME_OVERRIDES = (codes.HOSTS_FILE_CONFLICT, codes.DNS_WRONG_ANSWER)
 MISSING_RECORDS = (codes.DNS_NO_RECORD, codes.DNS_QUERY_REJECTED)
 """The findings that a router with another DNS domain causes for the names of its containers."""
 
+EndpointPairs = list[tuple[TraceEndpoint, TraceEndpoint]]
+
 
 class ConnectionChecker:
     """Checks the connection between two endpoints that a user has named."""
@@ -109,22 +111,9 @@ class ConnectionChecker:
             )
             for src, dst in pairs
         ]
-        if (
-            flow.is_explicit_port and pairs[0][1].virtual_server is not None
-        ):  # services with different ports can share a VIP
-            pairs = [
-                (src, dst)
-                for src, dst in pairs
-                if dst.virtual_server and dst.virtual_server.target_port(flow.protocol, flow.port)
-            ] or pairs[:1]
+        pairs = _select_services_with_port(pairs, flow)
         unserved = vip_without_backends_warnings([dst.virtual_server for _, dst in pairs if dst.virtual_server])
-        pairs = [
-            (src, dst)
-            for src, dst in pairs
-            if dst.virtual_server is None
-            or dst.virtual_server.backends
-            or (dst.virtual_server.target_ports and dst.address.version == pairs[0][1].address.version)
-        ] or pairs
+        pairs = _omit_unserved_vips(pairs)
         probed = await self._address_checker.check_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         gone = [
             arg
@@ -220,3 +209,27 @@ def _detached_container_findings(network: Sequence[Finding], args: Sequence[str]
 
 def _domain_mismatches(network: Sequence[Finding]) -> list[Finding]:
     return [finding for finding in network if finding.has_code(codes.DNS_DOMAIN_MISMATCH)]
+
+
+def _select_services_with_port(pairs: EndpointPairs, flow: TracedFlow) -> EndpointPairs:
+    """Select the services that forward the flow's port, because services with different ports can share a VIP."""
+    if not flow.is_explicit_port or pairs[0][1].virtual_server is None:
+        return pairs
+    forwarding = [
+        (src, dst)
+        for src, dst in pairs
+        if dst.virtual_server and dst.virtual_server.target_port(flow.protocol, flow.port)
+    ]
+    return forwarding or pairs[:1]
+
+
+def _omit_unserved_vips(pairs: EndpointPairs) -> EndpointPairs:
+    """Omit each VIP without backends that has no ports, or is of the second IP version. Never omit all addresses."""
+    served = [
+        (src, dst)
+        for src, dst in pairs
+        if dst.virtual_server is None
+        or dst.virtual_server.backends
+        or (dst.virtual_server.target_ports and dst.address.version == pairs[0][1].address.version)
+    ]
+    return served or pairs
