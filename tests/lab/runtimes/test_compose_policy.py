@@ -14,38 +14,26 @@ import pytest
 
 from tests.lab.dockerd import Dockerd, DockerHosts, docker_hosts
 from tests.lab.policy import from_app, policy
+from tests.lab.runtimes.shop import PROJECT, probe_results
 from tests.lab.world import LAB, TRUSTED
 from weave.api.client import Client
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker-compose")]
-PROBE = "while :; do busybox timeout 2 wget -qO/dev/null http://db/ && echo pass || echo fail; sleep 0.1; done"
-SERVICE = {"image": "$IMAGE", "restart": "always", "stop_signal": "SIGKILL"}
-PROJECT = {
-    "services": {
-        "db": {**SERVICE, "command": "serve db", "labels": {"app": "db"}},
-        **{name: {**SERVICE, "command": ["sh", "-c", PROBE], "labels": {"app": name}} for name in ("web", "proxy")},
-    },
-    "networks": {"default": {"driver": "weave"}},
-}
 STREAK = 10
 """The number of probes that must pass in a row, once the first has reached a new `db`."""
-
-
-def results(docker: Dockerd, client: str) -> list[str]:
-    return docker.run("logs", docker.service("shop", client)).split()
 
 
 def assert_only_web_reaches_db(hosts: DockerHosts, host: str) -> None:
     """Wait until `web` reaches `db`; no further probe of `web` may fail, and no probe of `proxy` may ever pass."""
     docker = hosts.docker[host]
-    seen = len(results(docker, "web"))
+    seen = len(probe_results(docker, "web"))
 
     def since_first_pass() -> list[str]:
-        fresh = results(docker, "web")[seen:]
+        fresh = probe_results(docker, "web")[seen:]
         return fresh[fresh.index("pass") :] if "pass" in fresh else []
 
     assert set(hosts.net.until(since_first_pass, lambda probes: len(probes) >= STREAK, "no answer", 90)) == {"pass"}
-    assert set(hosts.net.until(lambda: results(docker, "proxy"), bool, "proxy does not probe")) == {"fail"}
+    assert set(hosts.net.until(lambda: probe_results(docker, "proxy"), bool, "proxy does not probe")) == {"fail"}
 
 
 @contextmanager
