@@ -189,7 +189,7 @@ test-tunnels: setup  ## WireGuard and ESP between two hosts, under Debian's kern
 
 ##@ Other tests
 
-test-system: setup  ## all features at once, in the labs that SEED chooses; then the soak tests (needs root, and 90 minutes)
+test-system: setup  ## all features at once, in the labs that SEED chooses; then the soak tests (needs root, and 3 hours)
 	@$(PY) -m tests.system --seed $(SEED) --check-all
 	@$(PY) -m tests.system --seed $(SEED) --soak $(SOAK_EVENTS)
 	@$(PY) -m tests.system --seed $(SEED) --chaos $(CHAOS_ROUNDS)
@@ -198,9 +198,10 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.containers --seed $(SEED)
 	@$(PY) -m tests.system.containers --seed $(SEED) --runtime docker --docker 28
 	@$(PY) -m tests.system.churn
+	@$(PY) -m tests.system.memory_soak
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
-	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py
+	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py tests/lab/npc/test_policy_upgrade.py
 	@WAN_CHECK_TIMES=1 $(PY) -m pytest tests/lab/wan
 
 test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)

@@ -180,7 +180,7 @@ def snapshot(net: World, host: str) -> Snapshot:
 
 def gossip(net: World, host: str) -> dict[str, float]:
     """Return how many entries of each channel a router holds, but of the ring, which may be cut into more blocks."""
-    text = net.python(host, GET)
+    text = net.python(host, GET_METRICS)
     found = dict(line.rsplit(" ", 1) for line in text.splitlines() if line.startswith("weave_gossip_entries{"))
     return {name: float(count) for name, count in found.items() if '"ipam"' not in name}
 
@@ -204,7 +204,7 @@ def resident(net: World, host: str) -> int:
     return int(next(line.split()[1] for line in status.splitlines() if line.startswith("RssAnon:")))
 
 
-GET = read_script("http/get_local_metrics")
+GET_METRICS = read_script("http/get_local_metrics")
 
 
 def main() -> int:
