@@ -88,6 +88,9 @@ class AgentProcess:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
+            # With autogroup scheduling, all of pytest's session gets the CPU share of one router. A backend that is
+            # starved there fails its health check. The agent still exits with the test, when its input ends.
+            start_new_session=True,
         )
 
     def send(self, *command: object) -> None:
