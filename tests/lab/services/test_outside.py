@@ -708,13 +708,16 @@ def test_a_standby_that_returns_from_isolation_takes_nothing(lan: Outside) -> No
     [report] = (report for report in lan.net.report("h1")["Outside"] if report["Address"] == vip)
     hosts = {candidate["State"]: candidate["NickName"] for candidate in report["Hosts"]}
     owner, standby = hosts["holds"], hosts["next"]
+    log_length = len(lan.net.log(owner))
     set_port_state("0")  # as with spanning tree, the carrier stays
     try:
         lan.net.until(lambda: lan.holder(vip, standby), lambda seen: seen == standby, "no takeover", 60)
     finally:
         set_port_state("3")
     lan.net.until(lambda: candidate_states(lan, vip), lambda seen: seen == SETTLED, "a host is not ready", 90)
-    assert {lan.holder(vip, host) for host in HOSTS} == {owner}
+    # Until the standby has withdrawn, the reports show its claim, which has the higher term.
+    lan.net.until(lambda: {lan.holder(vip, host) for host in HOSTS}, {owner}.__eq__, "the standby keeps the VIP")
+    assert f"released a VIP address={vip}" not in lan.net.log(owner)[log_length:]
 
 
 @pytest.mark.exhaustive

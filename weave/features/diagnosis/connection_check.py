@@ -224,7 +224,7 @@ def _select_services_with_port(pairs: EndpointPairs, flow: TracedFlow) -> Endpoi
 
 
 def _omit_unserved_vips(pairs: EndpointPairs) -> EndpointPairs:
-    """Omit each VIP without backends that has no ports, or is of the second IP version. Never omit all addresses."""
+    """Omit each VIP without backends that has no ports, or not the first address's IP version. Never omit all."""
     served = [
         (src, dst)
         for src, dst in pairs
