@@ -143,7 +143,7 @@ def test_a_failed_up_is_rolled_back() -> None:
 
 def test_devices_are_listed_while_the_kernel_removes_the_veths_of_deleted_containers() -> None:
     with temporary_lab("vanishing") as lab:
-        host, *containers = (namespace(lab.name, f"n{number}") for number in range(25))
+        host, containers = namespace(lab.name, "h1"), [namespace(lab.name, "h1", f"c{number}") for number in range(24)]
         for netns in (host, *containers):
             kernel.add_namespace(netns)
         veths = (f"link add veth{number} type veth peer eth0 netns {name}\n" for number, name in enumerate(containers))
