@@ -198,11 +198,11 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.containers --seed $(SEED)
 	@$(PY) -m tests.system.containers --seed $(SEED) --runtime docker --docker 28
 	@$(PY) -m tests.system.churn
-	@$(PY) -m tests.system.memory_soak
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py tests/lab/npc/test_policy_upgrade.py
 	@WAN_CHECK_TIMES=1 $(PY) -m pytest tests/lab/wan
+	@$(PY) -m tests.system.memory_soak
 
 test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)
 	@scripts/programs.sh docker-28 podman-5
