@@ -241,7 +241,7 @@ test-haproxy: setup  ## HTTP rules with the haproxy of Debian 13 (needs root)
 
 test-home-lab: proxies build/home-lab  ## the reference test: examples/home-lab through day two (needs root and micromamba, and 15 minutes)
 	@PARTS="debs installer" ARCHES=$$(dpkg --print-architecture) deploy/release.sh
-	@$(PY) -m pytest -xs --timeout=900 tests/home_lab
+	@$(PY) -m pytest -xs --timeout=900 tests/home_lab $(SCENARIOS)
 
 build/home-lab: tests/home_lab/prepare.sh
 	@rm -rf $@

@@ -145,6 +145,8 @@ class Step:
     """The clients that need what the step switches off. Their limit grows by the downtime."""
     may_lose: tuple[str, ...] = ()
     """The open connections that may end."""
+    is_in_short_form: bool = False
+    """Whether CI runs the step."""
 
 
 BEHIND_PROXY = (PUBLIC, PHOTOS, NOTES)
@@ -153,14 +155,14 @@ ALL_CONNECTIONS = tuple(CONNECTIONS)
 PROXY_CONNECTIONS = ("public", "LAN")
 STEPS = (
     Step("changed image", change_image, {NOTES: 5}, (NOTES,), ("database",)),
-    Step("up -d everywhere", repeat_up),
+    Step("up -d everywhere", repeat_up, is_in_short_form=True),
     Step("move of the database", move_database, {NOTES: 5}, (NOTES,), ("database",)),
-    Step("package upgrade", upgrade),
+    Step("package upgrade", upgrade, is_in_short_form=True),
     Step("reboot of vps", partial(reboot, "vps"), FAILOVER | {PUBLIC: RECONNECT_S}, (PUBLIC,), ("public",)),
     Step("reboot of home1", partial(reboot, "home1"), {NOTES: FAILOVER_S}, (NOTES,), ALL_CONNECTIONS),
     Step("reboot of home2", partial(reboot, "home2"), may_lose=PROXY_CONNECTIONS),
     Step("reboot of office1", partial(reboot, "office1"), FAILOVER | {FEED: 5}, BEHIND_PROXY, ("database",)),
-    Step("power cut of home2", cut_power, FAILOVER, may_lose=PROXY_CONNECTIONS),
+    Step("power cut of home2", cut_power, FAILOVER, may_lose=PROXY_CONNECTIONS, is_in_short_form=True),
     Step("new WAN address", change_wan_address, FAILOVER),
     Step("rebuilt VPS", rebuild_vps, FAILOVER | {PUBLIC: 2 * RECONNECT_S}, (PUBLIC,), ("public",)),
     Step("replaced home1", replace_host, FAILOVER, (NOTES,), ALL_CONNECTIONS),

@@ -39,6 +39,10 @@ nft list ruleset 2>/dev/null | grep -i weave || true
 cat /proc/[0-9]*/comm 2>/dev/null | grep weave || true
 """
 """Docker creates `docker_gwbridge`, and keeps it."""
+STEP_CASES = [
+    pytest.param(step, id=step.name.replace(" ", "_"), marks=() if step.is_in_short_form else pytest.mark.variant)
+    for step in STEPS
+]
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +117,7 @@ class TestUnderTraffic:
         assert not [name for name in DENIED if traffic.counts()[name, PASSED]]
         assert_not_broken(lab, "home1")
 
-    @pytest.mark.parametrize("step", STEPS, ids=lambda step: step.name.replace(" ", "_"))
+    @pytest.mark.parametrize("step", STEP_CASES)
     def test_step(self, lab: HomeLab, traffic: Traffic, step: Step) -> None:
         before = traffic.counts()
         operator = Operator(lab)
