@@ -23,7 +23,7 @@ from weave.config.settings import Settings, parse_settings, strip_password_argum
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
 from weave.install.requirements import check_platform, check_sqlite_version
-from weave.system import output, process
+from weave.system import heap, output, process
 from weave.system.resources import raise_descriptor_limit
 from weave.system.systemd import ping_watchdog
 
@@ -62,6 +62,7 @@ def _start(argv: Sequence[str]) -> None:
     os.environ.pop("WEAVE_PASSWORD", None)
     logs.configure(settings.log_level, settings.log_format)
     raise_descriptor_limit()
+    heap.limit_fragmentation()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     check_options = partial(parse_settings, arguments, environment)
     if trio.run(_run_router, settings, check_options, clock=WallAlignedClock(), strict_exception_groups=True):
