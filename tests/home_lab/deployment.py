@@ -85,15 +85,14 @@ class HomeLab:
         kernel.add_address(self.underlay.netns("internet"), "eth0", f"{FORBIDDEN_IP}/24")
         self.underlay.succeed("laptop", f"echo nameserver {NAS_IP} > /etc/resolv.conf")
         records = " ".join(f"--host-record={name},{address}" for name, address in PUBLIC_NAMES.items())
-        forwarders = " ".join(
-            f"--{line}" for line in re.findall(r"(?m)^server=.*", read_section("Configure the network"))
-        )
+        configuration = read_section("Configure the network").partition("```ini")[2].partition("```")[0]
+        options = " ".join(f"--{line}" for line in configuration.split())
         httpd = f"exec busybox httpd -f -h {self.shared}/www"
         servers = (
             ("internet", f"{DNSMASQ} --local=/#/ {records}"),
             ("internet", httpd),
             ("office-nas", httpd),
-            ("home-nas", f"{DNSMASQ} {forwarders}"),
+            ("home-nas", f"{DNSMASQ} {options}"),
         )
         for machine, command in servers:
             self._stack.enter_context(self.underlay.running(machine, command))
