@@ -123,7 +123,7 @@ class TestUnderTraffic:
         operator = Operator(lab)
         step.perform(operator)
         wait_until_healthy(lab, traffic)
-        assert list_violations(step, operator.downtime_s, traffic.counts() - before) == []
+        assert not list_violations(step, operator.downtime_s, traffic.counts() - before), traffic.describe_errors()
         assert_not_broken(lab, HOSTS[STEPS.index(step) % len(HOSTS)])
 
 

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -21,6 +21,7 @@ from tests.lab.wan.underlay import VPS_PUBLIC_IP
 REQUEST_TIMEOUT_S = 5
 STALL_S = 30.0
 """An open connection that is silent for this long counts as lost."""
+MAX_ERRORS = 60
 EXTERNAL_IP = "192.168.1.50"
 INTRUDER = "intruder"
 """A container of the test in the network of `notes`, on home1."""
@@ -38,7 +39,7 @@ class Client:
 
 def requests(machine: str, container: str, command: str) -> Client:
     """Return a client that starts a request every second, so that a failure stands for a second of outage."""
-    attempt = f"if ({command}) >/dev/null 2>&1; then echo {PASSED}; else echo {FAILED}; fi"
+    attempt = f"if error=$( ({command}) 2>&1 >/dev/null); then echo {PASSED}; else echo {FAILED} $error; fi"
     return Client(machine, container, f"while sleep 1; do {attempt} & done")
 
 
@@ -49,7 +50,7 @@ def connection(machine: str, container: str, server: str, message: str) -> Clien
 
 def curl(url: str, expected: str, host_name: str = "") -> str:
     header = f"-H 'Host: {host_name}'" if host_name else ""
-    return f"curl -s -m{REQUEST_TIMEOUT_S} --noproxy '*' {header} {url} | grep -q {expected}"
+    return f"curl -fsS -m{REQUEST_TIMEOUT_S} --noproxy '*' {header} {url} | grep -q {expected}"
 
 
 def wget(url: str) -> str:
@@ -88,12 +89,18 @@ class Traffic:
     def __init__(self, lab: HomeLab) -> None:
         self._lab = lab
         self._counts: Counter[tuple[str, str]] = Counter()
+        self._errors: deque[str] = deque(maxlen=MAX_ERRORS)
         self._lock = threading.Lock()
         self._is_stopping = threading.Event()
 
     def counts(self) -> Counter[tuple[str, str]]:
         with self._lock:
             return self._counts.copy()
+
+    def describe_errors(self) -> str:
+        """Return the errors of the latest requests that failed."""
+        with self._lock:
+            return "\n".join(self._errors)
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -108,9 +115,12 @@ class Traffic:
             for thread in threads:
                 thread.join()
 
-    def _count(self, name: str, result: str) -> None:
+    def _count(self, name: str, line: str) -> None:
+        result, _, error = line.partition(" ")
         with self._lock:
             self._counts[name, result] += 1
+            if result == FAILED and name in REQUESTS:
+                self._errors.append(f"{time.strftime('%X')} {name}: {error}")
 
     def _supervise(self, name: str, client: Client) -> None:
         while not self._is_stopping.wait(1):
