@@ -75,6 +75,18 @@ def test_a_compose_project_spans_hosts_and_is_isolated(site: Site) -> None:
     assert {"shop/proxy", "shop/api", "shop/db"} <= workloads
 
 
+def test_a_name_in_the_project_hides_that_name_in_a_shared_network(site: Site) -> None:
+    db = site.containers["db"]
+    host = next(host for host, runtime in site.runtimes.items() if runtime is not db.runtime)
+    with (
+        site.server(host, "rival", "--network=mesh", "--network-alias=db"),
+        site.server(host, "client", "--network=mesh") as client,
+    ):
+        site.expect(lambda: client.get("db"), "rival")
+        client.runtime.run("network", "connect", "shop_back", "client")
+        site.expect(lambda: client.get("db"), "shop-db")
+
+
 def test_one_compose_file_fits_both_runtimes_and_a_second_database_is_reported(site: Site) -> None:
     def warnings() -> str:
         return str(site.net.report("h1")["Router"]["Warnings"])

@@ -13,7 +13,8 @@ is down counts as reachable while its containers answer.
 
 A Docker network with its own subnet is isolated, and so are its names. For a container in such a network, `db` resolves
 within the container's own networks, and `db.shop_back` resolves within the network `shop_back`. Queries sent directly
-to the DNS server resolve only names outside the isolated networks.
+to the DNS server resolve only names outside the isolated networks. A name in a client's isolated networks hides the
+same name in the shared networks, where it may belong to another Compose project.
 
 If a service and containers in the same network share a name, the name resolves only to the service IP. A service
 with `--via` joins isolated networks unasked, so it is only a fallback there: a project's own `db` keeps its name. An
@@ -401,13 +402,7 @@ class RecordStore:
         `networks` includes `COMMON`, and the name is not registered in `COMMON`. `COMMON` is the network of all
         containers that are not in an isolated Docker network.
         """
-        candidates = self._prefer_service_ips(
-            [
-                (owner, address)
-                for owner, address in self._reachable_addresses(name)
-                if self.network_of(address) in networks
-            ]
-        )
+        candidates = self._prefer_service_ips(self._select_visible(self._reachable_addresses(name), networks))
         inner = len(name) - len(self.apex)
         for end in range(1, 0 if candidates else inner):
             network = b".".join(name[end:inner]).decode(errors="replace")
@@ -422,17 +417,26 @@ class RecordStore:
             candidates = self._resolve_multi_cluster_name(name)
         lists_replicas = not candidates and inner == 2 and name[0] == TASKS
         if lists_replicas:
-            candidates = [
-                (owner, entry.address)
-                for owner, entry in self._reachable_entries(name[1:])
-                if entry.container != SERVICE and self.network_of(entry.address) in networks
-            ]
+            entries = self._reachable_entries(name[1:])
+            replicas = [(owner, entry.address) for owner, entry in entries if entry.container != SERVICE]
+            candidates = self._select_visible(replicas, networks)
         unhealthy = self.unhealthy_ips()
         healthy = [candidate for candidate in candidates if candidate[1] not in unhealthy] if unhealthy else candidates
         return [
             ResolvedAddress(address, owner == self._local_peer and not lists_replicas)
             for owner, address in healthy or candidates
         ]
+
+    def _select_visible(
+        self, candidates: list[tuple[PeerName, IPAddress]], networks: Collection[str]
+    ) -> list[tuple[PeerName, IPAddress]]:
+        """Return the candidates in a client's isolated networks, or else those in its shared networks."""
+        isolated: list[tuple[PeerName, IPAddress]] = []
+        shared: list[tuple[PeerName, IPAddress]] = []
+        for candidate in candidates:
+            if (network := self.network_of(candidate[1])) in networks:
+                (shared if network == COMMON else isolated).append(candidate)
+        return isolated or shared
 
     def _resolve_multi_cluster_name(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve a name that may include a cluster name, such as `db.east.weave.local`.

@@ -134,3 +134,16 @@ def test_tasks_lists_the_replicas_of_all_hosts_in_the_networks_of_the_client() -
     assert {str(record) for record in reply.answer[0]} == {"10.32.0.1", "10.33.0.1"}
     assert ask(view, "tasks.both", "shop_front") is None
     assert ask(view, "tasks.db.example.org", "shop_back") is None
+
+
+@pytest.mark.parametrize("name", ["cache", "cache.weave.local", "tasks.cache"])
+@pytest.mark.parametrize("has_service", [False, True])
+def test_a_name_in_the_project_hides_that_name_in_a_shared_network(name: str, has_service: bool) -> None:
+    store = small_catalogue((*ZONE, (ME, "cache.weave.local.", "10.32.0.7")), network_of=network_of)
+    store.set_service_ips("cache", [ip_address("10.32.9.9")] if has_service else [])
+    view = ContainerDnsView(store)
+    own, shared = ask(view, name, "shop_back", ""), ask(view, name, "shop_front", "")
+    assert own is not None
+    assert shared is not None
+    assert records(own) == ["A 10.40.2.4"]
+    assert records(shared) in (["A 10.32.0.7"], ["A 10.32.9.9"])
