@@ -230,6 +230,18 @@ def test_a_site_can_share_the_network_namespace_of_another_container(lab: Docker
         docker.call("rm", "-f", "torrent", "vpn")
 
 
+def test_a_site_uses_its_exposed_port_after_weave_expose(lab: DockerHosts) -> None:
+    docker = lab.docker["h3"]
+    site = ("--name=exposed", "--network=proxy", "--expose=80", "--label=weave.site=exposed.test")
+    lab.net.weave("h3", "expose")
+    try:
+        docker.run("run", "-d", "--stop-signal=KILL", *site, IMAGE, "serve", "exposed")
+        expect(lab, EXTERNAL_IP, "exposed.test", "exposed")
+    finally:
+        docker.call("rm", "-f", "exposed")
+        lab.net.weave("h3", "hide")
+
+
 def test_compose_labels_of_an_image_do_not_make_a_proxy(lab: DockerHosts) -> None:
     docker = lab.docker["h3"]
     labels = "LABEL com.docker.compose.project=edge com.docker.compose.service=traefik weave.site='image.test 80'"
