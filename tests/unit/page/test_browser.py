@@ -118,6 +118,18 @@ def test_the_overview_does_not_hide_a_new_service_without_backends_or_the_source
         ]
 
 
+def test_a_backend_in_two_networks_counts_once(page):
+    net = Network(3)
+    net.serve("nas", "445/tcp", [])
+    backend = {"ContainerID": "c1", "NickName": "h1", "State": "up", "Reason": "", "SeesClients": False}
+    net.the_report["Services"][0]["Backends"] = [
+        {**backend, "Address": f"{subnet}.2", "ServiceIP": f"{subnet}.1"} for subnet in ("10.40.0", "10.42.7")
+    ]
+    with showing(page, net):
+        page.go(view="services")
+        page.shows("1 of 1 backends up")
+
+
 def test_the_fix_for_an_unreachable_host_does_not_name_the_local_host(page):
     with showing(page, NETWORKS["host-down"]()):
         page.shows("Fix: check that the host is up")

@@ -158,7 +158,7 @@ function describe(key, builder, report) {
   const service = kind === "service" && report.Services.find((each) => each.Name === name);
   if (service) {
     const [tone] = serviceState(service);
-    const state = service.Backends.length ? `${service.Up} of ${service.Backends.length} up` : "no backends";
+    const state = service.Containers ? `${service.Up} of ${service.Containers} up` : "no backends";
     return { ...node, note: `Service · ${state}`, tone: tone === "ok" ? "" : tone };
   }
   if (kind === "vip") {

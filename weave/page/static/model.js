@@ -186,9 +186,9 @@ export function isOnDownHost(end) {
 }
 
 /** @param {Service} service @returns {[Tone, string]} */
-export function serviceState({ Up, Backends }) {
-  if (!Backends.length) return ["bad", "No backends"];
-  const text = `${Up} of ${Backends.length} backends up`;
+export function serviceState({ Up, Containers }) {
+  if (!Containers) return ["bad", "No backends"];
+  const text = `${Up} of ${Containers} backends up`;
   if (!Up) return ["bad", text];
-  return [Up < Backends.length ? "warn" : "ok", text];
+  return [Up < Containers ? "warn" : "ok", text];
 }

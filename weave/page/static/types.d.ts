@@ -28,6 +28,8 @@ interface Service {
   Addresses: string[];
   Ports: string[];
   Up: number;
+  /** The number of backends. `Backends` lists a container once for each of its networks. */
+  Containers: number;
   Of: string;
   Backends: { Address: string; NickName: string; State: string; Reason: string; SeesClients: boolean }[];
   ExternalIPs: string[];
