@@ -4,6 +4,8 @@
 #   denied   shop/job  shop/web   tcp/8080
 #   denied   shop/web  shop/job   tcp/80
 #   denied   shop/job  192.0.2.1  tcp/443
+#   denied   192.0.2.1 shop/job   tcp/80
+#   allowed  192.0.2.1 shop/web   tcp/8080
 #   allowed  shop/web  shop/db    tcp/5432
 apiVersion: policy.networking.k8s.io/v1alpha2
 kind: ClusterNetworkPolicy
@@ -29,6 +31,20 @@ spec:
         - networks:
             - 0.0.0.0/0
             - "::/0"
+---
+# A ClusterNetworkPolicy cannot match external clients, such as those of a published port or a load balancer.
+# On Kubernetes, this policy needs Cilium's CRDs (docs/policy.md, "HTTP rules").
+apiVersion: cilium.io/v2
+kind: CiliumClusterwideNetworkPolicy
+metadata:
+  name: quarantine-external-clients
+spec:
+  endpointSelector:
+    matchLabels:
+      quarantine: "true"
+  ingressDeny:
+    - fromEntities:
+        - all
 ---
 apiVersion: v1
 kind: Pod
