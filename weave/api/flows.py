@@ -4,6 +4,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from math import inf
 from typing import Literal, TypedDict
 
 from weave.addresses import IPNetwork, ip_address, parse_network
@@ -18,6 +19,8 @@ MAX_SINCE_S = 8 * 86400
 """The flow history is kept for eight days."""
 MAX_FLOWS = 5000
 """The maximum number of flows in one response, about 2 MB of JSON."""
+COUNTER_DELAY_S = 60
+"""A packet is dated by the next poll of the flow counters, so it can seem this much newer than its denial."""
 MIN_PREFIX_CHARACTERS = 3
 """The shortest id prefix that identifies a container, as in `weave ps`."""
 UNKNOWN_CLIENT = "unknown-client"
@@ -163,13 +166,20 @@ def merge_flows(
     """Merge the flows of several hosts into one report.
 
     The client's host reports a UDP flow as allowed even if the server's host denies it. If a UDP flow is reported as
-    both allowed and denied, only the denied flow is kept.
+    both allowed and denied, the allowed flow is kept only if it continued after its last denial.
     """
-    denied = {_connection_key(flow) for flow in flows if flow["Verdict"] == "denied" and flow["Protocol"] == "udp"}
-    latest = sorted(
-        (flow for flow in flows if flow["Verdict"] == "denied" or _connection_key(flow) not in denied),
-        key=lambda flow: flow["SecondsAgo"],
-    )
+    newest_first = sorted(flows, key=lambda flow: flow["SecondsAgo"])
+    last_denial_ages = {
+        _connection_key(flow): flow["SecondsAgo"]
+        for flow in reversed(newest_first)
+        if flow["Verdict"] == "denied" and flow["Protocol"] == "udp"
+    }
+    latest = [
+        flow
+        for flow in newest_first
+        if flow["Verdict"] == "denied"
+        or flow["SecondsAgo"] + COUNTER_DELAY_S < last_denial_ages.get(_connection_key(flow), inf)
+    ]
     return {
         "Flows": latest[:MAX_FLOWS],
         "Missing": dict(sorted(missing.items())),

@@ -27,7 +27,16 @@ def test_the_latest_flows_of_all_hosts_come_first() -> None:
 
 def test_a_udp_flow_that_one_host_counts_and_another_denies_is_denied() -> None:
     counted: FlowReport = {**FLOWS[1], "Verdict": "allowed", "Policy": "", "Host": "h2", "SecondsAgo": 1.0}
-    assert merge_flows([counted, FLOWS[1]], {}, 0)["Flows"] == [FLOWS[1]]
+    denied: FlowReport = {**FLOWS[1], "SecondsAgo": 15.0}
+    assert merge_flows([counted, denied], {}, 0)["Flows"] == [denied]
+
+
+def test_a_udp_flow_that_continues_after_its_last_denial_is_allowed_again() -> None:
+    counted: FlowReport = {**FLOWS[1], "Verdict": "allowed", "Policy": "", "Host": "h2", "SecondsAgo": 1.0}
+    earlier: FlowReport = {**FLOWS[1], "SecondsAgo": 100.0}
+    recent: FlowReport = {**FLOWS[1], "SecondsAgo": 2.0, "Policy": "shop/other (ingress)"}
+    assert merge_flows([counted, earlier], {}, 0)["Flows"] == [counted, earlier]
+    assert merge_flows([counted, recent, earlier], {}, 0)["Flows"] == [recent, earlier]
 
 
 @pytest.mark.parametrize(

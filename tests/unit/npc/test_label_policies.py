@@ -181,3 +181,11 @@ def test_a_suggestion_reports_the_flows_that_only_a_label_can_allow() -> None:
     server, *clients = (end_at(machine.cluster, machine.address(f"shop/{name}")) for name in ("db", "web", "backup"))
     flows = [flow(client, server, verdict="denied") for client in clients]
     assert suggest_policies(machine.cluster, flows, owners_of(machine.cluster)).flows_denied_by_labels == flows[1:]
+
+
+def test_a_suggestion_omits_udp_that_the_client_host_counted_and_the_server_label_denies() -> None:
+    machine = host(db("web"))
+    server, *clients = (end_at(machine.cluster, machine.address(f"shop/{name}")) for name in ("db", "web", "backup"))
+    flows = [flow(client, server, protocol="udp") for client in clients]
+    (policy,) = suggest_policies(machine.cluster, flows, owners_of(machine.cluster), "shop/db").policies
+    assert [rule.peer_names for rule in policy.ingress] == [("shop/web",)]

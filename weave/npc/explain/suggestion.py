@@ -21,7 +21,7 @@ from weave.labels import parse_labels
 from weave.npc.explain.current_access import CurrentPolicyChecker
 from weave.npc.explain.identity import Workload, WorkloadIndex
 from weave.npc.explain.recorded import Owners, RecordedConnection, resolve_flows
-from weave.npc.policy.evaluator import evaluate
+from weave.npc.policy.evaluator import evaluate, evaluate_direction
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
     DNS_PORT,
@@ -137,8 +137,10 @@ def suggest_policies(
     recorded = resolve_flows(policies, flows, owners)
     workloads = WorkloadIndex(cluster)
     traffic: _Traffic = {}
+    labels = PolicyIndex(select_origins(cluster, [PolicyOrigin.LABEL]))
     for recorded_connection in recorded.connections:
-        _add_peer_traffic(traffic, recorded_connection, workloads)
+        if not _is_udp_dropped_by_server_label(labels, recorded_connection):
+            _add_peer_traffic(traffic, recorded_connection, workloads)
     to_deny = resolve_flows(policies, unwanted, owners).connections
     subjects = {workload for workload, _ in traffic} | {
         workloads.workload_of(pod)
@@ -177,14 +179,20 @@ def suggest_policies(
             SuggestedPolicy(_choose_policy_name(workload, taken), workload, rules[0], rules[1], has_dns_rule)
         )
     return PolicySuggestions(
-        suggested, recorded.unresolved, restricted, _list_flows_denied_by_labels(cluster, recorded.connections)
+        suggested, recorded.unresolved, restricted, _list_flows_denied_by_labels(labels, recorded.connections)
     )
 
 
-def _list_flows_denied_by_labels(
-    cluster: ClusterSnapshot, connections: Sequence[RecordedConnection]
-) -> list[FlowReport]:
-    labels = PolicyIndex(select_origins(cluster, [PolicyOrigin.LABEL]))
+def _is_udp_dropped_by_server_label(labels: PolicyIndex, recorded: RecordedConnection) -> bool:
+    """Return whether a flow only seems allowed: the client's host counts UDP that the server's host drops."""
+    return (
+        recorded.flow["Verdict"] == "allowed"
+        and recorded.connection.protocol is Protocol.UDP
+        and not evaluate_direction(labels, recorded.connection, Direction.INGRESS).is_allowed
+    )
+
+
+def _list_flows_denied_by_labels(labels: PolicyIndex, connections: Sequence[RecordedConnection]) -> list[FlowReport]:
     return [
         recorded.flow
         for recorded in connections
