@@ -156,7 +156,7 @@ PROXY_CONNECTIONS = ("public", "LAN")
 STEPS = (
     Step("changed image", change_image, {NOTES: 5}, (NOTES,), ("database",)),
     Step("up -d everywhere", repeat_up, is_in_short_form=True),
-    Step("move of the database", move_database, {NOTES: 5}, (NOTES,), ("database",)),
+    Step("move of the database", move_database, {NOTES: 5}, (NOTES,), ("database",), is_in_short_form=True),
     Step("package upgrade", upgrade, is_in_short_form=True),
     Step("reboot of vps", partial(reboot, "vps"), FAILOVER | {PUBLIC: RECONNECT_S}, (PUBLIC,), ("public",)),
     Step("reboot of home1", partial(reboot, "home1"), {NOTES: FAILOVER_S}, (NOTES,), ALL_CONNECTIONS),
