@@ -16,6 +16,7 @@ from tests.lab.npc.test_policy_docker import HOST, LAN, NAMES, POLICIES, PUBLISH
 from tests.lab.policy import from_app, policy
 from tests.lab.world import LAB
 from weave.api.flows import FlowEndpointReport
+from weave.lab import kernel
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "haproxy", "curl")]
 
@@ -131,6 +132,57 @@ def test_check_prints_the_rule_that_opens_a_published_port(site: Site) -> None:
     site.controllers.set(policy("db", "db", ingress=[from_app("web"), rule]), *POLICIES[1:])
     assert [site.status("lan", published("db")), site.status("h1", published("db", "127.0.0.1"))] == ["200", "200"]
     site.controllers.set(*POLICIES)
+
+
+def list_problems(site: Site, *argv: str) -> dict[tuple[str, str], str]:
+    """Return the command that fixes each error and warning of a check, by code and state."""
+    findings = run_json(site, "check", *argv)[1]["Findings"]
+    return {(row["Code"], row["State"]): row.get("Command", "") for row in findings if row["State"] != "note"}
+
+
+@pytest.mark.parametrize(
+    ("code", "fault", "undo"),
+    [
+        ("forwarding-disabled", "sysctl -w net.ipv4.ip_forward=0", "sysctl -w net.ipv4.ip_forward=1"),
+        (
+            "firewall-drops-routed",
+            "nft 'add table inet fw; add chain inet fw forward { type filter hook forward priority 0; policy drop; }'",
+            "nft delete table inet fw",
+        ),
+    ],
+    ids=["sysctl", "firewall"],
+)
+def test_check_repairs_a_host_that_does_not_forward_for_docker(site: Site, code: str, fault: str, undo: str) -> None:
+    site.net.inside("h1", "ip", "route", "replace", "default", "via", LAN)
+    try:
+        assert code not in {found for found, _ in list_problems(site)}
+        site.net.inside("h1", "sh", "-c", fault)
+        assert site.is_blocked("lan", published("web"))
+        problems = site.net.until(lambda: list_problems(site), lambda rows: (code, "broken") in rows, f"no {code}")
+        site.net.inside("h1", "sh", "-ec", problems[code, "broken"])
+        assert [site.status("lan", published("web")), site.status("job", NAMES["evil.example"])] == ["200", "200"]
+        assert code not in {found for found, _ in list_problems(site)}
+    finally:
+        site.net.inside("h1", "sh", "-c", f"{undo}; ip route del default via {LAN}")
+
+
+def test_check_finds_a_black_hole_between_the_overlay_mtu_and_that_of_docker_s_bridge(site: Site) -> None:
+    """The uplink is PPPoE, and sends no ICMP error. MSS clamping repairs it."""
+    path = ("job", NAMES["evil.example"], "tcp/80")
+
+    def run_on_uplink(script: str) -> None:
+        kernel.run(*kernel.inside(site.lan, "nft", script))
+
+    run_on_uplink(
+        "add table ip pppoe; add chain ip pppoe in { type filter hook input priority 0; };"
+        "add chain ip pppoe out { type filter hook output priority 0; }; add rule ip pppoe in ip length > 1492 drop"
+    )
+    try:
+        assert ("mtu-black-hole", "broken") in list_problems(site, *path)
+        run_on_uplink("add rule ip pppoe out tcp flags syn tcp option maxseg size set 1452")
+        assert run_json(site, "check", *path)[0] == 0
+    finally:
+        run_on_uplink("delete table ip pppoe")
 
 
 def test_check_names_what_policy_cannot_govern(site: Site) -> None:

@@ -255,7 +255,7 @@ class _Probe(NamedTuple):
         if not status:
             await trio.sleep_forever()
         await trio.sleep(rtt_s := read("rtt_s"))
-        mss = MTU - 52 if (self.protocol, status) == ("tcp", ANSWERED) else 0
+        mss = read("mss") if (self.protocol, status) == ("tcp", ANSWERED) else 0
         return ProbeOutcome(status, rtt_s, mss, self.five_tuple())
 
     async def close_and_detect_stall(self, outcome: ProbeOutcome) -> ProbeOutcome:
@@ -285,9 +285,9 @@ def _open_packet_counter(probe: Any, devices: Mapping[Any, str]) -> Any:
     )
 
 
-def _open_burst_sender(targets: Sequence[IPAddress], *_args: Any) -> Any:
+def _open_burst_sender(targets: Sequence[IPAddress], mtu: int, *_args: Any) -> Any:
     async def measure() -> dict[IPAddress, ProbeBurstResult]:
-        return dict.fromkeys(targets, replace(GOOD_BURST, **read("ping_burst")))
+        return dict.fromkeys(targets, replace(GOOD_BURST, **read("ping_burst", mtu)))
 
     return SimpleNamespace(measure=measure, close=lambda: None)
 
@@ -335,6 +335,7 @@ COLLECTORS: Mapping[str, Any] = {
     "device_mtus": {"eth0": 1500, VETH: MTU},
     "dnat_target": None,
     "find_conntrack_entry": None,
+    "find_device_name": "veth7",
     "find_egress_route": lambda destination, _egress_ip: _find_route(destination),
     "find_process": None,
     "find_resolver_files": lambda *_: resolver(_current.get().host.bridge_ip),
@@ -385,6 +386,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "dns_records": {},
     "forwarding_entries": {},
     "host_netns": {},
+    "mss": MTU - 52,
     "netns": {},
     "npc_responses": {},
     "ping_burst": {},
@@ -399,6 +401,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "component": Component(name="none"),
     "edit_report": lambda _report: None,
     "features": (CHECKS_FEATURE, LAN_PROBES_FEATURE),
+    "foreign_interfaces": (),
     "inspect": _inspect_container,
     "last_unanswered_query": None,
     "next_hop": _find_next_hop,
@@ -474,7 +477,7 @@ class _Router:
             "flows": lambda _query: _run_without_thread(list),
             "secondary_interfaces": tuple,
             "components": ComponentRegistry([read("component")]),
-            "foreign_interfaces": tuple,
+            "foreign_interfaces": partial(read, "foreign_interfaces"),
         }
         self.diagnosis = DiagnosisService(_parse_options(read("options")), **dependencies)
 

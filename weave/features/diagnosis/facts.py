@@ -352,6 +352,11 @@ class ComparedHostSettings:
     """The IP versions for which the host has a default route; None if its router is too old to report them."""
 
 
+def interface_forwarding_sysctl(interface: str) -> str:
+    """Return the name of the sysctl that lets the host forward the IPv4 packets that arrive on an interface."""
+    return f"ipv4.conf.{interface.replace('.', '/')}.forwarding"
+
+
 def nsenter_prefix(namespace: str) -> str:
     """Return the prefix that runs a host command in the network namespace at this path."""
     return f"nsenter --net={quote(namespace)} "

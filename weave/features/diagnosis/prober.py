@@ -170,7 +170,8 @@ class ContainerProber:
         if not (is_ping or (flow.protocol == "tcp" and not dst.is_service and result.is_answered)):
             return result, egress
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
-        mtu = min(filter(None, (status.bridge.mtu, sent.destination_veth_mtu, *map(mtus.get, hop_devices.values()))))
+        overlay_mtus = (status.bridge.mtu, sent.destination_veth_mtu, *map(mtus.get, hop_devices.values()))
+        mtu = await self._find_mtu_outside_overlay(src, dst, flow) or min(filter(None, overlay_mtus))
         if is_ping:
             findings = await self._measure_path_quality(src, dst, source, mtu, send)
             if not findings and dst.is_on_overlay and mtu == status.bridge.mtu:
@@ -178,6 +179,17 @@ class ContainerProber:
             return result, [*egress, *findings]
         mss = min(outcome.mss for outcome in sent.outcomes)
         return result, [*egress, *await self._probe_full_size_segments(src, dst, flow, source, mss=mss, mtu=mtu)]
+
+    async def _find_mtu_outside_overlay(self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> int | None:
+        """Return the MTU of the interface by which a flow leaves its sender; None if it uses the weave interface."""
+        if dst.is_on_overlay or src.overlay_endpoint is None:
+            return None
+        route = await self._reader.run_in_endpoint_netns(
+            src, partial(kernel.find_route_of_flow, dst.address, flow.protocol, flow.port)
+        )
+        if route is None or route.device in ("lo", src.overlay_endpoint.interface):
+            return None
+        return (await self._reader.run_in_endpoint_netns(src, kernel.device_mtus)).get(route.device)
 
     async def _choose_capture_points(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow

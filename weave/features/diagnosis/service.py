@@ -39,6 +39,7 @@ from weave.features.diagnosis.path_check import MAX_PROBES, PathChecker
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import trace_to_json
+from weave.features.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
@@ -98,7 +99,12 @@ class DiagnosisService:
             host_checker=HostChecker(
                 settings, reader, policy, status, is_gateway, last_answered_name, last_unanswered_query
             ),
-            host_checks=(coverage.check, names.check_local_resolvers, paths.traffic_checker.check_local_containers),
+            host_checks=(
+                coverage.check,
+                names.check_local_resolvers,
+                paths.traffic_checker.check_local_containers,
+                RuntimeBridgeChecker(reader, components).check,
+            ),
             addresses=addresses,
             flows=flows,
             components=components,

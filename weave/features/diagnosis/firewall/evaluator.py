@@ -56,6 +56,8 @@ class TracedPacket:
     """The packet belongs to a flow that conntrack has seen in both directions."""
     is_asymmetric: bool = False
     """The route to the source does not use the input interface."""
+    is_dnated: bool = False
+    """The host has DNATed the packet, so it matches `--ctstate DNAT`."""
 
     @property
     def reply_packet(self) -> "TracedPacket":
@@ -411,6 +413,8 @@ def _evaluate_condition(walk: _ChainTraversal, expression: Json) -> bool | None:
         match = expression["match"]
         if _matched_field(expression) == TCP_FLAGS:
             return _evaluate_tcp_flags(walk.packet, match)
+        if walk.packet.is_dnated and _is_dnat_state_match(walk, match):
+            return bool(match["op"] != "!=")
         return _evaluate_match(walk, match["left"], match["op"], match["right"])
     if "vmap" in expression:
         return None if _evaluate_packet_field(walk, expression["vmap"]["key"]) is None else True
@@ -419,6 +423,11 @@ def _evaluate_condition(walk: _ChainTraversal, expression: Json) -> bool | None:
     if "xt" in expression:
         return True if expression["xt"].get("type") == "target" or expression["xt"].get("name") == "comment" else None
     return None if _is_limit_statement(expression) else True
+
+
+def _is_dnat_state_match(walk: _ChainTraversal, match: Json) -> bool:
+    """Return whether a match lists the virtual state DNAT of iptables, which a packet has besides its real state."""
+    return match["left"] == {"ct": {"key": "state"}} and "dnat" in _resolve_set_elements(walk, match["right"])
 
 
 def _evaluate_tcp_flags(packet: TracedPacket, match: Json) -> bool | None:

@@ -69,6 +69,23 @@ def build_subnet_accept_command(drop: FirewallDrop, subnet: IPNetwork, iif: str,
     )
 
 
+def build_interface_accept_command(drop: FirewallDrop, iif: str, oif: str) -> str:
+    """Return the command that inserts an accept rule for all packets from one interface to another."""
+    return _accept_rule_command(drop, iif, oif, "", "")
+
+
+def build_established_accept_command(drop: FirewallDrop, iif: str, oif: str) -> str:
+    """Return the command that inserts an accept rule for the packets of established connections."""
+    return _accept_rule_command(
+        drop, iif, oif, "-m conntrack --ctstate ESTABLISHED,RELATED", "ct state established,related"
+    )
+
+
+def build_dnat_accept_command(drop: FirewallDrop, iif: str, oif: str) -> str:
+    """Return the command that inserts an accept rule for DNATed connections, such as those to published ports."""
+    return _accept_rule_command(drop, iif, oif, "-m conntrack --ctstate DNAT", "ct status dnat")
+
+
 def build_mark_accept_command(drop: FirewallDrop, mask: int, iif: str) -> str:
     """Return the command that inserts an accept rule for the packets that have any mark bit of `mask`."""
     return _accept_rule_command(drop, iif, "", f"-m mark ! --mark 0/{mask:#x}", f"meta mark and {mask:#x} != 0")
@@ -82,6 +99,6 @@ def _accept_rule_command(drop: FirewallDrop, iif: str, oif: str, iptables_match:
         table = chain.table.removesuffix(LEGACY)
         table = "" if table == "filter" else f" -t {table}"
         devices = "".join(f" {option} {name}" for option, name in (("-i", iif), ("-o", oif)) if name)
-        return f"{chain.iptables_command}{table} -I {chain.name}{devices} {iptables_match} -j ACCEPT"
+        return f"{chain.iptables_command}{table} -I {chain.name}{devices} {iptables_match}".rstrip() + " -j ACCEPT"
     devices = "".join(f"{key} {name} " for key, name in (("iifname", iif), ("oifname", oif)) if name)
-    return f"nft insert rule {chain.family} {chain.table} {chain.name} {devices}{nft_match} accept"
+    return f"nft insert rule {chain.family} {chain.table} {chain.name} {devices}{nft_match}".rstrip() + " accept"

@@ -193,6 +193,14 @@ def forward_hooks(version: int, iif: str, oif: str) -> tuple[HookPoint, ...]:
     )
 
 
+def forward_hooks_after_nat(version: int, iif: str, oif: str) -> tuple[HookPoint, ...]:
+    """Return the hooks at which a packet to a container on a runtime's bridge has the container's IP.
+
+    Docker's raw table drops packets to that IP, which a packet has only after DNAT, or after its SNAT is undone.
+    """
+    return forward_hooks(version, iif, oif)[1:]
+
+
 def tunnel_flows(
     link: PeerLink, remote: IPAddress, route: RouteLookup, port: int, vxlan_port: int
 ) -> Iterator[RequiredFlow]:

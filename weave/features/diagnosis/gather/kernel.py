@@ -23,6 +23,7 @@ from weave.features.diagnosis.facts import (
     NetnsFactsForDestination,
     PermanentNeighbour,
     RouteLookup,
+    interface_forwarding_sysctl,
 )
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.firewall.ruleset import (
@@ -209,7 +210,7 @@ def read_host_netns_facts(
         egress = None if external is None else query_route(netlink, external, source, index if source else 0)
         lacks_ipv6_route = bool(external and external.version == 6 and egress and egress.errno == errno.ENETUNREACH)
         devices = (bridge, *([egress.device] if egress and egress.device not in ("", "lo") else []))
-        names = (*HOST_SETTINGS, *(f"ipv4.conf.{name.replace('.', '/')}.forwarding" for name in devices))
+        names = (*HOST_SETTINGS, *map(interface_forwarding_sysctl, devices))
         port_kinds = {
             link.name: {port.kind for port in links if port.master == link.index}
             for link in links

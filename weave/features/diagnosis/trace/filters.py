@@ -28,6 +28,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     client_specific_drop_findings,
     firewall_findings,
     forward_hooks,
+    forward_hooks_after_nat,
     input_hooks,
     output_hooks,
     tunnel_flows,
@@ -262,11 +263,10 @@ def _external_flows(path: TraceContext, uplink: str) -> Iterator[RequiredFlow]:
             (outbound, https, bridge, uplink),
             (replace(outbound.reply_packet, is_masqueraded=True), https.reply_packet, uplink, bridge),
         ):
-            # Docker's raw table drops packets to a container's IP, which a reply has only after its NAT is undone.
-            skips_prerouting = packet.is_reply and path.kernel_state.foreign_interface is not None
+            is_to_runtime_bridge = packet.is_reply and path.kernel_state.foreign_interface is not None
             yield RequiredFlow(
                 packet,
-                forward_hooks(version, iif, oif)[1 if skips_prerouting else 0 :],
+                (forward_hooks_after_nat if is_to_runtime_bridge else forward_hooks)(version, iif, oif),
                 f"{packet.display_name} that this host forwards",
                 is_routed_via_uplink=True,
                 iif=iif,

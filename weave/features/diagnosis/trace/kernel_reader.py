@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import trio
 
@@ -44,6 +44,14 @@ from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 T = TypeVar("T")
 MAX_CONTAINERS = 100
 """The maximum number of containers that are checked per host. Each container takes about a millisecond."""
+
+
+class ForeignRoute(NamedTuple):
+    """A container's route through a foreign interface, whose gateway is this host."""
+
+    interface: ForeignInterface
+    source: IPAddress
+    gateway: IPAddress
 
 
 class KernelStateReader:
@@ -131,6 +139,16 @@ class KernelStateReader:
                     else replace(interface, addresses=(route.source,))
                 )
         return None
+
+    async def read_foreign_default_routes(self, external: IPAddress) -> list[ForeignRoute]:
+        """Return the routes to an external address that lead from containers to this host by a foreign interface."""
+        paths = {attachment.container: attachment.netns for attachment in self._attachment_manager.attachments()}
+        interfaces = [
+            (interface, path)
+            for interface in self._list_foreign_interfaces()
+            if (path := paths.get(interface.container)) is not None
+        ][:MAX_CONTAINERS]
+        return await trio.to_thread.run_sync(_read_foreign_routes, interfaces, external) if interfaces else []
 
     async def _read_sleeve_process(self, dst: TraceEndpoint) -> ProcessFacts | None:
         """Return the state of the sleeve process, if the link to the remote host is in sleeve mode."""
@@ -302,6 +320,20 @@ class KernelStateReader:
 def _attachment_key(endpoint: TraceEndpoint) -> tuple[str, str]:
     assert endpoint.overlay_endpoint is not None
     return endpoint.overlay_endpoint.container_id, endpoint.overlay_endpoint.interface
+
+
+def _read_foreign_routes(
+    interfaces: Sequence[tuple[ForeignInterface, Path]], destination: IPAddress
+) -> list[ForeignRoute]:
+    """Look up the route in the network namespace of each interface. Skip containers that exit during the scan."""
+    routes = []
+    for interface, netns in interfaces:
+        with suppress(WeaveError), namespace(netns) as descriptor:
+            route = run_in_netns(descriptor, partial(kernel.find_route, destination))
+            source, gateway = route.source, route.gateway
+            if source and gateway and source in interface.addresses and gateway in interface.bridge_addresses:
+                routes.append(ForeignRoute(interface, source, gateway))
+    return routes
 
 
 def _read_interface_states(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAttachment, InterfaceState]]:
