@@ -28,6 +28,7 @@ from weave.api.control import (
 )
 from weave.api.egress import EgressReport, EgressRule
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
+from weave.api.findings import Finding
 from weave.api.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
@@ -45,7 +46,7 @@ from weave.cni.reading import decode_cni_config
 from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.diagnosis.observations import ConnectionObservations
+from weave.features.diagnosis.observations import ConnectionObservations, NetworkObservations
 from weave.features.diagnosis.recording import observations_to_json
 from weave.mesh.invitations import InvitationStore
 
@@ -477,6 +478,8 @@ class FakeControl:
     asked: list[tuple[str, bytes]] = field(default_factory=list)
     service_updates: list[bytes] = field(default_factory=list)
     specs: list[AttachSpec] = field(default_factory=list)
+    host_findings: list[Finding] | None = None
+    """The findings in the recording of a plain check; None if the router records nothing."""
     flows: FakeFlows = field(default_factory=FakeFlows)
     policy_guard: FakePolicyGuard = field(default_factory=FakePolicyGuard)
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
@@ -580,6 +583,8 @@ class FakeControl:
         if record and source and destination:
             observed = ConnectionObservations(source, destination, "h1", findings=findings)
             result["Observations"] = observations_to_json(observed)
+        elif record and self.host_findings is not None:
+            result["Observations"] = observations_to_json(NetworkObservations(self.host_findings, ["h1", "h2"]))
         return result
 
     async def collect_from_all_hosts(self) -> Mapping[str, Mapping[str, str]]:

@@ -12,6 +12,7 @@ from weave.api.findings import Finding
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.sites import NO_SITES, BackendState, SiteBackendReport, SitesReport, normalise_host_name
 from weave.cli.common import suggest_similar_name
+from weave.cli.diagnosis.proxy_hosts import add_forwarding_faults
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
 from weave.features.diagnosis.observations import ConnectionObservations, SiteObservations
@@ -45,7 +46,7 @@ def observe_site(argument: str) -> SiteObservations:
     results = [_observe_path(*path) for path in paths[:MAX_PATHS] if path[0] != path[1]]
     up = sum(row["State"] == BackendState.UP for row in backends)
     summary = f"{name}: {up} of {pluralise(len(backends), 'container')} up, {pluralise(len(results), 'path')} probed"
-    return SiteObservations(f"{summary}; {NOT_TESTED}", findings, results)
+    return add_forwarding_faults(SiteObservations(f"{summary}; {NOT_TESTED}", findings, results), report["Proxies"])
 
 
 def _observe_path(proxy: str, backend: str, port: str) -> ConnectionObservations:
