@@ -104,11 +104,29 @@ def _at_rest(case: Case) -> Outcome:
     if setup.policy and cell.client is Client.REMOTE and cell.traffic in DATAGRAMS:
         # The policy allows the bridge addresses. The docs leave open whether it applies before or after masquerading.
         return Outcome.NO_ANSWER if cell.target in INGRESS_ADDRESSES else Outcome.ANY
-    if setup.second_subnet and cell.client.is_container and (cell.client is Client.C2) != (cell.backend == 2):
-        return Outcome.ANY if cell.target in EXTERNAL_IPS else Outcome.NO_ANSWER
+    if _is_hairpin(case) and setup.policy:
+        # The client is unknown to the policy, unless its egress IP has moved to the backend's host.
+        return Outcome.ANY if setup.egress else Outcome.NO_ANSWER
+    if _crosses_subnets(case) and not _is_hairpin(case):
+        return Outcome.NO_ANSWER
     if setup.policy and _may_be_snated_to_another_host(case):
         return Outcome.ANY  # an unknown client matches none of the policy's CIDRs
     return Outcome.FORBIDDEN if cell.traffic is Traffic.POST else Outcome.ANSWER
+
+
+def _crosses_subnets(case: Case) -> bool:
+    cell = case.cell
+    return case.setup.second_subnet and cell.client.is_container and (cell.client is Client.C2) != (cell.backend == 2)
+
+
+def _is_hairpin(case: Case) -> bool:
+    """Return whether a container is an external client of a service. A host then DNATs and SNATs the connection."""
+    return case.cell.target in EXTERNAL_IPS and _crosses_subnets(case)
+
+
+def _is_hairpin_by_egress_ip(case: Case) -> bool:
+    """Return whether the owner of the client's egress IP may be the host that DNATs a hairpin connection."""
+    return _is_hairpin(case) and case.setup.egress and case.cell.client is not Client.C2
 
 
 def _may_be_snated_to_another_host(case: Case) -> bool:
@@ -131,7 +149,7 @@ def _is_reachable(case: Case) -> bool:
     """Return whether a path to a running server exists after the event."""
     cell, event = case.cell, case.event
     if event is Event.PARTITION:
-        if cell.target in HOST_PORTS or cell.target is Target.EGRESS:
+        if cell.target in HOST_PORTS or cell.target is Target.EGRESS or _is_hairpin_by_egress_ip(case):
             return False  # either side may own the address
         ends = {cell.client.host, case.publishing_host, _serving_host(case)} - {None}
         return OWNER not in ends or len(ends) == 1
@@ -159,6 +177,8 @@ def _open_connection(case: Case) -> Outcome:
         return Outcome.ANY  # connections to a dead host are reset once they wait for an acknowledgement
     if cell.traffic is Traffic.UDP:
         return Outcome.ANSWER  # the flow moves to a backend that is up
+    if (event is Event.FLUSH and _is_hairpin(case)) or (event in OWNER_DOWN and _is_hairpin_by_egress_ip(case)):
+        return Outcome.ANY  # a connection with SNAT may be reset
     if event in (*OWNER_DOWN, Event.PARTITION):
         return Outcome.ANY if cell.target in (Target.ARP_VIP, Target.EGRESS) else Outcome.ANSWER
     if not case.uses_spare:
@@ -176,6 +196,8 @@ def _source(case: Case) -> Source:
         return Source.VIA_HOST
     if cell.target in OUTBOUND:
         return Source.EGRESS_IP if cell.target is Target.EGRESS else Source.CLIENT_HOST
+    if _is_hairpin(case):
+        return Source.BRIDGE
     return Source.BRIDGE if cell.client.host is None and cell.target not in INGRESS_ADDRESSES else Source.CLIENT
 
 

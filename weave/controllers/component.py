@@ -98,11 +98,12 @@ class Component:
     """Asks a container runtime for its running containers, for `weave check` and `weave trace`."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
     """The service IPs and VIPs that `weave check` probes."""
-    explain_unreachable: Callable[[EndpointReport | None, IPAddress], Iterable[Finding]] = (
-        lambda _client, _destination: ()
+    explain_unreachable: Callable[[EndpointReport | None, IPAddress, str], Iterable[Finding]] = (
+        lambda _client, _destination, _service: ()
     )
     """Why this component keeps a client from reaching an address. A client outside the weave network is None.
 
+    The last argument names the probed service, because services can share an address; it is empty if there is none.
     `weave check` calls it after a probe has failed, and searches for other causes only if no component has a reason."""
     resolve_name: Callable[[str], Iterable[IPAddress]] = lambda _fqdn: ()
     """The addresses of a name in the weave domain that the report does not list, as a destination of `weave check`."""
@@ -258,9 +259,15 @@ class ComponentRegistry:
             (server for server in self.virtual_servers() if server.is_clusterset_ip and server.address == address), None
         )
 
-    def explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> list[Finding]:
+    def explain_unreachable(
+        self, client: EndpointReport | None, destination: IPAddress, service: str = ""
+    ) -> list[Finding]:
         """Ask each component why a client cannot reach `destination`, and return all their explanations."""
-        return [step for component in self.components for step in component.explain_unreachable(client, destination)]
+        return [
+            step
+            for component in self.components
+            for step in component.explain_unreachable(client, destination, service)
+        ]
 
     def find_endpoint(self, address: IPAddress) -> EndpointReport | None:
         """Return the endpoint of an address that the status report does not list; None if no component knows one."""

@@ -143,6 +143,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(SERVICES, "dnat_prerouting", -100, "nat"),  # only in containers
         BaseChain(HOST_PORTS, "dnat_prerouting", -98, "nat"),  # after Docker, netavark and kube-proxy, whose ports win
         BaseChain(PUBLISHED, "mark_hairpin", -95),  # after DNAT
+        BaseChain(VIP_SNAT, "mark_hairpin", -95),  # after DNAT
         BaseChain(EGRESS, "learn_dnat", -95),  # after DNAT
         BaseChain(UPLINKS, "mark_prerouting", -90),  # after DNAT: the host's source routing must not see the VIP
         BaseChain(EGRESS, "mark_inbound", -90),  # after NAT, before the reverse path filters
@@ -279,7 +280,8 @@ MASQUERADED = 0x10000
 SYN_PROBE = 0x20000
 """Mark bit for the copy of a SYN that tests whether a server behind the HTTP proxy listens."""
 VIA_PUBLISHED_PORT = 0x40000
-"""Mark bit for packets between containers that use a published port, and so are exempt from network isolation."""
+"""Mark bit for packets between containers that the host DNATs at a published port or at an external IP. These packets
+are exempt from network isolation."""
 VIA_EGRESS_IP = 0x1000
 """Mark bit for packets that must be SNATed to an egress IP."""
 RP_FILTER_MARKS = {4: (FROM_EXTERNAL, RP_FILTER_BYPASS), 6: (FROM_EXTERNAL, VIA_EGRESS_IP, RP_FILTER_BYPASS)}

@@ -17,6 +17,7 @@ from weave.lab.names import SWITCH, underlay_address
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "curl")]
 EXTERNAL_IP = "198.51.100.150"
+DROP_GATEWAY = ("FORWARD", "--in-interface=docker_gwbridge", "--jump=DROP")
 IN_PROJECT = ("--network=shop_default", "--label=com.docker.compose.project=shop", "--stop-signal=KILL")
 
 
@@ -111,6 +112,39 @@ def test_an_external_ip_reaches_an_isolated_network_and_opens_nothing_else(hosts
             if "to an unpublished port" in rule
         )
     hosts.net.until(lambda: host_state(hosts), before.__eq__, "the external IP has left something behind")
+
+
+def test_another_project_reaches_an_external_ip_but_no_other_address_of_the_service(hosts: DockerHosts) -> None:
+    docker, net = hosts.docker["h1"], hosts.net
+    clients = {"blog": ["--subnet=10.42.8.0/24"], "vault": ["--subnet=10.42.9.0/24", "--internal"]}
+    for name, options in clients.items():
+        docker.run("network", "create", "-d", "weave", "--ipam-driver=host-local", *options, f"{name}_default")
+        docker.run(
+            "run", "-d", f"--name={name}", f"--network={name}_default", "--stop-signal=KILL", IMAGE, "serve", name
+        )
+
+    def await_answers(server: str, backends: set[str]) -> None:
+        net.until(lambda: answers_in_container(hosts, "blog", server), backends.__eq__, f"blog does not reach {server}")
+
+    with service(hosts, "api", f"--external-ip={EXTERNAL_IP}"):
+        await_answers(EXTERNAL_IP, {"api1", "api2"})
+        assert_check_is_quiet(hosts, "blog", EXTERNAL_IP)
+        assert answers_in_container(hosts, "vault", EXTERNAL_IP) == {"lost"}
+        net.inside("h1", "iptables", "--insert", *DROP_GATEWAY)
+        verdict = net.lab.execute("h1", "weave", "check", "blog", EXTERNAL_IP, timeout=60).stdout
+        net.inside("h1", "iptables", "--delete", *DROP_GATEWAY)
+        assert "its host forwards and SNATs the connection" in verdict
+        [shop] = net.report("h1")["Services"]
+        for address in (shop["Addresses"][0], shop["Backends"][0]["Address"]):
+            assert not docker.call(
+                "exec", "blog", "busybox", "timeout", "1", "wget", "-qO-", f"http://{address}/"
+            ).stdout
+        net.weave("h1", "service", "add", "diary", "81:80", "--of=blog", f"--external-ip={EXTERNAL_IP}")
+        net.until(lambda: answers_in_container(hosts, "api1", f"{EXTERNAL_IP}:81"), {"blog"}.__eq__, "api1 is rejected")
+        await_answers(EXTERNAL_IP, {"api1", "api2"})
+        net.weave("h1", "service", "rm", "diary")
+    docker.run("rm", "-f", *clients)
+    docker.run("network", "rm", *(f"{name}_default" for name in clients))
 
 
 def test_an_egress_ip_applies_to_a_container_with_published_ports(hosts: DockerHosts, lan: Probe) -> None:

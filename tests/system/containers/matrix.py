@@ -243,14 +243,24 @@ def _paths(setup: Setup, client: Endpoint, server: Endpoint) -> Iterator[tuple[P
             yield Path.HOST, None
     elif isinstance(client, Machine):
         yield from ((path, None) for path in _paths_from_machine(setup, client, server))
-    elif is_selected(client) != is_selected(server):
-        for network in server.networks:
-            if network in client.networks:
-                yield Path.ADDRESS, network
-            if network in client.networks and server.has_service:
-                yield Path.SERVICE, network
-        if server.is_published and has_default_route:
-            yield Path.PUBLISHED, None
+    else:
+        yield from _paths_between_containers(client, server, has_default_route)
+
+
+def _paths_between_containers(
+    client: Container, server: Container, has_default_route: bool
+) -> Iterator[tuple[Path, Network | None]]:
+    if server.has_service and has_default_route and set(server.networks).isdisjoint(client.networks):
+        yield Path.EXTERNAL_IP, None
+    if is_selected(client) == is_selected(server):
+        return
+    for network in server.networks:
+        if network in client.networks:
+            yield Path.ADDRESS, network
+        if network in client.networks and server.has_service:
+            yield Path.SERVICE, network
+    if server.is_published and has_default_route:
+        yield Path.PUBLISHED, None
 
 
 def _paths_from_machine(setup: Setup, client: Machine, server: Container) -> Iterator[Path]:
@@ -265,6 +275,8 @@ def _paths_from_machine(setup: Setup, client: Machine, server: Container) -> Ite
 
 
 def _traffic(client: Endpoint, server: Endpoint, path: Path) -> list[Traffic]:
+    if is_selected(client) and path is Path.EXTERNAL_IP:
+        return [Traffic.PUBLIC]  # only the client's egress rules deny this port
     if isinstance(server, Machine) or is_selected(client):
         return [Traffic.STREAM, Traffic.UDP]  # the egress rules treat all ports alike
     has_process = server.kind is not Kind.ATTACHED and path not in (Path.SERVICE, Path.EXTERNAL_IP)

@@ -96,6 +96,8 @@ def _possible_sources(case: Case) -> set[Source]:
             return {Source.CLIENT_HOST}
         case Path.HOST:
             return {Source.CLIENT}
+        case Path.EXTERNAL_IP if is_hairpin(case):
+            return {Source.CLIENT}
         case Path.EXTERNAL_IP:  # SNAT, unless the backend's replies return through weave
             has_weave_gateway = _has_kind(cell.server, Kind.ATTACHED) and case.state.setup.is_exposed
             return {Source.CLIENT} if has_weave_gateway else {Source.CLIENT, Source.REPLACED}
@@ -116,11 +118,14 @@ def is_exempt_host(case: Case) -> bool:
 
 
 def is_hairpin(case: Case) -> bool:
-    """Return whether the kernel forwards a container's connection to a published port of the container's own host.
+    """Return whether the kernel forwards a container's connection to another container of the same host.
 
-    Podman has no proxy. The policies match the client, and hairpin SNAT replaces the client's address afterwards.
+    It does so at an external IP, and at a published port of Podman, which has no proxy. The policies match the client,
+    and hairpin SNAT replaces the client's address afterwards.
     """
     cell = case.cell
+    if cell.path is Path.EXTERNAL_IP:
+        return cell.client.host == cell.server.host
     is_local = cell.path is Path.PUBLISHED and cell.client.host == cell.server.host == LOCAL_HOST
     return is_local and case.state.setup.runtime is Runtime.PODMAN
 

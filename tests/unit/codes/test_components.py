@@ -214,7 +214,7 @@ def isolation() -> Component:
 
 
 def explaining(explain: Any) -> Component:
-    return Component(name="explanation", explain_unreachable=explain)
+    return Component(name="explanation", explain_unreachable=lambda client, address, _service: explain(client, address))
 
 
 JOINED = explaining(lambda _client, address: clusters.healthy().explain_unreachable_address(address, None))

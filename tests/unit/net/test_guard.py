@@ -43,6 +43,7 @@ def test_host_routes_within_each_subnet_but_not_between_subnets() -> None:
         ("drop", "VXLAN from containers to other hosts"),
         ("accept", "within 10.33.1.0/24"),
         ("accept", "within fd00::/64"),
+        ("accept", "through a published port"),
         ("drop", "between subnets"),
     ]
     assert len(rules(guard(ONE), "forward")) == 1, "unless routing between subnets is enabled"

@@ -111,7 +111,9 @@ class NetworkIsolation:
             return tuple(outermost_subnets([*self._container_ranges, *unexposed]))
         return ()
 
-    def _explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
+    def _explain_unreachable(
+        self, client: EndpointReport | None, destination: IPAddress, _service: str
+    ) -> Iterator[Finding]:
         if client is None or client["ContainerID"] == EXPOSE:
             return
         networks = self._registry.network_map

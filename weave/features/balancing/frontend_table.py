@@ -58,7 +58,7 @@ class FrontendTable:
 
         def rules(frontend: Frontend, assignment: HashSlotAssignment | None) -> object:
             return (
-                (assignment.source_ranges,)
+                (assignment.source_ranges, assignment.is_left_to_host)
                 if assignment is not None and needs_dedicated_rules(frontend, assignment)
                 else None
             )

@@ -59,6 +59,10 @@ class Pool:
     """The service of a sticky pool, which `PoolRegistry` sets. The ports of one service share their affinity."""
     failed_backends: frozenset[BackendAddress] = frozenset()
     """The backends on failed hosts. Each is also a draining backend or, as a last resort, an active backend."""
+    masquerades_containers: bool = False
+    """A host treats containers as external clients. The containers in the backends' networks do their own DNAT."""
+    is_left_to_host: bool = False
+    """A container's table neither DNATs nor rejects the connections, because the container's host DNATs them."""
 
     @property
     def replaceable_backends(self) -> frozenset[BackendAddress]:

@@ -29,8 +29,8 @@ A sticky pool has one more slot for each backend that keeps its clients, whose n
 client's next connection deletes the entry and is hashed again. So the router never edits the entries. The key is a
 hash, because nft 1.0.6 aborts on a dynamic map with IPv6 addresses as keys.
 
-Only port ranges, source restrictions and a table's first sticky pool add rules. Other changes only update elements
-(see `frontend_table`).
+Only port ranges, source restrictions, frontends that a container leaves to its host, and a table's first sticky pool
+add rules. Other changes only update elements (see `frontend_table`).
 """
 
 from collections.abc import Iterator, Mapping
@@ -82,7 +82,7 @@ Assignments = Mapping[Frontend, HashSlotAssignment]
 
 def needs_dedicated_rules(frontend: Frontend, assignment: HashSlotAssignment) -> bool:
     """Return whether a frontend needs dedicated nftables rules, rather than only map elements."""
-    return bool(frontend.last_port) or assignment.source_ranges is not None
+    return bool(frontend.last_port) or assignment.source_ranges is not None or assignment.is_left_to_host
 
 
 def port_range_map_name(frontend: Frontend) -> str:
@@ -136,6 +136,9 @@ def build_table(
             )
             for version in IP
         ]
+    left_to_host = [
+        f"{_frontend_match(key)} accept" for key, assignment in special.items() if assignment.is_left_to_host
+    ]
     base_chains = _BASE_CHAINS[name] | (_FORWARDING_CHAINS if is_in_container else {})
     chains = [
         Chain("translate", [*_dnat_rules(special)]),
@@ -152,7 +155,7 @@ def build_table(
                 *_backend_selection_rules(is_local=name == SERVICES, has_affinity=has_affinity),
             ],
         ),
-        *([Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]])] if name in _NO_BACKEND else ()),
+        *([Chain("no_backend", [_SKIP_PROBE, *left_to_host, *_NO_BACKEND[name]])] if name in _NO_BACKEND else ()),
     ]
     return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in base_chains.items())])
 

@@ -57,6 +57,8 @@ class HashSlotAssignment(NamedTuple):
     """The sorted backends that keep their clients; empty without session affinity."""
     affinity_group: int = 0
     """The bits that the IDs of all backends share; 0 without session affinity."""
+    is_left_to_host: bool = False
+    """The table neither DNATs nor rejects the frontend's connections."""
 
     @property
     def is_sticky(self) -> bool:

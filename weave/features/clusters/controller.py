@@ -498,7 +498,9 @@ class ClusterController:
             tuple(self._cluster_peer_dial_errors()),
         )
 
-    def _explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
+    def _explain_unreachable(
+        self, client: EndpointReport | None, destination: IPAddress, _service: str
+    ) -> Iterator[Finding]:
         if client is not None:
             owners = (
                 endpoint.peer

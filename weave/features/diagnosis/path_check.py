@@ -38,7 +38,7 @@ from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, named_endpoint_at
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, is_hairpin, named_endpoint_at
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import TracedFlow
 from weave.features.diagnosis.trace.tracer import Tracer
@@ -57,6 +57,10 @@ MAX_PROBES = 16
 """The number of flows that are probed at a time. A lost probe occupies its slot until the timeout."""
 MAX_SERVICES = 4
 """The maximum number of ports that are probed."""
+HAIRPIN_REMEDY = (
+    "check `weave flows --denied` and the host's firewall: the client is in no network of the service, so its host "
+    "forwards and SNATs the connection, and a policy on another host sees an unknown client"
+)
 
 
 class PathChecker:
@@ -175,7 +179,9 @@ class PathChecker:
     def collect_unreachable_reasons(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Finding]:
         """Return the reasons that weave's features give why `src` cannot reach `dst`."""
         return self._components.explain_unreachable(
-            None if src.overlay_endpoint is None else src.overlay_endpoint.to_json(), dst.address
+            None if src.overlay_endpoint is None else src.overlay_endpoint.to_json(),
+            dst.address,
+            "" if dst.virtual_server is None else dst.virtual_server.name,
         )
 
     async def flows_for_listening_ports(
@@ -272,6 +278,8 @@ class PathChecker:
                 sent, steps = await self._prober.probe(status, src, dst, flow)
             except (OSError, WeaveError) as exc:
                 return [explain_send_error(src.display_name, flow.display_name, exc, self._reader.nsenter_prefix(src))]
+            if sent.verdict.has_code(codes.PROBES_LOST_BEFORE_BACKEND) and is_hairpin(status, src, dst):
+                sent = replace(sent, verdict=replace(sent.verdict, remedy=HAIRPIN_REMEDY))
             packets.append(sent)
             if sent.has_failed and flow.port:  # such as the errors of failing reconcilers
                 steps += [warning.qualified(Qualifier.UNCONFIRMED) for warning in status.warnings]

@@ -65,6 +65,7 @@ from weave.features.diagnosis.trace.endpoints import (
     find_bridge_endpoint,
     is_external,
     is_group_address,
+    is_hairpin,
     underlay_ip_of,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
@@ -202,7 +203,8 @@ class ContainerProber:
             hop_devices[HTTP_PROXY_PORT] = HTTP_PROXY
         if dst.is_local:
             return hop_devices | self._reader.bridge_port_by_capture_point(dst), None
-        if dst.virtual_server is not None:  # a backend's own probes may not leave its network namespace
+        if dst.virtual_server is not None and not is_hairpin(status, src, dst):
+            # A backend's own probes may not leave its network namespace.
             return {} if src.address in dst.virtual_server.backends else hop_devices, None
         route = await self._reader.run_in_endpoint_netns(
             src, partial(kernel.find_route_of_flow, dst.address, flow.protocol, flow.port)
@@ -214,7 +216,7 @@ class ContainerProber:
             veth = CapturePoint(HopKind.VETH, src.display_name)
             return {} if foreign is None else {veth: kernel.find_device_name(foreign.port_ifindex)}, None
         is_host = dst.address in hosts_by_underlay_ip(status)  # hosts are exempt from egress rules
-        uses_egress_rules = is_external(status, dst) and not is_host
+        uses_egress_rules = is_external(status, dst) and not is_host and not dst.is_service
         return hop_devices, _egress_ip_owner(status, src) if uses_egress_rules else None
 
     async def _explain_loss(

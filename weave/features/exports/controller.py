@@ -242,7 +242,9 @@ class ServiceExportController:
                     key, address, state.build_import_pools(service, [address], self._cluster_set)
                 )
 
-    def _explain_missing_backends(self, _client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
+    def _explain_missing_backends(
+        self, _client: EndpointReport | None, destination: IPAddress, _service: str
+    ) -> Iterator[Finding]:
         for key, service in self._imports.items():
             if destination in self._clusterset_ips_of(key, service):
                 yield from findings.explain_missing_backends(

@@ -319,6 +319,7 @@ class DnatController:
             self._failed_ingress_macs(),
             self._bridge_addresses,
             frozenset(self._published_pool_registry.pools),
+            frozenset(frontend.address for frontend, pool in pools.items() if pool.masquerades_containers),
         )
 
     async def _apply_return_path(self) -> None:

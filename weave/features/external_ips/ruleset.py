@@ -10,6 +10,10 @@ A reply whose ingress host has failed or is not known is an *orphan*. It reaches
 which has no conntrack entry for the connection. That host reverses the NAT by the backend's port, and copies the orphan
 to the possible ingress hosts (`relay`). The client's next packet then reveals the ingress host.
 
+A container that has no network in common with a service is an external client of the service, and its own host is the
+ingress host (a *hairpin* connection). That host exempts the connection from network isolation, and always SNATs it:
+the backend has no route to the client's network, and an IP on Docker's gateway bridge is unique only on one host.
+
 With br_netfilter, the bridged frames of these connections get their own conntrack zone. Otherwise a connection would be
 tracked twice if the backend's host became the owner, and NAT would change its port.
 
@@ -20,6 +24,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork
+from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pools
 from weave.features.balancing.ruleset import SEED, SET_HANDOVER_ZONE
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
@@ -31,6 +36,7 @@ from weave.nft.hooks import (
     INGRESS_ZONE,
     RP_FILTER_BYPASS,
     TUNNELS,
+    VIA_PUBLISHED_PORT,
     VIP_RETURN_PATH,
     VIP_SNAT,
 )
@@ -52,6 +58,8 @@ RECENT_TIMEOUT = "2s"
 """How long the next hop is remembered for packets without ports: later fragments, and ICMP errors."""
 _IS_MARKED = f"meta mark & {FROM_EXTERNAL} == {FROM_EXTERNAL}"
 _MARK = f"meta mark set meta mark | {FROM_EXTERNAL}"
+_IS_HAIRPIN = f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0"
+_UNMARK_HAIRPIN = f"meta mark set meta mark ^ {VIA_PUBLISHED_PORT:#x}"
 _FROM_TUNNEL = f"meta iifgroup {TUNNELS}"
 _NOT_FROM_TUNNEL = f"meta iifgroup != {TUNNELS}"
 _HASH_RANGE = "mod 4294967295"
@@ -77,6 +85,8 @@ class ReturnPathConfig:
     bridge_addresses: frozenset[IPInterface] = frozenset()
     published_frontends: frozenset[Frontend] = frozenset()
     """The frontends that are ports on a host's own addresses. Those of other hosts have the unspecified address."""
+    hairpin_vips: frozenset[IPAddress] = frozenset()
+    """The external IPs at which this host treats containers as external clients."""
 
     @property
     def vips(self) -> frozenset[IPAddress]:
@@ -161,6 +171,7 @@ def _snat_table(path: ReturnPathConfig) -> Table:
     sets = [
         *_backend_sets(path),
         *address_sets("vips", path.vips),
+        *address_sets("hairpin_vips", path.hairpin_vips),
         *address_sets("masqueraded", path.masqueraded_backends),
     ]
     backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
@@ -190,6 +201,9 @@ def _snat_table(path: ReturnPathConfig) -> Table:
                 f"to_backend{version}",
                 [
                     f"fib saddr type local {snat.statement}",
+                    # The mark alone is not enough: Tailscale sets the same bit on the packets of its clients.
+                    f"{_IS_HAIRPIN} {ip} saddr {internal} {snat.statement}",
+                    f'{_IS_HAIRPIN} iifname "{DOCKER_GATEWAY}" {snat.statement}',
                     # A container's replies pass conntrack only if br_netfilter bridged the request,
                     # which then has no iif.
                     f'{ip} saddr {internal} iifname "{path.bridge}" {snat.statement}',
@@ -211,6 +225,7 @@ def _snat_table(path: ReturnPathConfig) -> Table:
         [
             *chains,
             base_chain(VIP_SNAT, "snat_postrouting", postrouting),
+            base_chain(VIP_SNAT, "mark_hairpin", [*_hairpin_rules(path.bridge)]),
             marker_chain(),
             base_chain(VIP_SNAT, "mark_snat", [*_snat_marker_rules(path.bridge)]),
             base_chain(VIP_SNAT, "set_zone", [*_zone_rules()]),
@@ -234,6 +249,16 @@ def _published_port_matches(path: ReturnPathConfig, version: int) -> Iterator[st
         )
 
 
+def _hairpin_rules(bridge: str) -> Iterator[str]:
+    """Yield the rules that exempt the containers' connections to external IPs from network isolation."""
+    yield "ct status & dnat == 0 accept"
+    mark = f"meta mark set meta mark | {VIA_PUBLISHED_PORT:#x}"
+    for version, ip in IP.items():
+        to_vip = f"ct original {ip} daddr @hairpin_vips{version}"
+        yield f'iifname "{DOCKER_GATEWAY}" {to_vip} {mark}'
+        yield f'iifname "{bridge}" ct original {ip} saddr @internal{version} {to_vip} {mark}'
+
+
 def _zone_rules() -> Iterator[str]:
     """Yield the rules that keep bridged frames from matching this host's own NAT entries."""
     yield f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"
@@ -243,6 +268,10 @@ def _zone_rules() -> Iterator[str]:
 
 def _snat_marker_rules(bridge: str) -> Iterator[str]:
     """Yield the rules that mark the requests of SNATed clients, except those of this host's own processes."""
+    for version, ip in IP.items():
+        # A tunnel's packet would inherit the packet mark, and Tailscale masquerades packets with that bit.
+        is_hairpin = f"{_IS_HAIRPIN} ct original {ip} daddr @hairpin_vips{version}"
+        yield f"{is_hairpin} {_UNMARK_HAIRPIN} {IS_SNATED} goto {MARKER_CHAIN}"
     yield mark_forwarded_rule(bridge)
     for version, ip in IP.items():
         to_masqueraded = f'{IS_SNATED} ct status dnat {ip} daddr @masqueraded{version} oifname "{bridge}"'

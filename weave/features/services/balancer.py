@@ -30,7 +30,9 @@ from weave.features.services.balancing import (
     pools_for_container,
     pools_for_host,
     pools_in_subnets,
+    pools_left_to_host,
     service_ip_pools,
+    services_sharing_external_ips,
 )
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.features.services.state import ServiceState
@@ -41,6 +43,9 @@ from weave.nft.hooks import INBOUND, SERVICES
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.services")
+
+LEFT_TO_HOST = "~left to the host"
+"""The registry key of the frontends that a container leaves to its host. It sorts last, so a service's pool wins."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +114,7 @@ class ClientSideLoadBalancer:
         self._pool_inputs = inputs
         for name in names:
             self._update_service_pools(name, inputs)
+        self._update_pools_left_to_host(self._pools_by_subnets, inputs.networks)
         changes = self._host_client_pools.take_changes()
         routed_changes = self._routed_client_pools.take_changes()
         if before is not None and (before.host_as_client, before.has_backends_from_all_hosts) != (
@@ -207,6 +213,13 @@ class ClientSideLoadBalancer:
         for subnets, registry in self._pools_by_subnets.items():
             registry.set_pools(name, pools_for_container(service, subnets, inputs.networks, backends, hosts))
 
+    def _update_pools_left_to_host(
+        self, registries: Mapping[frozenset[IPNetwork], PoolRegistry], networks: NetworkMap
+    ) -> None:
+        sharing = services_sharing_external_ips(self._state.services().values())
+        for subnets, registry in registries.items():
+            registry.set_pools(LEFT_TO_HOST, pools_left_to_host(sharing, subnets, networks))
+
     def _pools_for_subnets(self, subnets: frozenset[IPNetwork]) -> PoolRegistry:
         if subnets not in self._pools_by_subnets:
             assert self._pool_inputs is not None
@@ -225,6 +238,7 @@ class ClientSideLoadBalancer:
                 )
             for name, imported in self._state.imported_backend_pools.items():
                 registry.set_pools(name, pools_in_subnets(imported, subnets))
+            self._update_pools_left_to_host({subnets: registry}, self._pool_inputs.networks)
         return self._pools_by_subnets[subnets]
 
     def _container_table_changes(self, client: ServiceClient, changes: PoolChanges) -> Changes:
@@ -241,6 +255,8 @@ class ClientSideLoadBalancer:
         is_complete = self._pool_inputs is None or self._pool_inputs.has_backends_from_all_hosts
 
         def assignment(frontend: Frontend, pool: Pool) -> HashSlotAssignment:
+            if pool.is_left_to_host:
+                return HashSlotAssignment(is_left_to_host=True)
             source = None if client is None else client.source_address(frontend.address)
             if is_complete or (client is None and not pool.is_sticky):
                 return assign_hash_slots(pool, source)

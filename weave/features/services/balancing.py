@@ -1,8 +1,11 @@
 """Derive the backend pools of a service from the health of its backends and the presence of their hosts. No I/O."""
 
+from collections import Counter
 from collections.abc import Collection, Iterable
+from dataclasses import replace
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.api.services import ServicePort
 from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool, Pools
 from weave.features.services.gossip import BackendState, Service
@@ -61,10 +64,11 @@ def build_pools(
             {BackendAddress(address, port) for address in peers.keys() - up},
         )
 
-    return {
-        Frontend(vip, port.protocol, port.port, port.last_port if port.is_range else 0): build_pool(port.target_port)
-        for port in spec.ports
-    }
+    return {_frontend(vip, port): build_pool(port.target_port) for port in spec.ports}
+
+
+def _frontend(vip: IPAddress, port: ServicePort) -> Frontend:
+    return Frontend(vip, port.protocol, port.port, port.last_port if port.is_range else 0)
 
 
 def _ingress_prefers_local(service: Service, *, by_default: bool = False) -> bool:
@@ -92,7 +96,8 @@ def service_ip_pools(
 
 def external_ip_pools(service: Service, backends: Backends, hosts: UsableBackendHosts) -> dict[Frontend, Pool]:
     """Return the backend pools of all external IPs."""
-    return ingress_pools(service, service.external_ips, backends, hosts)
+    pools = ingress_pools(service, service.external_ips, backends, hosts)
+    return {frontend: replace(pool, masquerades_containers=True) for frontend, pool in pools.items()}
 
 
 def ingress_pools(
@@ -139,6 +144,33 @@ def pools_for_container(
         for frontend, pool in build_pools(
             service, vip, backend_subnets, backends, hosts, prefer_local=service.spec.prefers_local_backends
         ).items()
+    }
+
+
+def services_sharing_external_ips(services: Collection[Service]) -> list[Service]:
+    """Return the services that have an external IP in common with another service."""
+    users = Counter(vip for service in services for vip in service.external_ips)
+    return [service for service in services if any(users[vip] > 1 for vip in service.external_ips)]
+
+
+def pools_left_to_host(
+    services: Iterable[Service], subnets: Collection[IPNetwork], networks: NetworkMap
+) -> dict[Frontend, Pool]:
+    """Return the frontends of other networks' services on the external IPs that are in a container's table.
+
+    The table would reject their ports. The container is an external client of these services.
+    """
+    vips_in_table = set[IPAddress]()
+    other_frontends = list[Frontend]()
+    for service in services:
+        versions = {address.version for address in service.addresses if networks.can_reach(subnets, address.ip)}
+        for vip in service.external_ips:
+            if vip.version in versions:
+                vips_in_table.add(vip)
+            else:
+                other_frontends += (_frontend(vip, port) for port in service.spec.ports)
+    return {
+        frontend: Pool((), is_left_to_host=True) for frontend in other_frontends if frontend.address in vips_in_table
     }
 
 

@@ -711,13 +711,15 @@ class ServiceController:
             if attachment.netns is None:
                 yield codes.SERVICE_NETNS_UNKNOWN.finding(container=short_id(attachment.container))
 
-    def _explain_failure(self, client: EndpointReport | None, destination: IPAddress) -> Iterable[Finding]:
+    def _explain_failure(
+        self, client: EndpointReport | None, destination: IPAddress, service: str
+    ) -> Iterable[Finding]:
         outdated = [
             peer.name
             for peer in self._mesh.core.peers()
             if peer.reachable and not peer.is_self and HAS_SERVICES not in peer.features
         ]
-        return findings.explain_failure(self.reports(), outdated, client, destination, self._network_map)
+        return findings.explain_failure(self.reports(), outdated, client, destination, service, self._network_map)
 
     def _metrics(self) -> Iterable[Metric]:
         for name in self._state.services():

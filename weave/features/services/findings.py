@@ -48,14 +48,18 @@ def explain_failure(
     outdated: Collection[str],
     client: EndpointReport | None,
     destination: IPAddress,
+    probed_service: str,
     networks: NetworkMap,
 ) -> Iterator[Finding]:
     """Yield the reasons why a client cannot use the service at `destination`.
 
-    `outdated` are the peers whose router is too old to support services.
+    `outdated` are the peers whose router is too old to support services. `probed_service` selects one of the
+    services that share an external IP; an empty name selects all.
     """
     for service in (row for row in services if str(destination) in _frontend_addresses(row)):
         name = service["Name"]
+        if probed_service not in ("", name):
+            continue
         healthy = _healthy_backends(service, destination)
         if not healthy:
             rows = _backends_of(service, destination)
@@ -66,17 +70,23 @@ def explain_failure(
         elif client["Peer"] in outdated:
             yield codes.SERVICES_UNSUPPORTED.finding(peer=client["NickName"], service=name)
         else:
-            yield from _explain_subnet_mismatch(service, client, healthy, networks)
+            yield from _explain_subnet_mismatch(service, client, destination, healthy, networks)
 
 
 def _explain_subnet_mismatch(
-    service: ServiceReport, client: EndpointReport, healthy: Collection[IPAddress], networks: NetworkMap
+    service: ServiceReport,
+    client: EndpointReport,
+    destination: IPAddress,
+    healthy: Collection[IPAddress],
+    networks: NetworkMap,
 ) -> Iterator[Finding]:
     """Yield a failed `weave check` step if none of the client's subnets has both a service IP and a healthy backend."""
     subnets = [ip_interface(text).network for text in client["Addresses"]]
     with_service_ip = [
         subnet for subnet in subnets if any(networks.can_reach([subnet], ip_address(ip)) for ip in service["Addresses"])
     ]
+    if not with_service_ip and str(destination) not in service["Addresses"]:
+        return  # the client's host DNATs the external IP to the backends of all subnets
     if not any(networks.can_reach(with_service_ip, address) for address in healthy):
         yield codes.SERVICE_IN_OTHER_SUBNET.finding(
             service=service["Name"],

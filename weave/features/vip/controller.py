@@ -142,7 +142,7 @@ class VipController:
             message_handlers={CHANNEL: rpc.receive_message},
             warnings=lambda: unowned_vip_findings(self.vip_reports()),
             metrics=self._metrics,
-            explain_unreachable=lambda client, address: (
+            explain_unreachable=lambda client, address, _service: (
                 () if client else explain_ownerless_vip(self.vip_reports(), address)
             ),
             rejected_message_counts=lambda: (

@@ -4,7 +4,8 @@
       chain guard           (input) VXLAN from the bridge: drop · from a VTEP: accept · from any other address: drop
       chain untracked       (prerouting) VXLAN from neither the bridge nor a VTEP: notrack, so no NAT
       chain forward         VXLAN from the bridge to another device: drop
-                            packets that the host routes from one container subnet to another: drop
+                            packets that the host routes from one container subnet to another: drop,
+                            except through an external IP or a published port
       chain redirects       (output) ICMP redirects to containers: drop
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
@@ -22,7 +23,7 @@ from contextlib import suppress
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network
 from weave.netlink.conntrack import NatEntry
-from weave.nft.hooks import GUARD, NAT
+from weave.nft.hooks import GUARD, NAT, VIA_PUBLISHED_PORT
 from weave.nft.host_snat import host_snat
 from weave.nft.snat_marker import mark_forwarded_rule, marker_chain
 from weave.nft.table import IP, MASQUERADE, Chain, Table, address_sets, anonymous_set, base_chain, commented_rule
@@ -124,6 +125,7 @@ def _subnet_isolation_rules(ordered: Sequence[IPNetwork], bridge: str, mac: str)
     for subnet in ordered:
         ip = IP[subnet.version]
         yield commented_rule(f"{ip} saddr {subnet} {ip} daddr {subnet} accept", f"within {subnet}")
+    yield commented_rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
     yield commented_rule(f'iifname "{bridge}" oifname "{bridge}" ether daddr {mac} drop', "between subnets")
     for version, ip in IP.items():
         if sum(subnet.version == version for subnet in ordered) > 1:

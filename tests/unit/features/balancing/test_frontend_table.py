@@ -38,6 +38,12 @@ def test_only_port_ranges_and_source_restrictions_change_the_rules() -> None:
     assert content.needs_rule_reload({FRONTENDS[1]: TWO._replace(source_ranges=(parse_network("10.0.0.0/8"),))})
 
 
+def test_a_frontend_that_is_left_to_the_host_changes_the_rules() -> None:
+    for frontend in (FRONTENDS[0], FRONTENDS[0]._replace(last_port=90)):
+        content = FrontendTable(SERVICES, {frontend: TWO})
+        assert content.needs_rule_reload({frontend: HashSlotAssignment(is_left_to_host=True)})
+
+
 def test_only_the_first_and_the_last_sticky_frontend_change_the_rules() -> None:
     sticky, empty = (assign_hash_slots(Pool(webs, is_sticky=True)) for webs in (WEBS[:2], ()))
     content = FrontendTable(SERVICES, {FRONTENDS[0]: TWO})

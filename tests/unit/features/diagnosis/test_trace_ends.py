@@ -18,6 +18,7 @@ from weave.features.diagnosis.trace.endpoints import (
     UntestablePathError,
     find_endpoint_pairs,
     find_endpoints,
+    is_hairpin,
     may_be_external_name,
     named_endpoint_at,
     normalise_address_argument,
@@ -298,3 +299,18 @@ def test_a_source_that_matches_several_containers_gets_a_note(source: str, count
     assert [note.text.partition(";")[0] for note in untested_source_notes(status, source, senders)] == [
         "shop/web matches 2 containers, but the probes came only from 10.40.0.7 on h2"
     ] * count
+
+
+@pytest.mark.parametrize(
+    ("client", "is_external_ip", "expected"),
+    [("10.42.8.1", True, True), ("10.42.7.2", True, False), ("10.32.0.1", True, False), ("10.42.8.1", False, False)],
+    ids=["another network", "the backend's network", "a host", "a service IP"],
+)
+def test_a_container_outside_the_backends_networks_is_a_hairpin_client(
+    client: str, is_external_ip: bool, expected: bool
+) -> None:
+    containers = (record("web", "10.42.7.1/24"), record("api", "10.42.7.2/24"), record("blog", "10.42.8.1/24"))
+    status, vip = parse_status(network(*containers)), ip_address("192.0.2.50")
+    server = VirtualServer("shop", vip, backends=(ip_address("10.42.7.1"),), is_external_ip=is_external_ip)
+    [(src, dst)] = find_endpoint_pairs(status, client, str(vip), [server])
+    assert is_hairpin(status, src, dst) == expected

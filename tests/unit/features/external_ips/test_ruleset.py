@@ -43,3 +43,12 @@ def test_orphan_replies_are_copied_to_the_owner():
 
 def test_with_bgp_orphan_replies_and_icmp_errors_are_copied_to_all_hosts_with_backends():
     assert relay_rules(None).count("dup to 10.33.0.2") == 2
+
+
+def test_only_dnated_connections_to_hairpin_vips_are_exempt_from_isolation():
+    snat, _ = return_path_tables(ReturnPathConfig(MEMBERS, (), RANGES, "weave", MAC, hairpin_vips=frozenset({VIP})))
+    without_dnat, *marking = {chain.name: chain.rules for chain in snat.chains}["mark_hairpin"]
+    assert without_dnat == "ct status & dnat == 0 accept"
+    assert all("daddr @hairpin_vips" in rule for rule in marking)
+    assert {rule.split()[1] for rule in marking} == {'"docker_gwbridge"', '"weave"'}
+    assert {nft_set.name: nft_set.elements for nft_set in snat.sets}["hairpin_vips4"] == {str(VIP)}

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from weave.addresses import IPAddress, parse_address, parse_ip_interface, parse_network
+from weave.addresses import IPAddress, IPNetwork, parse_address, parse_ip_interface, parse_network
 from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
 from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
@@ -12,7 +12,9 @@ from weave.features.services.balancing import (
     eligible_backends,
     external_ip_pools,
     pools_for_container,
+    pools_left_to_host,
     service_ip_pools,
+    services_sharing_external_ips,
 )
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, BackendHealth
@@ -155,3 +157,23 @@ def test_a_backend_that_never_starts_is_checked_ever_more_rarely() -> None:
         delays.append(health.next_check_at - before)
     assert delays == sorted(delays)
     assert delays[-1] == CHECK_INTERVAL_S
+
+
+def test_a_host_treats_containers_as_external_clients_only_at_external_ips() -> None:
+    assert all(pool.masquerades_containers for pool in external_ip_pools(SHOP, BACKENDS, ALL).values())
+    assert not any(pool.masquerades_containers for pool in service_ip_pools(SHOP, BACKENDS, ALL).values())
+
+
+@pytest.mark.parametrize(
+    ("subnet", "ports"), [(V4, [53]), (SECOND, []), (parse_network("10.34.0.0/24"), [])], ids=["one", "both", "neither"]
+)
+def test_a_container_leaves_the_ports_of_another_network_on_a_shared_external_ip_to_its_host(
+    subnet: IPNetwork, ports: list[int]
+) -> None:
+    dns = Service(
+        replace(SHOP.spec, name="dns", ports=(ServicePort(53, 53, "udp"),)), SHOP.addresses[1:], (EXTERNAL_IP,)
+    )
+    sharing = services_sharing_external_ips([SHOP, dns])
+    assert pools_left_to_host(sharing, [subnet], NetworkMap()) == {
+        Frontend(EXTERNAL_IP, "udp", port): Pool((), is_left_to_host=True) for port in ports
+    }

@@ -306,6 +306,15 @@ def is_external(status: RouterStatus, endpoint: TraceEndpoint) -> bool:
     return not any(endpoint.address in address.network for other in status.endpoints for address in other.addresses)
 
 
+def is_hairpin(status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint) -> bool:
+    """Return whether a container calls an external IP whose backends are all in other networks. A host DNATs it."""
+    server = dst.virtual_server
+    if server is None or not server.is_external_ip or src.kind is not EndpointKind.CONTAINER:
+        return False
+    subnets = {endpoint_at(status, backend).subnet for backend in server.backends}
+    return bool(subnets) and subnets.isdisjoint({None, src.subnet})
+
+
 def is_weave_dns_name(status: RouterStatus, name: str) -> bool:
     """Return whether a name is in a domain for which weave DNS is authoritative."""
     if status.dns is None:

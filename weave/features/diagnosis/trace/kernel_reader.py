@@ -35,7 +35,7 @@ from weave.features.diagnosis.gather.process import find_process
 from weave.features.diagnosis.gather.underlay import read_tc_and_xfrm_state
 from weave.features.diagnosis.results import CapturePoint
 from weave.features.diagnosis.status import RouterStatus
-from weave.features.diagnosis.trace.endpoints import EndpointKind, TraceEndpoint, link_to_host_of, underlay_ip_of
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to_host_of, underlay_ip_of
 from weave.features.diagnosis.trace.path import PathKernelState, TracedFlow
 from weave.foreign_interfaces import ForeignInterface
 from weave.net import Datapath
@@ -129,7 +129,7 @@ class KernelStateReader:
         self, src: TraceEndpoint, dst: TraceEndpoint, route: RouteLookup
     ) -> ForeignInterface | None:
         """Return the foreign interface that a container's route to an external address uses, with the source IP."""
-        if src.overlay_endpoint is None or dst.kind is not EndpointKind.EXTERNAL or route.source is None:
+        if src.overlay_endpoint is None or dst.is_on_overlay or route.source is None:
             return None
         for interface in self._list_foreign_interfaces():
             if interface.container == src.overlay_endpoint.container_id and route.source in interface.addresses:
