@@ -29,7 +29,7 @@ from tests.system.matrix import (
     Phase,
     Traffic,
 )
-from tests.system.model import Outcome, expect
+from tests.system.model import Outcome, expect, is_answered, is_hairpin
 from tests.system.underlay import MACHINES, WAN
 from tests.system.verdict import Result, disagreement
 from weave.api.client import Refused
@@ -88,8 +88,13 @@ def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Co
 def select(cases: Iterable[Case], count: int | None) -> list[Case]:
     """Return the cases of new connections: all, or a seeded sample."""
     new = (case for case in cases if case.cell.phase is Phase.NEW and case.publishing_host is None)
-    named = sorted((case for case in new if count is None or _is_sampled(case)), key=str)
+    named = sorted((case for case in new if _is_decidable(case) and (count is None or _is_sampled(case))), key=str)
     return named if count is None or count >= len(named) else Random(str(named[0])).sample(named, count)
+
+
+def _is_decidable(case: Case) -> bool:
+    """Return False for a hairpin client's unanswered UDP. The check only warns, because the server may be silent."""
+    return is_answered(case) or not (is_hairpin(case) and case.cell.traffic in DATAGRAMS)
 
 
 def _is_sampled(case: Case) -> bool:

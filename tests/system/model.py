@@ -104,10 +104,10 @@ def _at_rest(case: Case) -> Outcome:
     if setup.policy and cell.client is Client.REMOTE and cell.traffic in DATAGRAMS:
         # The policy allows the bridge addresses. The docs leave open whether it applies before or after masquerading.
         return Outcome.NO_ANSWER if cell.target in INGRESS_ADDRESSES else Outcome.ANY
-    if _is_hairpin(case) and setup.policy:
+    if is_hairpin(case) and setup.policy:
         # The client is unknown to the policy, unless its egress IP has moved to the backend's host.
         return Outcome.ANY if setup.egress else Outcome.NO_ANSWER
-    if _crosses_subnets(case) and not _is_hairpin(case):
+    if _crosses_subnets(case) and not is_hairpin(case):
         return Outcome.NO_ANSWER
     if setup.policy and _may_be_snated_to_another_host(case):
         return Outcome.ANY  # an unknown client matches none of the policy's CIDRs
@@ -119,14 +119,14 @@ def _crosses_subnets(case: Case) -> bool:
     return case.setup.second_subnet and cell.client.is_container and (cell.client is Client.C2) != (cell.backend == 2)
 
 
-def _is_hairpin(case: Case) -> bool:
+def is_hairpin(case: Case) -> bool:
     """Return whether a container is an external client of a service. A host then DNATs and SNATs the connection."""
     return case.cell.target in EXTERNAL_IPS and _crosses_subnets(case)
 
 
 def _is_hairpin_by_egress_ip(case: Case) -> bool:
     """Return whether the owner of the client's egress IP may be the host that DNATs a hairpin connection."""
-    return _is_hairpin(case) and case.setup.egress and case.cell.client is not Client.C2
+    return is_hairpin(case) and case.setup.egress and case.cell.client is not Client.C2
 
 
 def _may_be_snated_to_another_host(case: Case) -> bool:
@@ -177,7 +177,7 @@ def _open_connection(case: Case) -> Outcome:
         return Outcome.ANY  # connections to a dead host are reset once they wait for an acknowledgement
     if cell.traffic is Traffic.UDP:
         return Outcome.ANSWER  # the flow moves to a backend that is up
-    if (event is Event.FLUSH and _is_hairpin(case)) or (event in OWNER_DOWN and _is_hairpin_by_egress_ip(case)):
+    if (event is Event.FLUSH and is_hairpin(case)) or (event in OWNER_DOWN and _is_hairpin_by_egress_ip(case)):
         return Outcome.ANY  # a connection with SNAT may be reset
     if event in (*OWNER_DOWN, Event.PARTITION):
         return Outcome.ANY if cell.target in (Target.ARP_VIP, Target.EGRESS) else Outcome.ANSWER
@@ -196,7 +196,7 @@ def _source(case: Case) -> Source:
         return Source.VIA_HOST
     if cell.target in OUTBOUND:
         return Source.EGRESS_IP if cell.target is Target.EGRESS else Source.CLIENT_HOST
-    if _is_hairpin(case):
+    if is_hairpin(case):
         return Source.BRIDGE
     return Source.BRIDGE if cell.client.host is None and cell.target not in INGRESS_ADDRESSES else Source.CLIENT
 

@@ -17,7 +17,6 @@ from weave.lab.names import SWITCH, underlay_address
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "curl")]
 EXTERNAL_IP = "198.51.100.150"
-DROP_GATEWAY = ("FORWARD", "--in-interface=docker_gwbridge", "--jump=DROP")
 IN_PROJECT = ("--network=shop_default", "--label=com.docker.compose.project=shop", "--stop-signal=KILL")
 
 
@@ -130,15 +129,9 @@ def test_another_project_reaches_an_external_ip_but_no_other_address_of_the_serv
         await_answers(EXTERNAL_IP, {"api1", "api2"})
         assert_check_is_quiet(hosts, "blog", EXTERNAL_IP)
         assert answers_in_container(hosts, "vault", EXTERNAL_IP) == {"lost"}
-        net.inside("h1", "iptables", "--insert", *DROP_GATEWAY)
-        verdict = net.lab.execute("h1", "weave", "check", "blog", EXTERNAL_IP, timeout=60).stdout
-        net.inside("h1", "iptables", "--delete", *DROP_GATEWAY)
-        assert "its host forwards and SNATs the connection" in verdict
         [shop] = net.report("h1")["Services"]
         for address in (shop["Addresses"][0], shop["Backends"][0]["Address"]):
-            assert not docker.call(
-                "exec", "blog", "busybox", "timeout", "1", "wget", "-qO-", f"http://{address}/"
-            ).stdout
+            assert answers_in_container(hosts, "blog", address) == {"lost"}
         net.weave("h1", "service", "add", "diary", "81:80", "--of=blog", f"--external-ip={EXTERNAL_IP}")
         net.until(lambda: answers_in_container(hosts, "api1", f"{EXTERNAL_IP}:81"), {"blog"}.__eq__, "api1 is rejected")
         await_answers(EXTERNAL_IP, {"api1", "api2"})

@@ -421,3 +421,19 @@ def test_a_service_without_an_ip_in_the_clients_network_is_no_fault_of_the_resol
     reported = {finding["Code"] for finding in report["Findings"]}
     assert "service-in-other-subnet" in reported
     assert "dns-foreign-server" not in reported
+
+
+@pytest.mark.parametrize(
+    ("flow", "code", "state", "text"),
+    [
+        ("tcp/80", "probes-lost-before-backend", BROKEN, "its host forwards and SNATs the connection"),
+        ("udp/69", "udp-unconfirmed", WARNING, "got neither a reply nor an error"),
+    ],
+)
+def test_a_container_of_another_network_is_an_external_client(flow: str, code: str, state: str, text: str) -> None:
+    front = service(vip_owner="h2", Ports=["80:80/tcp", "69:69/udp"], Addresses=["10.40.0.77"])
+    report = run_check(f"c1 {VIP} {flow}", LOST, front, h1(edit_report=move_c1_to_smaller_subnet))
+    texts = {finding["Code"]: finding["Text"] for finding in report["Findings"]}
+    assert report["Verdict"]["State"] == state
+    assert text in texts[code]
+    assert "service-in-other-subnet" not in texts

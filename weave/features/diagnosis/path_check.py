@@ -278,8 +278,8 @@ class PathChecker:
                 sent, steps = await self._prober.probe(status, src, dst, flow)
             except (OSError, WeaveError) as exc:
                 return [explain_send_error(src.display_name, flow.display_name, exc, self._reader.nsenter_prefix(src))]
-            if sent.verdict.has_code(codes.PROBES_LOST_BEFORE_BACKEND) and is_hairpin(status, src, dst):
-                sent = replace(sent, verdict=replace(sent.verdict, remedy=HAIRPIN_REMEDY))
+            if is_hairpin(status, src, dst):
+                sent = replace(sent, verdict=_hairpin_verdict(sent, dst))
             packets.append(sent)
             if sent.has_failed and flow.port:  # such as the errors of failing reconcilers
                 steps += [warning.qualified(Qualifier.UNCONFIRMED) for warning in status.warnings]
@@ -316,6 +316,17 @@ class PathChecker:
 def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TwoWayTrace:
     """Return a trace that has no steps yet. `host` sends the probes."""
     return TwoWayTrace(src, dst, [OneWayTrace(src.peer, host)])
+
+
+def _hairpin_verdict(probes: ProbeResult, dst: TraceEndpoint) -> Finding:
+    """Return the verdict on probes that were counted only at their sender, and whose backends cannot be probed."""
+    if probes.verdict.has_code(codes.UDP_ARRIVED):
+        return codes.UDP_UNCONFIRMED.finding(
+            flow=probes.flow_name, sent=probes.sent_count, destination=dst.display_name
+        )
+    if probes.verdict.has_code(codes.PROBES_LOST_BEFORE_BACKEND):
+        return replace(probes.verdict, remedy=HAIRPIN_REMEDY)
+    return probes.verdict
 
 
 def _port_not_forwarded_steps(dst: TraceEndpoint, flow: TracedFlow) -> list[Finding]:
