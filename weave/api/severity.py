@@ -264,6 +264,7 @@ FAILURES: Final = {
     "state-not-stored",
     "static-neighbour-wrong",
     "subnet-isolated",
+    "subnet-owners-unreachable",
     "too-many-imports",
     "ttl-too-low",
     "underlay-address-conflict",

@@ -144,6 +144,11 @@ class Allocators:
         """Return the CIDR blocks that this peer owns, in all address families."""
         return [block for core in self.cores() for block in core.owned_blocks()]
 
+    def find_blocking_hosts(self, prefix: IPNetwork) -> list[str]:
+        """Return the unreachable hosts for which a request for an address in `prefix` waits."""
+        core = self._ipam_for_ip_version(prefix.version).core
+        return [] if core is None else core.find_blocking_hosts(prefix)
+
     def views(self) -> list[IpamView]:
         """Return a snapshot of each allocator for status reports."""
         return [service.view() for service in self._ipam_by_ip_version.values()]

@@ -216,6 +216,21 @@ class IpamCore(IpamStatus):
         """Return whether this peer may currently allocate addresses and grant space."""
         return self._ring_member is not None and self._ring_member.may_allocate()
 
+    def find_blocking_hosts(self, prefix: IPNetwork) -> list[str]:
+        """Return the unreachable hosts that own addresses in `prefix`, if this peer has no free address there.
+
+        The list is empty while allocation is suspended, because a request then waits for another reason.
+        """
+        if self.ownership is None or not self.is_active():
+            return []
+        first = int(prefix.network_address)
+        is_single = prefix.num_addresses == 1
+        low, high = (first, first + 1) if is_single else self.address_range.usable_address_interval(prefix)
+        if self.space.free_space.count_between(low, high):
+            return []
+        owners = {segment.range.owner for segment in self.ownership.ring.segments_between(low, high)}
+        return sorted(self.nicknames.get(owner) or owner for owner in owners - {self.me, *self.reachable})
+
     def _peers_yet_to_reply(self) -> set[PeerName]:
         return set() if self._ring_member is None else self._ring_member.space_requester.peers_yet_to_reply()
 

@@ -142,6 +142,7 @@ NOT_RUNNABLE = {
     "router-exited": "the command starts the machine's own router, by systemctl or `weave launch`",
     "router-hung": "the command starts the machine's own router, by systemctl or `weave launch`",
     "range-owner-revoked": "no traffic fails; `weave rmpeer` is tested with ipam-owners-unreachable",
+    "subnet-owners-unreachable": "it needs a runtime; `weave rmpeer` is tested with ipam-owners-unreachable",
     "bridge-address-missing": "the router restores the address before a check can report it",
     "interface-missing": "it lasts only until the router notices the deletion, and reports interface-lost",
     "address-unknown": "the command has a placeholder, because only the operator knows the container",

@@ -255,11 +255,13 @@ class FakeHost:
 
 
 @asynccontextmanager
-async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
-    """Run a host alone, which owns the range; its bridge has an address, unless it shall have none yet."""
+async def fake_host(*, has_bridge: bool = True, absent_peers: Sequence[PeerName] = ()) -> AsyncIterator[FakeHost]:
+    """Run a host alone, which shares the range with `absent_peers`. With `has_bridge`, its bridge has an address."""
     with TemporaryDirectory() as directory:
         copies = attachment_copies(Path(directory) / "weave.sock")
-        async with fake_router(SlowStore(), FakeKernel(), copies, has_bridge=has_bridge) as made:
+        async with fake_router(
+            SlowStore(), FakeKernel(), copies, has_bridge=has_bridge, absent_peers=absent_peers
+        ) as made:
             yield made
 
 
@@ -272,6 +274,7 @@ async def fake_router(
     has_bridge: bool = True,
     is_outdated: bool = False,
     domain: str = "weave.local.",
+    absent_peers: Sequence[PeerName] = (),
 ) -> AsyncIterator[FakeHost]:
     """Start a router on the state file, the kernel and the runtime directory that an earlier router has left."""
     remote: list[Endpoint] = []
@@ -280,7 +283,7 @@ async def fake_router(
         me=ME,
         range_=RANGE,
         default_subnet=None,
-        init=SeedMode((ME,)),
+        init=SeedMode((ME, *absent_peers)),
         store=store,
         publish=lambda _key, _value: None,
         send=lambda _peer, _payload: None,

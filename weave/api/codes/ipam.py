@@ -19,6 +19,14 @@ IPAM_OWNERS_UNREACHABLE = FindingType(
     remedy="start their routers; if the hosts were removed permanently, run",
     fix_command="weave rmpeer {hosts}",
 )
+SUBNET_OWNERS_UNREACHABLE = FindingType(
+    "subnet-owners-unreachable",
+    "addresses",
+    "a container cannot get {addresses}, because that address space belongs to unreachable hosts ({hosts})",
+    remedy="start their routers, or give a new network no subnet, so that weave chooses one; if the hosts were removed "
+    "permanently, run",
+    fix_command="weave rmpeer {hosts}",
+)
 IPAM_REQUEST_UNANSWERED = FindingType(
     "ipam-request-unanswered",
     "addresses",

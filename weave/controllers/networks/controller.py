@@ -10,6 +10,7 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.networks.allocation_timeouts import AllocationTimeouts
 from weave.controllers.networks.compose import duplicate_volume_findings
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.dns_views import DnsInterceptor
@@ -46,6 +47,7 @@ class NetworkController:
         self.registry = registry
         self.isolation = isolation
         self.subnet_allocator = SubnetAllocator(registry, address_manager, ranges, used_addresses)
+        self.allocation_timeouts = AllocationTimeouts(registry, address_manager)
         self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnet_allocator)
         self.dns_interceptor = DnsInterceptor(name_registrar, registry, endpoint_publisher, dns_standby, synced)
         self._endpoint_publisher = endpoint_publisher
@@ -80,6 +82,7 @@ class NetworkController:
         endpoints = (*self._endpoint_publisher.local_endpoints(), *self._list_remote_endpoints())
         return [
             *self.subnet_allocator.subnet_overlap_findings(),
+            *self.allocation_timeouts.findings(),
             *duplicate_volume_findings(endpoints, self.registry.find_nickname),
         ]
 

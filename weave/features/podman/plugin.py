@@ -151,8 +151,10 @@ class NetavarkPlugin:
                     PODMAN_PREFIX + network.name, self._build_network_entry(network, subnets)
                 )
                 await self._network_controller.isolation.ensure_rules_loaded()  # before a gateway enables IP forwarding
-                gateways = await self._ensure_gateways(subnets) if network.has_default_route else []
-                attachment = await self._attach_container(call, request, subnets, gateways)
+                requested = [*map(ip_network, request.static_ips), *subnets]
+                with self._network_controller.allocation_timeouts.explain(subnets[0], requested):
+                    gateways = await self._ensure_gateways(subnets) if network.has_default_route else []
+                    attachment = await self._attach_container(call, request, subnets, gateways)
                 await self._published_ports.publish(call.container, call.interface, request.port_mappings)
                 name_servers, search_domains = await self._set_up_dns(call, network, attachment, gateways)
         return netavark.build_setup_response(attachment, gateways, name_servers, search_domains)

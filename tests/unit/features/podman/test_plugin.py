@@ -23,7 +23,7 @@ from weave.cni.request import RawCniRequest
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry, encode_network
 from weave.controllers.networks.subnets import choose_subnet
-from weave.errors import LocalError
+from weave.errors import EnvironmentFailure, LocalError
 from weave.features.podman.controller import NEW_NETWORK_S, PodmanController
 from weave.features.podman.health import HealthLogReader
 from weave.features.podman.labels import PodmanLabelController
@@ -63,8 +63,10 @@ class PodmanHost:
 
 
 @asynccontextmanager
-async def podman_host(directory: Path, upstream: str = "192.0.2.53") -> AsyncIterator[PodmanHost]:
-    async with fake_host() as home:
+async def podman_host(
+    directory: Path, upstream: str = "192.0.2.53", absent_peers: tuple[PeerName, ...] = ()
+) -> AsyncIterator[PodmanHost]:
+    async with fake_host(absent_peers=absent_peers) as home:
         networks = build_networks(home)
         networks.dns_interceptor.add_interface = AsyncMock(return_value=True)  # needs a kernel
         controller = PodmanController(networks, home.containers, home.exposure, directory)
@@ -154,6 +156,15 @@ async def test_the_subnet_of_a_removed_network_is_free_at_once(tmp_path: Path) -
         (tmp_path / "shop.json").unlink()
         await host.create(name="blog", subnets=[{"subnet": "10.32.0.64/28"}])
         assert [report["Name"] for report in host.networks.network_reports()] == ["blog"]
+
+
+async def test_a_timeout_names_the_unreachable_owner_of_the_subnet(tmp_path: Path, autojump_clock: MockClock) -> None:
+    owner = PeerName("02:00:00:00:00:02")
+    async with podman_host(tmp_path, absent_peers=(owner,)) as host:
+        network = await host.create(subnets=[{"subnet": "10.32.0.192/28"}])
+        with pytest.raises(EnvironmentFailure, match=f"an IP in 10.32.0.192/28.*rmpeer {owner}"), trio.fail_after(28):
+            await host.set_up(network)
+        assert host.networks.allocation_timeouts.findings()
 
 
 async def test_conflicts_that_arise_in_a_partition_are_reported(tmp_path: Path) -> None:

@@ -24,6 +24,7 @@ from weave.addresses import (
     IPAddress,
     IPInterface,
     IPNetwork,
+    ip_network,
     is_subnet_of,
     parse_address,
     parse_ip_interface,
@@ -85,6 +86,7 @@ class DockerIpamDriver:
         self._network_registry = networks.registry
         self._subnet_allocator = networks.subnet_allocator
         self._previous_address_store = networks.previous_addresses
+        self._allocation_timeouts = networks.allocation_timeouts
         self._daemon = daemon
         self._awaiting_join_since: dict[str, float] = {}
         self._containers_with_static_ip: frozenset[str] = frozenset()
@@ -150,12 +152,14 @@ class DockerIpamDriver:
                 "Address": f"{self._reserve_auxiliary_address(parse_address(requested), subnet)}/{subnet.prefixlen}"
             }
         start = await self._infer_container_ip_config(subnet, is_static=bool(requested))
-        allocated = (
-            await self._allocate_static(parse_address(requested), subnet)
-            if requested
-            else await self._claim_previous_address(start.previous_address, subnet)
-            or await self._address_manager.allocate(_new_provisional_owner_id(), DynamicIpRequest(part))
-        )
+        static_ip = parse_address(requested) if requested else None
+        with self._allocation_timeouts.explain(subnet, [part if static_ip is None else ip_network(static_ip)]):
+            allocated = (
+                await self._allocate_static(static_ip, subnet)
+                if static_ip is not None
+                else await self._claim_previous_address(start.previous_address, subnet)
+                or await self._address_manager.allocate(_new_provisional_owner_id(), DynamicIpRequest(part))
+            )
         prefix_length = allocated.max_prefixlen if start.uses_full_length_prefix else subnet.prefixlen
         return {"Address": f"{allocated.ip}/{prefix_length}"}
 
