@@ -7,14 +7,16 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from tests.home_lab.deployment import DOCKER_HOSTS, HOSTS, HomeLab, in_parallel
-from tests.home_lab.traffic import CONNECTIONS, start_intruder
-from weave.api.severity import OK
+from tests.home_lab.traffic import CONNECTIONS, start_test_containers
+from weave.api.severity import BROKEN, WARNING
 
 PUBLIC, PHOTOS, NOTES, FEED = "public photos", "LAN photos", "LAN notes", "feed"
 FAILOVER_S = 15
 """The documented time after which no request goes to a host that has lost power."""
 RECONNECT_S = 30
 """The time for hosts behind NAT to dial a host that has returned, and to resume their traffic."""
+HOST_OFF = ("peer-unreachable", "range-owner-unreachable")
+DROP_FORWARDED = "add table inet fw; add chain inet fw forward { type filter hook forward priority 0; policy drop; }"
 NEW_HOME_IP = "198.51.100.111"
 UP_ALL = 'for project in $(docker compose ls -q); do docker compose --project-directory "home-lab/$project" up -d; done'
 
@@ -42,11 +44,12 @@ class Operator:
 
         self.lab.underlay.until(read_states, ["up", "up"].__eq__, "photos does not have two replicas that are up")
 
-    def expect_failure_reported(self, observer: str) -> None:
-        """Assert that `weave check` is not ok once a failure has lasted for the time of a failover."""
-        time.sleep(FAILOVER_S)
-        verdict = self.lab.query(observer, "check")["Verdict"]["State"]
-        assert verdict != OK, f"weave check is ok on {observer} during a lasting failure"
+    def expect_failure_reported(self, observer: str, *codes: str, after_s: float = FAILOVER_S) -> None:
+        """Assert that `weave check` reports a lasting failure. The denied probes alone keep its verdict from ok."""
+        time.sleep(after_s)
+        findings = self.lab.query(observer, "check")["Findings"]
+        problems = {row["Code"]: row["Text"] for row in findings if row["State"] in (WARNING, BROKEN)}
+        assert problems.keys() & codes, f"weave check on {observer} reports none of {codes}: {problems}"
 
 
 def change_image(operator: Operator) -> None:
@@ -76,6 +79,21 @@ def move_database(operator: Operator) -> None:
     assert int(visits) > visits_before
 
 
+def mislabel_site(operator: Operator) -> None:
+    edit_port = "cd home-lab/notes; sed -i 's/example.com {}$/example.com {}/' compose.yaml; docker compose up -d"
+    with operator.downtime():
+        operator.on("home1", edit_port.format(8080, 80))
+        operator.expect_failure_reported("vps", "site-probe-failed", after_s=2)
+        operator.on("home1", edit_port.format(80, 8080))
+
+
+def misconfigure_firewall(operator: Operator) -> None:
+    with operator.downtime():
+        operator.on("office1", f"nft '{DROP_FORWARDED}'")
+        operator.expect_failure_reported("home1", "firewall-drops-routed", after_s=0)
+        operator.on("office1", "nft delete table inet fw")
+
+
 def upgrade(operator: Operator) -> None:
     operator.on("vps", "sh /srv/repack.sh")
     for host in HOSTS:
@@ -96,7 +114,7 @@ def reboot(host: str, operator: Operator) -> None:
 
 def cut_power(operator: Operator) -> None:
     operator.lab.cut_power("home2")
-    operator.expect_failure_reported("home1")
+    operator.expect_failure_reported("home1", *HOST_OFF)
     operator.lab.power_on("home2")
 
 
@@ -108,7 +126,7 @@ def rebuild_vps(operator: Operator) -> None:
     with operator.downtime():
         operator.lab.cut_power("vps")
         operator.lab.hosts["vps"].erase_disk()
-        operator.expect_failure_reported("home1")
+        operator.expect_failure_reported("home1", *HOST_OFF)
         operator.lab.provision("vps")
         password = operator.on("home1", "weave password")
         operator.on("vps", "mkdir -p /etc/weave && (umask 077 && cat > /etc/weave/password)", password)
@@ -125,12 +143,12 @@ def replace_host(operator: Operator) -> None:
     with operator.downtime():
         operator.lab.cut_power("home1")
         operator.lab.hosts["home1"].erase_disk()
-        operator.expect_failure_reported("office1")
+        operator.expect_failure_reported("office1", *HOST_OFF)
         operator.on("home2", "weave rmpeer home1")
         operator.lab.provision("home1")
         for heading in ("Connect the hosts", "Start the projects"):
             operator.lab.follow(heading, ["home1"])
-    start_intruder(operator.lab)
+    start_test_containers(operator.lab)
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +175,10 @@ STEPS = (
     Step("changed image", change_image, {NOTES: 5}, (NOTES,), ("database",)),
     Step("up -d everywhere", repeat_up, is_in_short_form=True),
     Step("move of the database", move_database, {NOTES: 5}, (NOTES,), ("database",), is_in_short_form=True),
+    Step("wrong port in a label", mislabel_site, {NOTES: 5}, (NOTES,), ("database",)),
+    Step(
+        "wrong firewall on office1", misconfigure_firewall, FAILOVER | {FEED: 5}, (*BEHIND_PROXY, FEED), ("database",)
+    ),
     Step("package upgrade", upgrade, is_in_short_form=True),
     Step("reboot of vps", partial(reboot, "vps"), FAILOVER | {PUBLIC: RECONNECT_S}, (PUBLIC,), ("public",)),
     Step("reboot of home1", partial(reboot, "home1"), {NOTES: FAILOVER_S}, (NOTES,), ALL_CONNECTIONS),

@@ -18,11 +18,12 @@ from tests.home_lab.traffic import (
     FAILED,
     INTRUDER,
     LOST,
+    NAMESAKE,
     PASSED,
     REQUEST_TIMEOUT_S,
     REQUESTS,
     Traffic,
-    start_intruder,
+    start_test_containers,
 )
 from tests.lab.world import LAB
 from weave.api.severity import BROKEN
@@ -53,7 +54,7 @@ def lab() -> Iterator[HomeLab]:
         in_parallel(home_lab.provision, HOSTS)
         for heading in ("Connect the hosts", "Start the projects", "Configure the network"):
             home_lab.follow(heading)
-        start_intruder(home_lab)
+        start_test_containers(home_lab)
         home_lab.underlay.succeed("laptop", f"timeout 5 busybox nc {FORBIDDEN_IP} 80 -e true")
         yield home_lab
 
@@ -128,7 +129,7 @@ class TestUnderTraffic:
 
 
 def test_the_uninstallation_leaves_nothing(lab: HomeLab) -> None:
-    lab.hosts["home1"].succeed(f"docker rm --force {INTRUDER}")
+    lab.hosts["home1"].succeed(f"docker rm --force {INTRUDER} {NAMESAKE}")
     lab.follow("Remove everything", one_at_a_time=True)
     assert {name: host.succeed(LIST_TRACES) for name, host in lab.hosts.items()} == dict.fromkeys(HOSTS, "")
     for name in DOCKER_HOSTS:

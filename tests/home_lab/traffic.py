@@ -25,6 +25,8 @@ MAX_ERRORS = 60
 EXTERNAL_IP = "192.168.1.50"
 INTRUDER = "intruder"
 """A container of the test in the network of `notes`, on home1."""
+NAMESAKE = "namesake"
+"""A container of the test on home1 that is called `db` in the shared network. `notes` must resolve its own `db`."""
 PASSED, FAILED, LOST = "passed", "failed", "lost"
 
 
@@ -75,10 +77,11 @@ DENIED = {
 }
 
 
-def start_intruder(lab: HomeLab) -> None:
-    """Start `INTRUDER`, and verify that only the policy keeps its probes from the database."""
+def start_test_containers(lab: HomeLab) -> None:
+    """Start `NAMESAKE` and `INTRUDER`, and verify that only the policy keeps the intruder from the database."""
     home1 = lab.hosts["home1"]
-    home1.succeed(f"docker run -d --init --restart=always --name={INTRUDER} --network=notes_default busybox sleep 1d")
+    for name, network in ((NAMESAKE, "proxy --network-alias=db"), (INTRUDER, "notes_default")):
+        home1.succeed(f"docker run -d --init --restart=always --name={name} --network={network} busybox sleep 1d")
     control = f"docker exec {INTRUDER} sh -c 'timeout 2 nc web 8080 -e true && nslookup -type=a db'"
     lab.underlay.until(lambda: home1.run(control), lambda done: done.returncode == 0, f"{control} fails")
 
