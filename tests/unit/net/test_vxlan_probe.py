@@ -207,6 +207,17 @@ def test_probes_are_not_missed_while_the_other_router_is_away() -> None:
     assert A not in hosts.broken()
 
 
+def test_a_peer_that_leaves_in_its_grace_period_leaves_no_expired_deadline() -> None:
+    core = VxlanProbeCore(A, VNI, random.Random(1).randbytes)
+    core.mtu = MTU
+    core.set_paths({B: VxlanPath(ADDRESS[B], reachable=True)}, 0.0)
+    core.set_paths({B: VxlanPath(ADDRESS[B], reachable=False)}, 0.1)
+    while (now := core.next_tick_at()) < LONGEST_PAUSE_S:
+        core.tick(now)
+        assert core.next_tick_at() > now
+    assert not core.broken_path_reasons
+
+
 def test_unlisted_peer_is_neither_probed_nor_answered() -> None:
     hosts = Hosts()
     hosts.run(SETTLED_S)

@@ -163,6 +163,8 @@ class VxlanProbeCore:
                 peer.grace_period_start = inf
             elif peer.grace_period_start == inf and name not in self.broken_path_reasons:
                 peer.grace_period_start = now  # the peer's router may have restarted, and must prove the path again
+        else:
+            peer.grace_period_start = inf  # a new grace period starts when the peer is reachable again
         self._next_tick_at_by_peer[name] = peer.deadline()
         return [
             self._build_probe(
