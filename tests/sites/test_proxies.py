@@ -28,6 +28,7 @@ from tests.programs import PROJECT
 from tests.sites import proxies
 from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, expect_within, read_traefik_api, request, start
+from weave.api.severity import WARNING
 from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
 from weave.lab import probes
 from weave.lab.names import SWITCH, namespace
@@ -195,6 +196,33 @@ def test_a_new_container_on_another_host_is_served_by_both_kinds_of_proxy(lab: D
     expect_within(lab.net, 3, "a new container", lambda: request(lab.net, EXTERNAL_IP, PHOTOS), "photos1")
     expect(lab, CADDY, PHOTOS, "photos1")
     assert "1 of 1 container up, 3 paths probed" in lab.net.weave("h1", "check", PHOTOS, timeout=120)
+
+
+def check_all_hosts(lab: DockerHosts) -> dict[str, Any]:
+    return dict(json.loads(lab.net.lab.execute("h1", "weave", "check", "--json", timeout=120).stdout))
+
+
+def test_the_plain_check_reports_the_sites_that_fail_on_another_host(lab: DockerHosts) -> None:
+    ensure_photos(lab, "h3", "photos1")
+    docker = lab.docker["h3"]
+    start(docker, "port", "port/web", {"weave.site": "port.test 8444"})
+    docker.run(
+        "run", "-d", "--stop-signal=KILL", "--name=lone", "--label=weave.site=lone.test 80", IMAGE, "sleep", "999"
+    )
+
+    def list_site_findings() -> set[tuple[str, str]]:
+        rows = [row for row in check_all_hosts(lab)["Findings"] if row["Subject"] == "sites"]
+        print(*(row["Text"] for row in rows), sep="\n")
+        return {(row["Code"], row["State"]) for row in rows}
+
+    expected = {(code, WARNING) for code in ("site-probe-failed", "site-down", "site-no-shared-network")}
+    try:
+        expect(lab, EXTERNAL_IP, "port.test", "Bad Gateway")
+        wait_for_state(lab, "lone", "isolated")
+        lab.net.until(list_site_findings, expected.__eq__, "the check does not report the sites", SETTLE_S)
+    finally:
+        docker.run("rm", "-f", "port", "lone")
+    lab.net.until(lambda: str(check_all_hosts(lab)["Findings"]), lambda text: "site-" not in text, "findings", SETTLE_S)
 
 
 def test_bad_labels_and_other_projects_do_not_disturb_a_site(lab: DockerHosts) -> None:

@@ -293,6 +293,7 @@ NOTES: Final = {
     "published-port-closed",
     "published-port-closed-by-label",
     "published-port-denied",
+    "site-not-probed",
     "site-object-renamed",
     "sources-partly-tested",
     "too-many-addresses",

@@ -77,6 +77,7 @@ from weave.netlink.replies import Address
 from weave.networks import NetworkMap
 from weave.nft import conntrack, managed
 from weave.router.components import _core_components
+from weave.runtime_containers import ContainerDetails
 from weave.wire import pack
 
 RANGE = ip_network("10.32.0.0/12")
@@ -432,3 +433,7 @@ async def test_a_proxy_that_is_missing_or_never_polls(
     await host.start(1, "proxy", {})
     await trio.sleep(FIRST_POLL_S)
     assert_replayed("site-proxy-silent", WARNING, host.warnings())
+    host.running["far"] = ContainerDetails(container_id="far", name="far", labels=sites.SITE)
+    await host.settle()
+    for_other_hosts = [finding.code for finding in host.sites.components[0].check_only_findings() if finding.host]
+    assert for_other_hosts == ["site-no-shared-network", "site-proxy-silent"]

@@ -1,6 +1,6 @@
 """The codes for sites. No message has the value of a label, which may be a secret."""
 
-from weave.api.findings import FindingType
+from weave.api.findings import Basis, FindingType
 
 SITE_LABEL_INVALID = FindingType(
     "site-label-invalid",
@@ -67,4 +67,14 @@ SITE_WITHOUT_PROXY = FindingType(
     "sites",
     "no running proxy serves {name}",
     remedy="start a proxy; Caddy serves only the label weave.site",
+)
+SITE_PROBE_FAILED = FindingType(
+    "site-probe-failed", "sites", "a proxy does not reach a container of {name}", basis=Basis.MEASURED
+)
+SITE_NOT_PROBED = FindingType(
+    "site-not-probed",
+    "sites",
+    "{name} was not probed: limit of {limit} paths from proxies reached",
+    remedy="run `weave check {name}`",
+    basis=Basis.NOT_TESTED,
 )

@@ -1,20 +1,18 @@
 """`weave check HOSTNAME`: report the findings of a site, and probe the path from each proxy to each backend."""
 
-from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 import click
 
-from weave.api import codes
 from weave.api.check import parse_finding, pluralise
 from weave.api.client import Refused
-from weave.api.findings import Finding
 from weave.api.legacy_text import upgrade_legacy_check_report
-from weave.api.sites import NO_SITES, BackendState, SiteBackendReport, SitesReport, normalise_host_name
+from weave.api.sites import NO_SITES, BackendState, normalise_host_name
 from weave.cli.common import suggest_similar_name
 from weave.cli.diagnosis.proxy_hosts import add_forwarding_faults
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
+from weave.features.diagnosis.findings.sites import backend_findings, list_site_paths
 from weave.features.diagnosis.observations import ConnectionObservations, SiteObservations
 from weave.features.diagnosis.recording import parse_observations
 
@@ -36,14 +34,8 @@ def observe_site(argument: str) -> SiteObservations:
             f"specify both FROM and TO, a host name of `weave sites`, or nothing to check all hosts{similar}"
         )
     findings = [parse_finding(row["Finding"]) for row in report["Findings"] if name in row["Sites"] or not row["Sites"]]
-    findings += _find_backend_problems(name, backends, report)
-    paths = [
-        (proxy, row["Address"], row["Port"])
-        for row in backends
-        if row["State"] == BackendState.UP
-        for proxy in row["ProxyAddresses"]
-    ]
-    results = [_observe_path(*path) for path in paths[:MAX_PATHS] if path[0] != path[1]]
+    findings += backend_findings(name, backends, has_proxy=any(proxy["Hosts"] for proxy in report["Proxies"]))
+    results = [_observe_path(*path) for path in list_site_paths(backends)[:MAX_PATHS]]
     up = sum(row["State"] == BackendState.UP for row in backends)
     summary = f"{name}: {up} of {pluralise(len(backends), 'container')} up, {pluralise(len(results), 'path')} probed"
     return add_forwarding_faults(SiteObservations(f"{summary}; {NOT_TESTED}", findings, results), report["Proxies"])
@@ -54,19 +46,3 @@ def _observe_path(proxy: str, backend: str, port: str) -> ConnectionObservations
     observed = parse_observations(report.get("Observations"))
     assert isinstance(observed, ConnectionObservations), "a check with FROM and TO observes a connection"
     return observed
-
-
-def _find_backend_problems(name: str, backends: Sequence[SiteBackendReport], report: SitesReport) -> Iterator[Finding]:
-    up = [row for row in backends if row["State"] == BackendState.UP]
-    if not up:
-        states = ", ".join(f"{row['Container']} on {row['NickName']} is {row['State']}" for row in backends)
-        yield codes.SITE_DOWN.finding(name=name, states=states)
-        return
-    has_proxy = any(proxy["Hosts"] for proxy in report["Proxies"])
-    if not has_proxy or all(row["Port"] and not row["ProxyAddresses"] for row in up):
-        yield codes.SITE_WITHOUT_PROXY.finding(name=name)
-    for row in backends:
-        if row["State"] in (BackendState.UNHEALTHY, BackendState.UNREACHABLE):
-            yield codes.SITE_BACKEND_DOWN.finding(
-                row["NickName"], container=row["Container"], name=name, state=row["State"]
-            )

@@ -55,6 +55,17 @@ class AddressObservations:
 
 
 @dataclass(frozen=True, slots=True)
+class SiteObservations:
+    """The observations of one site."""
+
+    summary: str
+    """In plain `weave check`, the host name of the site."""
+    findings: Sequence[Finding]
+    connections: Sequence[ConnectionObservations] = ()
+    """The paths from the site's proxies to its backends."""
+
+
+@dataclass(frozen=True, slots=True)
 class NetworkUsage:
     """What the traffic of the network depends on."""
 
@@ -77,16 +88,7 @@ class NetworkObservations:
     summary: str = ""
     addresses: Sequence[AddressObservations] = ()
     usage: NetworkUsage = NetworkUsage()
-
-
-@dataclass(frozen=True, slots=True)
-class SiteObservations:
-    """The observations of `weave check HOSTNAME`."""
-
-    summary: str
-    findings: Sequence[Finding]
-    connections: Sequence[ConnectionObservations] = ()
-    """The paths from the site's proxies to its backends."""
+    sites: Sequence[SiteObservations] = ()
 
 
 Observations = ConnectionObservations | NetworkObservations | SiteObservations

@@ -34,12 +34,13 @@ from weave.features.diagnosis.judge.verdict import build_report
 from weave.features.diagnosis.lan_check import LanPathChecker
 from weave.features.diagnosis.name_check import NameChecker
 from weave.features.diagnosis.network_check import NetworkChecker
-from weave.features.diagnosis.observations import Observations
+from weave.features.diagnosis.observations import NetworkObservations, Observations, SiteObservations
 from weave.features.diagnosis.path_check import MAX_PROBES, PathChecker
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import trace_to_json
 from weave.features.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
+from weave.features.diagnosis.site_probes import observe_sites
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
@@ -183,7 +184,7 @@ class DiagnosisService:
     ) -> Observations:
         self._cached_status.invalidate()
         if source is None and destination is None:
-            return await self._network_checker.observe_network()
+            return await self._observe_network_and_sites()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         destination, port = split_destination(destination, port)
@@ -193,6 +194,17 @@ class DiagnosisService:
         if published is not None and (observed := observe_without_probes(published)) is not None:
             return observed
         return await self._connection_checker.observe_connection(source, destination, flow)
+
+    async def _observe_network_and_sites(self) -> NetworkObservations:
+        sites: list[SiteObservations] = []
+
+        async def probe_sites() -> None:
+            sites.extend(await observe_sites(self._cached_status(), self._path_checker))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(probe_sites)
+            network = await self._network_checker.observe_network()
+        return replace(network, sites=sites)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         if request.get("o") in ("host", "ports") and not request.get("w"):  # the first request of a check

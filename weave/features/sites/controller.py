@@ -104,9 +104,7 @@ class SiteController:
             on_containers_changed=self._handle_attachments_changed,
             report_rows=lambda: {"Sites": self.view().sites.rows},
             warnings=self._list_warnings,
-            check_only_findings=lambda: [
-                finding for finding in self._list_local_findings() if finding.has_code(codes.SITE_OBJECT_RENAMED)
-            ],
+            check_only_findings=self._list_check_findings,
         )
         return (component,)
 
@@ -310,6 +308,11 @@ class SiteController:
             *(finding for finding in self._list_local_findings() if not finding.has_code(codes.SITE_OBJECT_RENAMED)),
             *(codes.DNS_NOT_LISTENING.finding(message=message) for message in dns_errors),
         ]
+
+    def _list_check_findings(self) -> list[Finding]:
+        """Return the findings that a check on any host must show. The warnings reach only a check on this host."""
+        silent = [finding for finding in self._list_proxy_findings() if finding.has_code(codes.SITE_PROXY_SILENT)]
+        return [*self._list_local_findings(), *(replace(finding, host=THIS_HOST) for finding in silent)]
 
     def _list_local_findings(self) -> list[Finding]:
         problems = [problem for problem in self.view().sites.problems if problem.member.peer == self._core.local_peer]

@@ -55,7 +55,10 @@ def _judge_network(observed: NetworkObservations) -> CheckResult:
         *observed.findings,
         *(finding for address in observed.addresses for finding in address_findings(address)),
         *untested_address_notes(observed.usage.external_addresses, observed.addresses),
+        *(finding for site in observed.sites for finding in _list_site_warnings(site)),
     ]
+    if any(finding.has_code(codes.SITE_PROXY_MISSING) for finding in findings):  # one cause, and a symptom per site
+        findings = [finding for finding in findings if not finding.has_code(codes.SITE_WITHOUT_PROXY)]
     findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
     return CheckResult(
         merge_host_findings(findings), observed.checked_hosts, observed.summary, observed.unresponsive_hosts
@@ -71,6 +74,22 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
         observed.summary,
         path_results=[path for result in results for path in result.path_results],
     )
+
+
+def _list_site_warnings(site: SiteObservations) -> list[Finding]:
+    """Return the faults of a site for plain `weave check`, as warnings.
+
+    A server that is still starting fails like a wrong port, and a proxy may also have routes from another provider.
+    If one proxy reaches the site, a policy that denies another proxy is intended.
+    """
+    results = [*map(judge, site.connections)]
+    errors = [result.errors[0] for result in results if result.errors]
+    if len(errors) < len(results):
+        errors = [error for error in errors if not error.has_code(codes.POLICY_DENIES)]
+    return [
+        *(finding.qualified_if(is_broken(finding), Qualifier.UNCONFIRMED) for finding in site.findings),
+        *(codes.SITE_PROBE_FAILED.finding(error.host, name=site.summary).with_root_cause(error) for error in errors),
+    ]
 
 
 def _judge_paths(observed: ConnectionObservations) -> CheckResult:

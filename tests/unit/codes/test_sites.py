@@ -1,0 +1,62 @@
+"""The sites in plain `weave check`. The proxy is c1, and the backend is c2 (see `simulated_hosts`)."""
+
+from collections.abc import Sequence
+
+import pytest
+
+from tests.unit.codes.assertions import assert_checked, case
+from tests.unit.codes.simulated_hosts import H1, H2, Change, c2, everywhere, h1, h2, listener, npc, run_check
+from weave.api import codes
+from weave.api.check import CheckReport
+from weave.api.severity import OK, WARNING, Severity
+from weave.features.diagnosis import site_probes
+from weave.features.diagnosis.findings.packets import REFUSED
+from weave.features.diagnosis.judge.verdict import judge
+from weave.features.diagnosis.observations import NetworkObservations, SiteObservations
+
+NAME = "a.example.com"
+WRONG_PORT = (c2(read_listeners=(listener(8080),)), everywhere(probe_outcomes={"tcp": REFUSED}))
+DENIED = (
+    npc(kernel={"ingress": {"allowed": False, "refused_by": ["default/db"]}})._replace(places=["h2"]),
+    everywhere(probe_outcomes={"tcp": ""}),
+)
+
+
+def site(*states: str, proxies: Sequence[str] = (H1.container_ip,)) -> Change:
+    row = {"Container": "c2", "NickName": "h2", "Address": H2.container_ip, "Port": "tcp/80", "ProxyAddresses": proxies}
+    return h1(report_rows={"Sites": [{"Name": NAME, "Backends": [{**row, "State": state} for state in states]}]})
+
+
+def check(*changes: Change) -> CheckReport:
+    return run_check("", *changes, h2(rpc_responses={"host": {"g": []}}))
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "changes"),
+    [
+        case("site-probe-failed", WARNING, site("up"), *WRONG_PORT),
+        case("site-probe-failed", WARNING, site("up"), *DENIED),
+        case("site-down", WARNING, site("isolated")),
+        case("site-down", WARNING, site("starting")),
+        case("site-backend-down", WARNING, site("up", "unhealthy")),
+        case("site-without-proxy", WARNING, site("up", proxies=())),
+        case("address-not-tested", WARNING, site("up", proxies=("10.32.0.99",))),
+    ],
+)
+def test_a_failing_site_is_a_warning(code: str, verdict: Severity, changes: Sequence[Change]) -> None:
+    assert_checked(code, verdict, check(*changes))
+
+
+def test_a_site_with_a_starting_and_a_drained_replica_causes_no_finding() -> None:
+    assert check(site("up", "starting", "draining"))["Findings"] == []
+
+
+def test_a_site_beyond_the_limit_gets_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(site_probes, "MAX_PATHS", 0)
+    assert_checked("site-not-probed", OK, check(site("up")))
+
+
+def test_a_missing_proxy_is_reported_once_for_all_sites() -> None:
+    sites = [SiteObservations(NAME, [codes.SITE_WITHOUT_PROXY.finding(name=NAME)])]
+    missing = codes.SITE_PROXY_MISSING.finding("h1", workload="edge/traefik")
+    assert judge(NetworkObservations([missing], ["h1"], sites=sites)).findings == [missing]
