@@ -225,6 +225,33 @@ def test_the_plain_check_reports_the_sites_that_fail_on_another_host(lab: Docker
     lab.net.until(lambda: str(check_all_hosts(lab)["Findings"]), lambda text: "site-" not in text, "findings", SETTLE_S)
 
 
+def test_a_name_reaches_another_project_only_while_the_own_container_is_down(lab: DockerHosts) -> None:
+    """The rival is on the client's host, in a second isolated network."""
+    docker = lab.docker["h3"]
+    ensure_photos(lab, "h3", "photos1")
+    docker.create_network("isolated", "--opt=subnet=own")
+    for name, project, network in (("rival", "wiki", "isolated"), ("own", "photos", "photos_default")):
+        options = (f"--name={name}", f"--network={network}", "--network-alias=db")
+        labels = proxies.label_options(f"{project}/db", {})
+        docker.run("run", "-d", "--stop-signal=KILL", *options, *labels, IMAGE, "serve", name)
+
+    def fetch_repeatedly() -> set[str]:
+        return set(
+            docker.call("exec", "photos1", "sh", "-c", "for _ in 1 2 3 4; do wget -qO- db; echo; done").stdout.split()
+        )
+
+    try:
+        docker.run("network", "connect", "isolated", "photos1")
+        lab.net.until(fetch_repeatedly, {"own"}.__eq__, "db is not the project's own container", SETTLE_S)
+        docker.run("stop", "own")
+        lab.net.until(fetch_repeatedly, {"rival"}.__eq__, "db does not resolve in the other network", SETTLE_S)
+        assert "dns-other-project" in lab.net.lab.execute("h3", "weave", "check", "photos1", "db", timeout=120).stdout
+    finally:
+        docker.call("rm", "-f", "own", "rival")
+        docker.call("network", "disconnect", "isolated", "photos1")
+        docker.call("network", "rm", "isolated")
+
+
 def test_bad_labels_and_other_projects_do_not_disturb_a_site(lab: DockerHosts) -> None:
     ensure_photos(lab, "h3", "photos1")
     docker = lab.docker["h3"]

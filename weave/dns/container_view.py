@@ -44,10 +44,13 @@ class ContainerDnsView:
         self._record_store = record_store
         self._round_robin_offsets = count()
 
-    def answer_query(self, data: bytes, networks: Collection[str], bridge_names: Collection[str] = ()) -> bytes | None:
+    def answer_query(
+        self, data: bytes, networks: Collection[str], bridge_names: Collection[str] = (), project: str = ""
+    ) -> bytes | None:
         """Answer a DNS query from a container on `networks`; return None if its name server should answer.
 
         `bridge_names` are the lower-case names in the container's other networks, for which its name server answers.
+        `project` is the container's Compose project.
         """
         try:
             query = parse_query(data)
@@ -68,7 +71,7 @@ class ContainerDnsView:
         if not is_weave and name[1:][-len(PODMAN_DOMAIN) :] == PODMAN_DOMAIN:
             name = name[: -len(PODMAN_DOMAIN)]
         matches = self._record_store.resolve_in_networks(
-            name if is_weave else name + apex, networks, None if is_weave else networks
+            name if is_weave else name + apex, networks, None if is_weave else networks, project
         )
         here = {match.address for match in matches if match.is_local}
         addresses = sorted(here or {match.address for match in matches}, key=lambda a: (a.version, a))

@@ -14,7 +14,8 @@ is down counts as reachable while its containers answer.
 A Docker network with its own subnet is isolated, and so are its names. For a container in such a network, `db` resolves
 within the container's own networks, and `db.shop_back` resolves within the network `shop_back`. Queries sent directly
 to the DNS server resolve only names outside the isolated networks. A name in a client's isolated networks hides the
-same name in the shared networks, where it may belong to another Compose project.
+same name in the shared networks, where it may belong to another Compose project. Among the isolated networks, those of
+the client's own project come first.
 
 If a service and containers in the same network share a name, the name resolves only to the service IP. A service
 with `--via` joins isolated networks unasked, so it is only a fallback there: a project's own `db` keeps its name. An
@@ -393,16 +394,16 @@ class RecordStore:
         return sorted(live, key=lambda a: (a.version, a))
 
     def resolve_in_networks(
-        self, name: Labels, networks: Collection[str], named: Collection[str] | None = None
+        self, name: Labels, networks: Collection[str], named: Collection[str] | None = None, project: str = ""
     ) -> list[ResolvedAddress]:
         """Resolve a name in the weave domain to its reachable addresses within the Docker `networks`.
 
         If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the allowed values
         of NETWORK; None allows any network. The joined clusters are searched last, and only if `named` is None,
         `networks` includes `COMMON`, and the name is not registered in `COMMON`. `COMMON` is the network of all
-        containers that are not in an isolated Docker network.
+        containers that are not in an isolated Docker network. `project` is the Compose project of the client.
         """
-        candidates = self._prefer_service_ips(self._select_visible(self._reachable_addresses(name), networks))
+        candidates = self._prefer_service_ips(self._select_visible(self._reachable_addresses(name), networks, project))
         inner = len(name) - len(self.apex)
         for end in range(1, 0 if candidates else inner):
             network = b".".join(name[end:inner]).decode(errors="replace")
@@ -419,7 +420,7 @@ class RecordStore:
         if lists_replicas:
             entries = self._reachable_entries(name[1:])
             replicas = [(owner, entry.address) for owner, entry in entries if entry.container != SERVICE]
-            candidates = self._select_visible(replicas, networks)
+            candidates = self._select_visible(replicas, networks, project)
         unhealthy = self.unhealthy_ips()
         healthy = [candidate for candidate in candidates if candidate[1] not in unhealthy] if unhealthy else candidates
         return [
@@ -428,15 +429,25 @@ class RecordStore:
         ]
 
     def _select_visible(
-        self, candidates: list[tuple[PeerName, IPAddress]], networks: Collection[str]
+        self, candidates: list[tuple[PeerName, IPAddress]], networks: Collection[str], project: str
     ) -> list[tuple[PeerName, IPAddress]]:
-        """Return the candidates in a client's isolated networks, or else those in its shared networks."""
+        """Return the candidates in the networks of a client's project, or else its isolated, or else its shared ones.
+
+        Compose names the networks of a project PROJECT_NETWORK.
+        """
+        own: list[tuple[PeerName, IPAddress]] = []
         isolated: list[tuple[PeerName, IPAddress]] = []
         shared: list[tuple[PeerName, IPAddress]] = []
         for candidate in candidates:
-            if (network := self.network_of(candidate[1])) in networks:
-                (shared if network == COMMON else isolated).append(candidate)
-        return isolated or shared
+            if (network := self.network_of(candidate[1])) not in networks:
+                continue
+            if network == COMMON:
+                shared.append(candidate)
+            elif project and network.startswith(f"{project}_"):
+                own.append(candidate)
+            else:
+                isolated.append(candidate)
+        return own or isolated or shared
 
     def _resolve_multi_cluster_name(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve a name that may include a cluster name, such as `db.east.weave.local`.

@@ -147,3 +147,23 @@ def test_a_name_in_the_project_hides_that_name_in_a_shared_network(name: str, ha
     assert shared is not None
     assert records(own) == ["A 10.40.2.4"]
     assert records(shared) in (["A 10.32.0.7"], ["A 10.32.9.9"])
+
+
+@pytest.mark.parametrize(
+    ("project", "networks", "expected"),
+    [
+        ("shop", ["shop_default", "proxy"], {"10.40.1.3"}),
+        ("shop", ["proxy"], {"10.40.2.3"}),
+        ("sho", ["shop_default", "proxy"], {"10.40.1.3", "10.40.2.3"}),
+    ],
+)
+@pytest.mark.parametrize("name", ["db", "tasks.db"])
+def test_a_name_in_the_project_hides_that_name_in_another_isolated_network(
+    name: str, project: str, networks: list[str], expected: set[str]
+) -> None:
+    names = {"shop_front": "shop_default", "shop_back": "proxy", "": ""}
+    view = ContainerDnsView(small_catalogue(ZONE, network_of=lambda address: names[network_of(address)]))
+    query = make_query(name)
+    reply = view.answer_query(query.to_wire(), networks, project=project)
+    assert reply is not None
+    assert {str(record) for record in read(reply, query).answer[0]} == expected

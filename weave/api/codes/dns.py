@@ -210,6 +210,13 @@ DNS_WRONG_ANSWER = FindingType(
     remedy="unless that is intended, remove the conflicting record, or use the fully qualified name",
     basis=Basis.MEASURED,
 )
+DNS_OTHER_PROJECT = FindingType(
+    "dns-other-project",
+    "names",
+    "{container} resolves {name} to {address}, a container of the Compose project {other} and not of {project}",
+    remedy="if {project} has its own {name}, start it, or use a name that only one project has",
+    basis=Basis.MEASURED,
+)
 DNS_OK = FindingType("dns-ok", "names", "{container} resolves {name} to {addresses} via {server}")
 DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
     "domain-rules-untrusted-dns",

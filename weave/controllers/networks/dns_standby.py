@@ -49,6 +49,7 @@ class InterceptedContainer:
     name_server: IPAddress | None
     networks: frozenset[str]
     bridge_names: frozenset[str] = frozenset()
+    project: str = ""
 
 
 class _InheritedNfqueue(TypedDict):
@@ -59,6 +60,7 @@ class _InheritedNfqueue(TypedDict):
     marker: str
     networks: list[str]
     bridge_names: NotRequired[list[str]]
+    project: NotRequired[str]
 
 
 class StandbyDnsProcess:
@@ -104,6 +106,7 @@ class StandbyDnsProcess:
             "marker": str(marker),
             "networks": sorted(client.networks),
             "bridge_names": sorted(client.bridge_names),
+            "project": client.project,
         }
 
     def _marker_path(self, namespace: int) -> Path:
@@ -144,7 +147,9 @@ async def serve_queue_until_stopped(queue: _InheritedNfqueue, view: ContainerDns
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await serve_queries(
                         queue_socket,
-                        lambda query: view.answer_query(query, queue["networks"], queue.get("bridge_names", ())),
+                        lambda query: view.answer_query(
+                            query, queue["networks"], queue.get("bridge_names", ()), queue.get("project", "")
+                        ),
                         STANDBY_QUEUE,
                     )
     finally:

@@ -26,6 +26,7 @@ from weave.controllers.synced import InitialGossipSync
 from weave.dns.container_view import ContainerDnsView
 from weave.errors import LocalError, WeaveError
 from weave.hooks import QueryHook
+from weave.labels import COMPOSE_PROJECT
 from weave.logs import fields
 from weave.net.host.namespace import namespace_identity, open_namespace
 
@@ -45,6 +46,8 @@ class _InterceptedNamespace:
     """The names of the container's networks; None after a change, until the next query."""
     bridge_names: frozenset[str] | None = None
     """The names in the container's networks of other drivers; None after a change, until the next query."""
+    project: str | None = None
+    """The container's Compose project, if it has one; None after a change, until the next query."""
     is_served_by_this_process: bool = False
     """Whether this router answers the queries. Until it has synced, the previous router's standby may answer them."""
     is_resolver_blocked: bool = False
@@ -112,6 +115,7 @@ class DnsInterceptor:
             namespace.name_server,
             self._find_container_networks(namespace),
             self._find_bridge_names(namespace),
+            self._find_project(namespace),
         )
 
     def names_to_fqdns(self, names: Iterable[str]) -> tuple[str, ...]:
@@ -157,7 +161,7 @@ class DnsInterceptor:
     def invalidate_container_networks(self) -> None:
         """Look up each container's networks again at its next query, because networks or interfaces have changed."""
         for namespace in self._intercepted_namespaces.values():
-            namespace.network_names = namespace.bridge_names = None
+            namespace.network_names = namespace.bridge_names = namespace.project = None
 
     async def sync_resolver_blocks(self) -> None:
         """Block Docker's resolver in exactly the containers whose policies allow no DNS."""
@@ -245,7 +249,10 @@ class DnsInterceptor:
                 await serve_queries(
                     queue,
                     lambda query: view.answer_query(
-                        query, self._find_container_networks(namespace), self._find_bridge_names(namespace)
+                        query,
+                        self._find_container_networks(namespace),
+                        self._find_bridge_names(namespace),
+                        self._find_project(namespace),
                     ),
                 )
             except WeaveError as exc:
@@ -273,6 +280,15 @@ class DnsInterceptor:
                 for name in self.find_bridge_names.first_result(endpoint.container) or ()
             )
         return namespace.bridge_names
+
+    def _find_project(self, namespace: _InterceptedNamespace) -> str:
+        if namespace.project is None:
+            endpoints = self._endpoint_publisher.local_endpoints()
+            projects = (
+                endpoint.labels.get(COMPOSE_PROJECT) for endpoint in endpoints if endpoint.mac in namespace.macs
+            )
+            namespace.project = next(filter(None, projects), "")
+        return namespace.project
 
 
 def _log_intercept_failure(container: object, reason: WeaveError) -> None:

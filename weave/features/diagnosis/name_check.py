@@ -24,6 +24,7 @@ from weave.features.diagnosis.findings.names import (
     dns_resolution_findings,
     escalate_if_dns_down_for_all,
     host_resolver_findings,
+    other_project_findings,
     resolver_file_findings,
     search_list_findings,
 )
@@ -94,6 +95,8 @@ class NameChecker:
             steps, addresses = await self.resolve_name_as_container(status, src, name, dst)
             if src.is_host:
                 return host_resolver_findings(src.host, name, dst.address, steps, is_resolved=bool(addresses))
+            if name == dst.user_argument and src.overlay_endpoint is not None:
+                steps += other_project_findings(status, src.overlay_endpoint, src.display_name, name, addresses)
             return steps
         return []
 

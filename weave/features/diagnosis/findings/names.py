@@ -24,7 +24,8 @@ from weave.features.diagnosis.firewall.required_flows import (
     output_hooks,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
-from weave.features.diagnosis.status import RouterStatus
+from weave.features.diagnosis.status import Endpoint, RouterStatus
+from weave.labels import COMPOSE_PROJECT
 
 DEFAULT_NDOTS = 1
 DEFAULT_NAMESERVER = "127.0.0.1"
@@ -327,6 +328,24 @@ def host_resolver_findings(
         kept = (codes.DNS_OK, codes.HOSTS_FILE_OK, codes.DNS_WRONG_ANSWER, codes.HOSTS_FILE_CONFLICT)
         return [step for step in steps if step.has_code(*kept, codes.DNS_NOT_CHECKED)]
     return [codes.DNS_HOST_RESOLVER.finding(host=host, name=name, address=address)]
+
+
+def other_project_findings(
+    status: RouterStatus, client: Endpoint, display_name: str, name: str, answer: Collection[IPAddress]
+) -> list[Finding]:
+    """Return a warning if a Compose container resolves a name to a container of another project.
+
+    A name that includes the other project's name, such as `infra-db-1`, is unambiguous.
+    """
+    project, ips = client.labels.get(COMPOSE_PROJECT, ""), set(map(str, answer))
+    warnings = (
+        codes.DNS_OTHER_PROJECT.finding(container=display_name, name=name, address=ip, other=other, project=project)
+        for endpoint in status.endpoints
+        if (other := endpoint.labels.get(COMPOSE_PROJECT, project)) != project
+        for ip in endpoint.ips
+        if ip in ips and not re.search(rf"(^|[-_.]){re.escape(other)}($|[-_.])", name.lower())
+    )
+    return list(warnings)[:1] if project else []
 
 
 def search_list_findings(display_name: str, expanded: DnsResponse, absolute: DnsResponse) -> list[Finding]:
