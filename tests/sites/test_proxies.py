@@ -245,7 +245,7 @@ def test_a_name_reaches_another_project_only_while_the_own_container_is_down(lab
         lab.net.until(fetch_repeatedly, {"own"}.__eq__, "db is not the project's own container", SETTLE_S)
         docker.run("stop", "own")
         lab.net.until(fetch_repeatedly, {"rival"}.__eq__, "db does not resolve in the other network", SETTLE_S)
-        assert "dns-other-project" in lab.net.lab.execute("h3", "weave", "check", "photos1", "db", timeout=120).stdout
+        assert "a container of the Compose project wiki" in lab.net.weave("h3", "check", "photos1", "db", timeout=120)
     finally:
         docker.call("rm", "-f", "own", "rival")
         docker.call("network", "disconnect", "isolated", "photos1")

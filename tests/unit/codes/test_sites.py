@@ -51,8 +51,8 @@ def test_a_site_with_a_starting_and_a_drained_replica_causes_no_finding() -> Non
     assert check(site("up", "starting", "draining"))["Findings"] == []
 
 
-def test_a_site_beyond_the_limit_gets_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(site_probes, "MAX_PATHS", 0)
+def test_a_site_beyond_the_time_limit_gets_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(site_probes, "LAST_START_S", 0)
     assert_checked("site-not-probed", OK, check(site("up")))
 
 

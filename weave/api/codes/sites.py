@@ -74,7 +74,7 @@ SITE_PROBE_FAILED = FindingType(
 SITE_NOT_PROBED = FindingType(
     "site-not-probed",
     "sites",
-    "{name} was not probed: limit of {limit} paths from proxies reached",
+    "{name} was not probed, because the other sites used up the time of the check",
     remedy="run `weave check {name}`",
     basis=Basis.NOT_TESTED,
 )

@@ -3,6 +3,7 @@
 Only the site's port is probed. A policy may deny ping, and a denied probe would be listed as a denied connection.
 """
 
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import chain, zip_longest
@@ -20,10 +21,9 @@ from weave.features.diagnosis.path_check import PathChecker
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import named_endpoint_at
 from weave.features.diagnosis.trace.path import parse_flow
-from weave.system.concurrency import gather
 
-MAX_PATHS = 64
-"""The number of paths that are probed. Each site gets one path before any site gets a second path."""
+LAST_START_S = 8.0
+"""The time after which no further path is probed. Each site gets one path before any site gets a second path."""
 MAX_CONCURRENT_PATHS = 8
 """Half of a router's probe slots, so that VIPs and service IPs are probed at the same time."""
 DEADLINE_S = 16.0
@@ -35,7 +35,7 @@ async def observe_sites(status: RouterStatus, checker: PathChecker) -> list[Site
     backends = _group_backends_by_site(status)
     paths = {name: list_site_paths(rows) for name, rows in backends.items()}
     ordered = list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(*paths.values())))))
-    outcomes = await _probe_paths(status, checker, ordered[:MAX_PATHS])
+    outcomes = await _probe_paths(status, checker, ordered)
     sites = []
     for name, rows in backends.items():
         probed = [outcomes[path] for path in paths[name] if path in outcomes]
@@ -43,7 +43,7 @@ async def observe_sites(status: RouterStatus, checker: PathChecker) -> list[Site
         connections = [outcome for outcome in probed if isinstance(outcome, ConnectionObservations)]
         findings = [*backend_findings(name, rows), *untested]
         if paths[name] and not probed:
-            findings.append(codes.SITE_NOT_PROBED.finding(name=name, limit=MAX_PATHS))
+            findings.append(codes.SITE_NOT_PROBED.finding(name=name))
         sites.append(SiteObservations(name, findings, connections))
     return sites
 
@@ -59,25 +59,36 @@ def _group_backends_by_site(status: RouterStatus) -> dict[str, list[SiteBackendR
 async def _probe_paths(
     status: RouterStatus, checker: PathChecker, paths: Sequence[SitePath]
 ) -> dict[SitePath, ConnectionObservations | Finding]:
-    """Return the probes of each path, or else the reason why the path was not probed."""
-    deadline = trio.current_time() + DEADLINE_S
-    limiter = trio.CapacityLimiter(MAX_CONCURRENT_PATHS)
+    """Return the probes of each path, or else why the probes failed. Omit the paths for which no time was left."""
+    started_at = trio.current_time()
+    waiting = deque(paths)
+    outcomes: dict[SitePath, ConnectionObservations | Finding] = {}
 
-    async def probe(path: SitePath) -> ConnectionObservations | Finding:
-        src, dst = (named_endpoint_at(status, ip_address(ip)) for ip in (path.proxy_ip, path.backend_ip))
-        target = f"the path from {src.display_name} to {dst.display_name}"
-        if not (src.is_on_overlay and dst.is_on_overlay):
-            return codes.ADDRESS_NOT_TESTED.finding(target=target, error="a container is starting or stopping")
-        flows = [replace(parse_flow(path.port), runs_extra_tests=False)]
-        with trio.move_on_at(deadline):
-            try:
-                async with limiter:
-                    probed = ProbedPaths([await checker.probe_and_trace(src, dst, flows, flows)])
-            except WeaveError as exc:
-                return codes.ADDRESS_NOT_TESTED.finding(target=target, error=exc)
-            return ConnectionObservations(src.user_argument, dst.user_argument, status.nickname, probed)
-        return codes.ADDRESS_TIMED_OUT.finding(
-            target=target, deadline_s=DEADLINE_S, sender=src.address, address=dst.address
-        )
+    async def probe_waiting_paths() -> None:
+        while waiting and trio.current_time() < started_at + LAST_START_S:
+            path = waiting.popleft()
+            outcomes[path] = await _probe_path(status, checker, path, started_at + DEADLINE_S)
 
-    return dict(zip(paths, await gather(probe, paths), strict=True))
+    async with trio.open_nursery() as nursery:
+        for _ in range(MAX_CONCURRENT_PATHS):
+            nursery.start_soon(probe_waiting_paths)
+    return outcomes
+
+
+async def _probe_path(
+    status: RouterStatus, checker: PathChecker, path: SitePath, deadline: float
+) -> ConnectionObservations | Finding:
+    src, dst = (named_endpoint_at(status, ip_address(ip)) for ip in (path.proxy_ip, path.backend_ip))
+    target = f"the path from {src.display_name} to {dst.display_name}"
+    if not (src.is_on_overlay and dst.is_on_overlay):
+        return codes.ADDRESS_NOT_TESTED.finding(target=target, error="a container is starting or stopping")
+    flows = [replace(parse_flow(path.port), runs_extra_tests=False)]
+    with trio.move_on_at(deadline):
+        try:
+            probed = ProbedPaths([await checker.probe_and_trace(src, dst, flows, flows)])
+        except WeaveError as exc:
+            return codes.ADDRESS_NOT_TESTED.finding(target=target, error=exc)
+        return ConnectionObservations(src.user_argument, dst.user_argument, status.nickname, probed)
+    return codes.ADDRESS_TIMED_OUT.finding(
+        target=target, deadline_s=DEADLINE_S, sender=src.address, address=dst.address
+    )
