@@ -75,6 +75,6 @@ SITE_NOT_PROBED = FindingType(
     "site-not-probed",
     "sites",
     "{name} was not probed, because the other sites used up the time of the check",
-    remedy="run `weave check {name}`",
+    remedy="to probe only this site, repeat the check with the argument {name}",
     basis=Basis.NOT_TESTED,
 )
