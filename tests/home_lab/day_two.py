@@ -17,6 +17,7 @@ RECONNECT_S = 30
 """The time for hosts behind NAT to dial a host that has returned, and to resume their traffic."""
 HOST_OFF = ("peer-unreachable", "range-owner-unreachable")
 DROP_FORWARDED = "add table inet fw; add chain inet fw forward { type filter hook forward priority 0; policy drop; }"
+REQUEST_AT_LOCAL_PROXY = "docker exec edge-traefik-1 wget -qO- --header 'Host: photos.home.example.com' 127.0.0.1"
 NEW_HOME_IP = "198.51.100.111"
 UP_ALL = 'for project in $(docker compose ls -q); do docker compose --project-directory "home-lab/$project" up -d; done'
 
@@ -43,6 +44,14 @@ class Operator:
             return [row["State"] for site in sites for row in site["Backends"] if row["Container"] == "photos-web-1"]
 
         self.lab.underlay.until(read_states, ["up", "up"].__eq__, "photos does not have two replicas that are up")
+
+    def wait_for_routes(self, host: str) -> None:
+        """Wait until the host's Traefik has read its routes. A Traefik that has just started answers 404."""
+        self.lab.underlay.until(
+            lambda: self.lab.hosts[host].run(REQUEST_AT_LOCAL_PROXY),
+            lambda done: done.returncode == 0,
+            f"Traefik on {host} has no routes",
+        )
 
     def expect_failure_reported(self, observer: str, *codes: str, after_s: float = FAILOVER_S) -> None:
         """Assert that `weave check` reports a lasting failure. The denied probes alone keep its verdict from ok."""
@@ -109,6 +118,7 @@ def reboot(host: str, operator: Operator) -> None:
         operator.lab.shut_down(host)
         operator.lab.power_on(host)
     if is_drained:
+        operator.wait_for_routes(host)
         operator.on(host, "weave drain --undo")
 
 
