@@ -8,8 +8,9 @@ import json
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from weave.features.podman.processes import PROC, list_podman_processes
+from weave.features.podman.processes import list_podman_processes
 from weave.runtime_containers import Health
+from weave.system.procfs import PROC
 from weave.system.text_files import read_file
 
 MAX_LOG_BYTES = 1 << 20

@@ -9,8 +9,9 @@ from pathlib import Path
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.features.podman.database import PodmanContainer, read_containers
 from weave.features.podman.identity import is_container_id
-from weave.features.podman.processes import PROC, find_databases, list_podman_processes
+from weave.features.podman.processes import find_databases, list_podman_processes
 from weave.runtime_containers import RuntimeContainer
+from weave.system.procfs import PROC
 
 
 def list_podman_containers(proc: Path = PROC) -> list[RuntimeContainer]:

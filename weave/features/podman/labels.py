@@ -22,12 +22,13 @@ from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.podman.database import PodmanContainer, read_containers
 from weave.features.podman.identity import is_podman_attachment
-from weave.features.podman.processes import PROC, find_databases
+from weave.features.podman.processes import find_databases
 from weave.hooks import Hook
 from weave.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.logs import fields
 from weave.policy_labels import override_labels
 from weave.runtime_containers import ContainerDetails, Health
+from weave.system.procfs import PROC
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import StatSignature, stat_signature
 

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
+from weave.system.procfs import PROC, list_pids, read_process_file
 from weave.system.text_files import read_file
 
-PROC = Path("/proc")
 SQLITE_FILE = "db.sql"
 BOLT_FILE = "bolt_state.db"
 DEFAULT_DIRECTORIES = ("/var/lib/containers/storage", "/run/containers/storage", "/run/libpod")
@@ -44,11 +44,13 @@ class PodmanProcess:
 
 def list_podman_processes(proc: Path = PROC) -> Iterator[PodmanProcess]:
     """Yield the Podman processes, highest PID first. Omit those of other users and of containers, which could lie."""
-    for pid in sorted((int(name) for name in os.listdir(proc) if name.isdecimal()), reverse=True):
-        directory = proc / str(pid)
+    for pid in reversed(list_pids(proc)):
         with suppress(OSError):  # the process has exited
-            name = (directory / "comm").read_bytes()
-            if (b"podman" in name or b"conmon" in name) and _is_host_root(directory, proc):
+            name = read_process_file(pid, "comm", proc)
+            if b"podman" not in name and b"conmon" not in name:
+                continue
+            directory = proc / str(pid)
+            if _is_host_root(directory, proc):
                 argv = [arg for arg in _read_strings(directory / "cmdline") if arg != "--exit-command-arg"]
                 joined = dict(arg.split("=", 1) for arg in argv if "=" in arg)
                 yield PodmanProcess(directory, joined | dict(pairwise(argv)))

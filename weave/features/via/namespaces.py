@@ -16,6 +16,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.net.host.namespace import OWN, new_namespace
 from weave.system.commands import PROGRAM_DEADLINE_S
+from weave.system.procfs import list_pids, read_process_file
 
 DESCRIPTOR = 3
 SCRIPT = f"command -v sleep > /dev/null && exec {DESCRIPTOR}<&0 && {{ sleep 2147483647 > /dev/null 2>&1 & echo $!; }}"
@@ -44,12 +45,12 @@ async def create_namespace(bridge: str, container: str) -> Path:
         os.close(descriptor)
     if shell.returncode:
         raise EnvironmentFailure("cannot run sleep; install coreutils")
-    return _netns_path(int(shell.stdout))
+    return Path(_netns_path(int(shell.stdout)))
 
 
 def find_namespace(bridge: str, container: str) -> Path | None:
     """Return the path of a forwarder's network namespace; None if it does not exist."""
-    return next((_netns_path(pid) for pid, owner in _list_processes(bridge) if owner == container), None)
+    return next((Path(_netns_path(pid)) for pid, owner in _list_processes(bridge) if owner == container), None)
 
 
 def delete_namespaces(bridge: str, *, keep: Collection[str] = ()) -> None:
@@ -60,18 +61,18 @@ def delete_namespaces(bridge: str, *, keep: Collection[str] = ()) -> None:
                 os.kill(pid, signal.SIGKILL)
 
 
-def _netns_path(pid: int) -> Path:
-    return Path(f"/proc/{pid}/fd/{DESCRIPTOR}")
+def _netns_path(pid: int) -> str:
+    return f"/proc/{pid}/fd/{DESCRIPTOR}"
 
 
 def _list_processes(bridge: str) -> Iterator[tuple[int, str]]:
     """Yield the PID and the forwarder's ID of each process that keeps a namespace for this host and bridge."""
     prefix = f"{VARIABLE}={bridge} "
-    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+    for pid in list_pids():
         variables = []
         with suppress(OSError):  # the process has exited, or has no such descriptor
             if os.readlink(_netns_path(pid)).startswith("net:") and _is_local_process(Path(f"/proc/{pid}")):
-                variables = Path(f"/proc/{pid}/environ").read_text(errors="replace").split("\0")
+                variables = read_process_file(pid, "environ").decode(errors="replace").split("\0")
         yield from ((pid, variable.removeprefix(prefix)) for variable in variables if variable.startswith(prefix))
 
 

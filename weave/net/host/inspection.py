@@ -33,6 +33,7 @@ from weave.netlink.replies import (
     read_neighbour,
     read_route,
 )
+from weave.system.procfs import list_pids
 
 NAMESPACE_DIRECTORIES = (Path("/run/netns"), Path("/run/docker/netns"))
 
@@ -78,12 +79,13 @@ def find_namespace(netlink: Netlink, nsid: int) -> Path | None:
 def list_namespaces(netlink: Netlink) -> Iterator[tuple[int | None, Path]]:
     """Yield the nsid and the path of each network namespace that has a name or a running process."""
     seen: set[int] = set()
-    for path in _namespace_paths():
+    for name in _namespace_paths():
         try:
-            inode = path.stat().st_ino
+            inode = os.stat(name).st_ino
             if inode in seen:
                 continue
             seen.add(inode)
+            path = Path(name)
             with namespace(path) as descriptor:
                 answer = netlink.query(messages.get_namespace_id(descriptor), "get the id of a namespace")
         except (OSError, WeaveError):
@@ -260,11 +262,11 @@ def _main_routes(netlink: Netlink, version: int) -> list[KernelRoute]:
     return [route for route in map(read_route, bodies) if route is not None and route.table == RT_TABLE_MAIN]
 
 
-def _namespace_paths() -> Iterator[Path]:
+def _namespace_paths() -> Iterator[Path | str]:
     for directory in NAMESPACE_DIRECTORIES:
         if directory.is_dir():
             yield from sorted(directory.iterdir())
-    yield from (Path(f"/proc/{name}/ns/net") for name in os.listdir("/proc") if name.isdigit())
+    yield from (f"/proc/{pid}/ns/net" for pid in list_pids())
 
 
 def read_ip_rules(netlink: Netlink, version: int) -> list[policy_routing.Rule]:

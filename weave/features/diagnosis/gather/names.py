@@ -22,6 +22,7 @@ from weave.features.diagnosis.findings.names import (
     parse_resolv_conf,
 )
 from weave.features.diagnosis.gather.process import read_text
+from weave.system.procfs import list_pids
 
 TIMEOUT_S, AFTER_FAILURE_S = 5.0, 0.5
 """The resolver's default timeout, which outlasts weave DNS's upstream timeout; the timeout after a failure."""
@@ -63,10 +64,10 @@ def _find_etc_directories(namespace: Path) -> Iterator[Path]:
     """Yield the directory /etc of each process in a network namespace."""
     with suppress(OSError):
         inode = namespace.stat().st_ino
-        for name in filter(str.isdecimal, os.listdir("/proc")):
+        for pid in list_pids():
             with suppress(OSError):
-                if os.stat(f"/proc/{name}/ns/net").st_ino == inode:
-                    yield Path(f"/proc/{name}/root/etc")
+                if os.stat(f"/proc/{pid}/ns/net").st_ino == inode:
+                    yield Path(f"/proc/{pid}/root/etc")
 
 
 def query_nameserver(

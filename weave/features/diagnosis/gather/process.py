@@ -8,6 +8,7 @@ from pathlib import Path
 
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis.facts import DiskFacts, ProcessFacts
+from weave.system.procfs import list_pids, read_process_file
 
 COMMAND_TIMEOUT_S = 3.0
 """The timeout for commands such as `nft list ruleset`. Listing 10,000 rules takes half a second."""
@@ -71,11 +72,11 @@ def read_cpu_times(pid: int) -> tuple[float, float]:
 
 def find_process(*arguments: str) -> ProcessFacts | None:
     """Return the first process whose command line contains all these arguments."""
-    for name in filter(str.isdecimal, os.listdir("/proc")):
+    for pid in list_pids():
         with suppress(OSError):
-            command = Path(f"/proc/{name}/cmdline").read_bytes().split(b"\0")
+            command = read_process_file(pid, "cmdline").split(b"\0")
             if all(argument.encode() in command for argument in arguments):
-                return read_process_facts(int(name))
+                return read_process_facts(pid)
     return None
 
 

@@ -3,15 +3,14 @@
 import os
 from collections.abc import Collection
 from contextlib import suppress
-from pathlib import Path
 
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
 from weave.netlink.conntrack import NETLINK_SOCK_DIAG
 from weave.netlink.sock_diag import Listener, dump_listeners, read_listener
+from weave.system.procfs import list_pids, read_process_file
 
-PROC = Path("/proc")
 DOCKER_PROCESSES = ("docker-proxy", "dockerd")
 """One of these processes binds each port that Docker publishes."""
 UNKNOWN_USER = "a local socket"
@@ -34,19 +33,18 @@ def describe_socket_users(inodes: Collection[int]) -> dict[int, str]:
     """Return a description of the process that has each of these sockets. The newest process counts."""
     links = {f"socket:[{inode}]": inode for inode in inodes}
     users = dict.fromkeys(inodes, UNKNOWN_USER)
-    for pid in sorted(int(name) for name in os.listdir(PROC) if name.isdecimal()):
-        process = PROC / str(pid)
+    for pid in list_pids():
         with suppress(OSError):  # the process has exited
-            for link in _read_descriptor_links(process) & links.keys():
-                users[links[link]] = _describe_process((process / "comm").read_text(errors="replace").strip())
+            for link in _read_descriptor_links(pid) & links.keys():
+                users[links[link]] = _describe_process(read_process_file(pid, "comm").decode(errors="replace").strip())
     return users
 
 
-def _read_descriptor_links(process: Path) -> set[str]:
+def _read_descriptor_links(pid: int) -> set[str]:
     links = set()
-    for descriptor in (process / "fd").iterdir():
+    for descriptor in os.listdir(f"/proc/{pid}/fd"):
         with suppress(FileNotFoundError):  # the process has closed the descriptor
-            links.add(os.readlink(descriptor))
+            links.add(os.readlink(f"/proc/{pid}/fd/{descriptor}"))
     return links
 
 
