@@ -38,7 +38,7 @@ from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, is_hairpin, named_endpoint_at
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, named_endpoint_at
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import TracedFlow
 from weave.features.diagnosis.trace.tracer import Tracer
@@ -57,10 +57,6 @@ MAX_PROBES = 16
 """The number of flows that are probed at a time. A lost probe occupies its slot until the timeout."""
 MAX_SERVICES = 4
 """The maximum number of ports that are probed."""
-HAIRPIN_REMEDY = (
-    "check `weave flows --denied` and the host's firewall: the client is in no network of the service, so its host "
-    "forwards and SNATs the connection, and a policy on another host sees an unknown client"
-)
 
 
 class PathChecker:
@@ -278,8 +274,6 @@ class PathChecker:
                 sent, steps = await self._prober.probe(status, src, dst, flow)
             except (OSError, WeaveError) as exc:
                 return [explain_send_error(src.display_name, flow.display_name, exc, self._reader.nsenter_prefix(src))]
-            if is_hairpin(status, src, dst):
-                sent = replace(sent, verdict=_hairpin_verdict(sent, dst))
             packets.append(sent)
             if sent.has_failed and flow.port:  # such as the errors of failing reconcilers
                 steps += [warning.qualified(Qualifier.UNCONFIRMED) for warning in status.warnings]
@@ -316,17 +310,6 @@ class PathChecker:
 def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TwoWayTrace:
     """Return a trace that has no steps yet. `host` sends the probes."""
     return TwoWayTrace(src, dst, [OneWayTrace(src.peer, host)])
-
-
-def _hairpin_verdict(probes: ProbeResult, dst: TraceEndpoint) -> Finding:
-    """Return the verdict on probes that were counted only at their sender, and whose backends cannot be probed."""
-    if probes.verdict.has_code(codes.UDP_ARRIVED):
-        return codes.UDP_UNCONFIRMED.finding(
-            flow=probes.flow_name, sent=probes.sent_count, destination=dst.display_name
-        )
-    if probes.verdict.has_code(codes.PROBES_LOST_BEFORE_BACKEND):
-        return replace(probes.verdict, remedy=HAIRPIN_REMEDY)
-    return probes.verdict
 
 
 def _port_not_forwarded_steps(dst: TraceEndpoint, flow: TracedFlow) -> list[Finding]:

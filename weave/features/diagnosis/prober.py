@@ -143,7 +143,10 @@ class ContainerProber:
         reverse_path_drops = kernel.read_reverse_path_drop_count() if not dst.is_on_overlay else 0
         sent = await send()
         names = src.display_name, dst.display_name
-        result = _summarise_probes(flow, names, sent.outcomes, sent.hops, src.host if dst.virtual_server else dst.host)
+        last_host = src.host if dst.virtual_server else dst.host
+        result = _summarise_probes(
+            flow, names, sent.outcomes, sent.hops, last_host, hairpin=is_hairpin(status, src, dst)
+        )
         if dst.kind is EndpointKind.EXTERNAL:
             if pods := _find_pod_targets(status, sent.outcomes):  # the caller checks the paths to the pods
                 return replace(result, pod_targets=pods), []
@@ -597,11 +600,13 @@ def _summarise_probes(
     outcomes: Sequence[ProbeOutcome],
     hops: list[HopPacketCounts],
     remote_host: str,
+    *,
+    hairpin: bool = False,
 ) -> ProbeResult:
     answered = [outcome for outcome in outcomes if outcome.status in ANSWERS]
     rtt_ms = min((round(outcome.rtt_s * 1000, 3) for outcome in answered), default=None)
     answers = [outcome.status for outcome in outcomes]
     verdict = verdict_from_probe_outcomes(
-        flow, names, answers, rtt_ms, hops, remote_host, expects_server=flow.is_explicit_port
+        flow, names, answers, rtt_ms, hops, remote_host, expects_server=flow.is_explicit_port, is_hairpin=hairpin
     )
     return ProbeResult(flow.display_name, len(outcomes), len(answered), rtt_ms, hops, verdict)

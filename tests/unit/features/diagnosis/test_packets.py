@@ -14,6 +14,7 @@ from weave.api.check import HopKind
 from weave.api.severity import severity_of
 from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.features.diagnosis.findings.packets import (
+    HAIRPIN_REMEDY,
     egress_ip_findings,
     explain_lan_probe_loss,
     explain_loss_by_snat,
@@ -391,3 +392,11 @@ def test_multicast_and_broadcast_addresses_are_groups() -> None:
     sender = TraceEndpoint("web", ip_address("10.32.0.1"), None)
     addresses = ("239.1.1.1", "ff02::fb", "255.255.255.255", "10.32.0.255")
     assert [is_group_address(ip_address(address), sender) for address in addresses] == [True, True, True, False]
+
+
+def test_the_unanswered_probes_of_a_hairpin_client_prove_no_arrival_and_blame_no_backend() -> None:
+    def verdict(flow: str):
+        return verdict_from_probe_outcomes(parse_flow(flow), ENDS, [""], None, hops(1, 0)[:1], "h1", is_hairpin=True)
+
+    assert verdict("udp/53").code == "udp-unconfirmed"
+    assert (verdict("tcp/80").code, verdict("tcp/80").remedy) == ("probes-lost-before-backend", HAIRPIN_REMEDY)

@@ -31,7 +31,10 @@ ANSWERS = frozenset({ANSWERED, REFUSED})
 
 SIZE = "size"
 """The name of the steps that report whether full-sized packets pass."""
-
+HAIRPIN_REMEDY = (
+    "check `weave flows --denied` and the host's firewall: the client is in no network of the service, so its host "
+    "forwards and SNATs the connection, and a policy on another host sees an unknown client"
+)
 
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
@@ -45,12 +48,13 @@ def verdict_from_probe_outcomes(
     remote_host: str,
     *,
     expects_server: bool = False,
+    is_hairpin: bool = False,
 ) -> Finding:
     """Return the trace step that summarises the probes of one flow.
 
     `outcomes` has the result of each probe; an empty string means no reply. A refused connection normally proves that
     the destination is reachable. With `expects_server`, a server is expected on the port, so a refused connection is a
-    failure.
+    failure. With `is_hairpin`, the probes were counted only at their sender, and its host DNATs them.
     """
     answered = sum(outcome in ANSWERS for outcome in outcomes)
     flow, sent = probed.display_name, len(outcomes)
@@ -91,10 +95,10 @@ def verdict_from_probe_outcomes(
         and all(hop.probe_count for hop in hops[-1:])
         and not any(hop.reply_count for hop in hops)
     ):
-        if hops and hops[-1].host == remote_host:
+        if hops and hops[-1].host == remote_host and not is_hairpin:
             return codes.UDP_ARRIVED.finding(flow=flow, sent=sent, hop=hops[-1])
         return codes.UDP_UNCONFIRMED.finding(flow=flow, sent=sent, destination=destination)
-    return _locate_loss(flow, sent, names, hops, remote_host)
+    return _locate_loss(flow, sent, names, hops, remote_host, is_hairpin=is_hairpin)
 
 
 def explain_lan_probe_loss(packets: ProbeResult, address: IPAddress, owner: str, *, is_overlay: bool) -> Finding | None:
@@ -213,7 +217,7 @@ def _locate_rejection(flow: str, error: str, source: str, hops: Sequence[HopPack
 
 
 def _locate_loss(
-    flow: str, sent: int, names: tuple[str, str], hops: Sequence[HopPacketCounts], remote_host: str
+    flow: str, sent: int, names: tuple[str, str], hops: Sequence[HopPacketCounts], remote_host: str, *, is_hairpin: bool
 ) -> Finding:
     """Return the two interfaces between which probes were lost. `remote_host` is the host of the destination."""
     source, destination = names
@@ -231,7 +235,8 @@ def _locate_loss(
         return codes.PROBES_LOST_UNCOUNTED.finding(flow=flow, host=last.host, remote_host=remote_host, sent=sent)
     if not last.reply_count:
         if last.capture_point != CapturePoint(HopKind.VETH, destination):
-            return codes.PROBES_LOST_BEFORE_BACKEND.finding(flow=flow, hop=last, sent=sent, destination=destination)
+            lost = codes.PROBES_LOST_BEFORE_BACKEND.finding(flow=flow, hop=last, sent=sent, destination=destination)
+            return replace(lost, remedy=HAIRPIN_REMEDY) if is_hairpin else lost
         return codes.PROBES_UNANSWERED.finding(flow=flow, destination=destination, sent=sent)
     for hop in reversed(hops):
         if not hop.reply_count:
