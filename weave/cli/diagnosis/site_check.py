@@ -38,7 +38,8 @@ def observe_site(argument: str) -> SiteObservations:
     results = [_observe_path(*path) for path in list_site_paths(backends)[:MAX_PATHS]]
     up = sum(row["State"] == BackendState.UP for row in backends)
     summary = f"{name}: {up} of {pluralise(len(backends), 'container')} up, {pluralise(len(results), 'path')} probed"
-    return add_forwarding_faults(SiteObservations(f"{summary}; {NOT_TESTED}", findings, results), report["Proxies"])
+    site = SiteObservations(name, findings, results, f"{summary}; {NOT_TESTED}")
+    return add_forwarding_faults(site, report["Proxies"])
 
 
 def _observe_path(proxy: str, backend: str, port: str) -> ConnectionObservations:

@@ -58,11 +58,13 @@ class AddressObservations:
 class SiteObservations:
     """The observations of one site."""
 
-    summary: str
-    """In plain `weave check`, the host name of the site."""
+    name: str
+    """The host name of the site."""
     findings: Sequence[Finding]
     connections: Sequence[ConnectionObservations] = ()
     """The paths from the site's proxies to its backends."""
+    summary: str = ""
+    """The last line of `weave check HOSTNAME`."""
 
 
 @dataclass(frozen=True, slots=True)

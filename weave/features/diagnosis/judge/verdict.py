@@ -88,7 +88,7 @@ def _list_site_warnings(site: SiteObservations) -> list[Finding]:
         errors = [error for error in errors if not error.has_code(codes.POLICY_DENIES)]
     return [
         *(finding.qualified_if(is_broken(finding), Qualifier.UNCONFIRMED) for finding in site.findings),
-        *(codes.SITE_PROBE_FAILED.finding(error.host, name=site.summary).with_root_cause(error) for error in errors),
+        *(codes.SITE_PROBE_FAILED.finding(error.host, name=site.name).with_root_cause(error) for error in errors),
     ]
 
 

@@ -141,7 +141,7 @@ class KernelStateReader:
         return None
 
     async def read_foreign_default_routes(self, external: IPAddress) -> list[ForeignRoute]:
-        """Return the routes to an external address that lead from containers to this host by a foreign interface."""
+        """Return the containers' routes to an external address whose next hop is this host, on a foreign interface."""
         paths = {attachment.container: attachment.netns for attachment in self._attachment_manager.attachments()}
         interfaces = [
             (interface, path)
