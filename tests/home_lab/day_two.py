@@ -1,64 +1,21 @@
 """The operations of day two, as the example's README describes them, and what each may cost."""
 
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from tests.home_lab.deployment import DOCKER_HOSTS, HOSTS, HomeLab, in_parallel
+from tests.home_lab import incidents
+from tests.home_lab.deployment import DOCKER_HOSTS, HOSTS, in_parallel
+from tests.home_lab.operator import FAILOVER_S, Operator
 from tests.home_lab.traffic import CONNECTIONS, start_test_containers
-from weave.api.severity import BROKEN, WARNING
 
 PUBLIC, PHOTOS, NOTES, FEED = "public photos", "LAN photos", "LAN notes", "feed"
-FAILOVER_S = 15
-"""The documented time after which no request goes to a host that has lost power."""
 RECONNECT_S = 30
 """The time for hosts behind NAT to dial a host that has returned, and to resume their traffic."""
 HOST_OFF = ("peer-unreachable", "range-owner-unreachable")
-DROP_FORWARDED = "add table inet fw; add chain inet fw forward { type filter hook forward priority 0; policy drop; }"
-REQUEST_AT_LOCAL_PROXY = "docker exec edge-traefik-1 wget -qO- --header 'Host: photos.home.example.com' 127.0.0.1"
 NEW_HOME_IP = "198.51.100.111"
 UP_ALL = 'for project in $(docker compose ls -q); do docker compose --project-directory "home-lab/$project" up -d; done'
-
-
-@dataclass(slots=True)
-class Operator:
-    """Performs one step, and adds up the time for which the step has something switched off."""
-
-    lab: HomeLab
-    downtime_s: float = 0.0
-
-    def on(self, host: str, script: str, stdin: str = "") -> str:
-        return self.lab.hosts[host].succeed(script, stdin)
-
-    @contextmanager
-    def downtime(self) -> Iterator[None]:
-        started_at = time.monotonic()
-        yield
-        self.downtime_s += time.monotonic() - started_at
-
-    def wait_for_replicas(self) -> None:
-        def read_states() -> list[str]:
-            sites = self.lab.query("vps", "sites")["Sites"]
-            return [row["State"] for site in sites for row in site["Backends"] if row["Container"] == "photos-web-1"]
-
-        self.lab.underlay.until(read_states, ["up", "up"].__eq__, "photos does not have two replicas that are up")
-
-    def wait_for_routes(self, host: str) -> None:
-        """Wait until the host's Traefik has read its routes. A Traefik that has just started answers 404."""
-        self.lab.underlay.until(
-            lambda: self.lab.hosts[host].run(REQUEST_AT_LOCAL_PROXY),
-            lambda done: done.returncode == 0,
-            f"Traefik on {host} has no routes",
-        )
-
-    def expect_failure_reported(self, observer: str, *codes: str, after_s: float = FAILOVER_S) -> None:
-        """Assert that `weave check` reports a lasting failure. The denied probes alone keep its verdict from ok."""
-        time.sleep(after_s)
-        findings = self.lab.query(observer, "check")["Findings"]
-        problems = {row["Code"]: row["Text"] for row in findings if row["State"] in (WARNING, BROKEN)}
-        assert problems.keys() & codes, f"weave check on {observer} reports none of {codes}: {problems}"
 
 
 def change_image(operator: Operator) -> None:
@@ -86,21 +43,6 @@ def move_database(operator: Operator) -> None:
     read_visits = partial(operator.lab.hosts["home1"].run, count_visits)
     visits = operator.lab.underlay.until(lambda: read_visits().stdout, bool, "notes does not reach the database")
     assert int(visits) > visits_before
-
-
-def mislabel_site(operator: Operator) -> None:
-    edit_port = "cd home-lab/notes; sed -i 's/example.com {}$/example.com {}/' compose.yaml; docker compose up -d"
-    with operator.downtime():
-        operator.on("home1", edit_port.format(8080, 80))
-        operator.expect_failure_reported("vps", "site-probe-failed", after_s=2)
-        operator.on("home1", edit_port.format(80, 8080))
-
-
-def misconfigure_firewall(operator: Operator) -> None:
-    with operator.downtime():
-        operator.on("office1", f"nft '{DROP_FORWARDED}'")
-        operator.expect_failure_reported("home1", "firewall-drops-routed", after_s=0)
-        operator.on("office1", "nft delete table inet fw")
 
 
 def upgrade(operator: Operator) -> None:
@@ -185,16 +127,25 @@ STEPS = (
     Step("changed image", change_image, {NOTES: 5}, (NOTES,), ("database",)),
     Step("up -d everywhere", repeat_up, is_in_short_form=True),
     Step("move of the database", move_database, {NOTES: 5}, (NOTES,), ("database",), is_in_short_form=True),
-    Step("wrong port in a label", mislabel_site, {NOTES: 5}, (NOTES,), ("database",)),
+    Step("wrong port in a label", incidents.mislabel_site, {NOTES: 5}, (NOTES,), ("database",)),
     Step(
-        "wrong firewall on office1", misconfigure_firewall, FAILOVER | {FEED: 5}, (*BEHIND_PROXY, FEED), ("database",)
+        "wrong firewall on office1",
+        incidents.misconfigure_firewall,
+        FAILOVER | {FEED: 5},
+        (*BEHIND_PROXY, FEED),
+        ("database",),
     ),
+    Step("db of another project", incidents.stop_database, {NOTES: 5}, (NOTES,), ("database",)),
+    Step("site after weave expose", incidents.start_site_after_expose),
+    Step("quarantine", incidents.quarantine_published_container),
+    Step("PPPoE black hole", incidents.break_path_mtu_discovery),
     Step("package upgrade", upgrade, is_in_short_form=True),
     Step("reboot of vps", partial(reboot, "vps"), FAILOVER | {PUBLIC: RECONNECT_S}, (PUBLIC,), ("public",)),
     Step("reboot of home1", partial(reboot, "home1"), {NOTES: FAILOVER_S}, (NOTES,), ALL_CONNECTIONS),
     Step("reboot of home2", partial(reboot, "home2"), may_lose=PROXY_CONNECTIONS),
     Step("reboot of office1", partial(reboot, "office1"), FAILOVER | {FEED: 5}, BEHIND_PROXY, ("database",)),
     Step("power cut of home2", cut_power, FAILOVER, may_lose=PROXY_CONNECTIONS, is_in_short_form=True),
+    Step("new project, home2 off", incidents.start_project_without_owner, FAILOVER, may_lose=PROXY_CONNECTIONS),
     Step("new WAN address", change_wan_address, FAILOVER),
     Step("rebuilt VPS", rebuild_vps, FAILOVER | {PUBLIC: 2 * RECONNECT_S}, (PUBLIC,), ("public",)),
     Step("replaced home1", replace_host, FAILOVER, (NOTES,), ALL_CONNECTIONS),

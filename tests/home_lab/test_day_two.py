@@ -10,8 +10,9 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.home_lab.day_two import STEPS, Operator, Step
+from tests.home_lab.day_two import STEPS, Step
 from tests.home_lab.deployment import DOCKER_HOSTS, FORBIDDEN_IP, HOSTS, HomeLab, in_parallel
+from tests.home_lab.operator import Operator
 from tests.home_lab.traffic import (
     CONNECTIONS,
     DENIED,
