@@ -12,6 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from statistics import median
 
 from tests.lab.world import World, names_of, world
@@ -24,6 +25,8 @@ PERIODS = 6
 """The soak is divided into this many periods, each with the median of its samples."""
 MAX_GROWTH_KIB = 1024
 """The limit for the second half of the soak. It is the size of one arena of Python's allocator."""
+PING = "ping -c1 -i0.2 -w1 {name} || {{ ip neighbour; false; }}"
+"""The output of a failure shows whether DNS, ARP or the datapath has failed."""
 
 
 def soak(rounds: int) -> dict[str, list[int]]:
@@ -52,7 +55,8 @@ def run_round(net: World, number: int, toggle_crowd: Callable[[], None]) -> None
         net.weave("h2", "service", "add", service, "80", f"--of={names[0]}")
         net.wait("h2", lambda report: names_of(report).keys() >= {*names}, "lacks the new names")
         for name in names:
-            net.until(lambda name=name: net.reaches("client", name), bool, f"the client does not reach {name}")
+            ping = partial(net.lab.execute, "client", "sh", "-c", PING.format(name=name))
+            net.until(ping, lambda done: done.returncode == 0, f"the client does not reach {name}")
         for host in HOSTS:
             net.python(host, GET_METRICS)
         net.lab.client("h1").request_json("GET", "check", timeout_s=2 * ROUND_S)
