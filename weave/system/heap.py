@@ -5,8 +5,11 @@ import gc
 from collections.abc import Mapping
 
 M_MMAP_THRESHOLD = -3
+M_ARENA_MAX = -8
 MMAP_THRESHOLD_BYTES = 128 * 1024
 """The initial value. Unless it is set, glibc raises it, and then takes each netlink receive buffer from the heap."""
+MAX_ARENAS = 1
+"""By default, each worker thread fills an arena of its own, and `malloc_trim` does not trim the top of those arenas."""
 OLDEST_GENERATION = 2
 _libc = ctypes.CDLL(None)
 
@@ -15,6 +18,7 @@ def limit_fragmentation() -> None:
     """Keep large buffers off the heap, and return its free pages to the kernel after each full garbage collection."""
     if hasattr(_libc, "malloc_trim"):
         _libc.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        _libc.mallopt(M_ARENA_MAX, MAX_ARENAS)
         gc.callbacks.append(_trim_after_full_collection)
 
 
