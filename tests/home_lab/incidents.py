@@ -77,11 +77,11 @@ def quarantine_published_container(operator: Operator) -> None:
 
 
 def break_path_mtu_discovery(operator: Operator) -> None:
+    """The check measures the path MTU with pings. It can only warn for `feeds`, whose egress label denies pings."""
     nft = kernel.inside(operator.lab.underlay.netns("office"), "nft", "-f", "-")
     kernel.run(*nft, stdin=DROP_TOO_BIG)
-    operator.expect_failure_reported(
-        "office1", "mtu-black-hole", after_s=0, path=("feeds-reader-1", "example.org", "tcp/80")
-    )
+    for client, code in (("notes-db-1", "mtu-black-hole"), ("feeds-reader-1", "downloads-not-tested")):
+        operator.expect_failure_reported("office1", code, after_s=0, path=(client, "example.org", "tcp/80"))
     kernel.run(*nft, stdin=f"delete table ip gateway\n{SITE_GATEWAY}")
 
 
