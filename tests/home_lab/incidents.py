@@ -95,7 +95,7 @@ def start_project_without_owner(operator: Operator) -> None:
     operator.lab.cut_power("home2")
     refused = operator.lab.hosts["home1"].run("cd explicit; docker compose up -d")
     assert refused.returncode != 0
-    assert "unreachable hosts (home2)" in refused.stderr
+    assert "unreachable hosts (home2)" in refused.stderr, refused.stderr
     operator.expect_failure_reported("home1", "subnet-owners-unreachable", after_s=0)
     operator.on("home1", "cd automatic; docker compose create")
     operator.lab.underlay.until(
@@ -110,10 +110,10 @@ def start_project_without_owner(operator: Operator) -> None:
 
 
 def _find_unused_subnet(operator: Operator, owner: str) -> IPv4Network:
-    """Return the last /24 of a host's largest block."""
+    """Return the /24 in the middle of a host's largest block. The ends of a block may be in a project's subnet."""
     entries = operator.lab.query(owner, "report")["IPAM"]["Entries"]
     block = max((row for row in entries if row["Nickname"] == owner), key=lambda row: row["Size"])
-    return ip_network(f"{ip_address(block['Token']) + block['Size'] - 1}/24", strict=False)
+    return ip_network(f"{ip_address(block['Token']) + block['Size'] // 2}/24", strict=False)
 
 
 def _wait_for_laptop(operator: Operator, url: str, *, is_served: bool) -> None:
