@@ -17,6 +17,8 @@ from tests.lab.world import LAB
 from tests.scripts import read_script
 from weave.lab import kernel
 from weave.lab.names import namespace
+from weave.nft.hooks import POLICY
+from weave.npc.ruleset.nft_text import DELAYING
 
 pytestmark = LAB
 OUTSIDE = "198.18.0.0/15"
@@ -168,5 +170,20 @@ def test_without_a_controller_names_resolve_and_new_addresses_stay_denied(runnin
     running.kill("h1")
     try:
         assert connect(running, "web", "n3000.example.org") == ["shut"]
+    finally:
+        running.start("h1")
+
+
+def test_a_graceful_shutdown_ends_the_diversion_of_dns_replies(running: Controllers) -> None:
+    list_diverted = partial(running.world.inside, "h1", "nft", f"list set {POLICY.family} {POLICY.name} {DELAYING}")
+    running.set(names("*.example.org"))
+    assert connect(running, "web", "n60.example.org") == ["open"]
+    assert "udp" in list_diverted()
+    controller = running.processes.pop("h1")
+    controller.terminate()
+    try:
+        assert controller.wait(timeout=30) == 0
+        assert "udp" not in list_diverted()
+        assert connect(running, "web", "n60.example.org", "n61.example.org") == ["open", "shut"]
     finally:
         running.start("h1")

@@ -4,8 +4,8 @@
 
 The rules divert only replies to pods with domain name rules, and only from the host's and the cluster's DNS servers.
 Without Kubernetes, they also divert the resolvers' replies to the host, where Docker resolves names for containers.
-Every reply is forwarded, so name resolution always works. If this process exits, the kernel stops diverting replies
-after `nft_text.DELAYING_S`, and no new addresses are learned.
+Every reply is forwarded, so name resolution always works. A graceful shutdown ends the diversion at once. After a
+crash, the diversion expires within `nft_text.DELAYING_S`. No new addresses are learned until the next process runs.
 """
 
 import errno
@@ -188,8 +188,6 @@ class DomainLearner:
                 log.error(  # noqa: TRY400 - one line
                     "cannot learn the addresses of domain names; retrying", extra=fields(reason=self.learning_error)
                 )
-            finally:
-                self.enforcer.is_reading_dns_replies = False
             await trio.sleep(RETRY_S)
 
     async def _process_dns_replies(self) -> None:
@@ -202,13 +200,25 @@ class DomainLearner:
             set_buffer_size(replies, socket.SO_RCVBUF, BUFFER_BYTES)
             self.enforcer.is_reading_dns_replies = True
             self.learning_error = ""
+
+            def forward_next_replies(nursery: trio.Nursery) -> bool:
+                packets = self._receive_dns_replies(replies)
+                for packet in packets:
+                    self._forward_reply(packet, bridged if self._is_to_weave_ip(packet) else routed, nursery)
+                return bool(packets)
+
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._renew_dns_diversion)
                 nursery.start_soon(self._run_address_expiry_loop)
-                while True:
-                    await trio.lowlevel.wait_readable(replies)
-                    for packet in self._receive_dns_replies(replies):
-                        self._forward_reply(packet, bridged if self._is_to_weave_ip(packet) else routed, nursery)
+                try:
+                    while True:
+                        await trio.lowlevel.wait_readable(replies)
+                        forward_next_replies(nursery)
+                finally:  # without a reader, the kernel would drop the diverted replies
+                    self.enforcer.is_reading_dns_replies = False
+                    self.enforcer.netlink.stop_dns_diversion()
+                    while forward_next_replies(nursery):
+                        pass
 
     def _is_to_weave_ip(self, packet: ParsedPacket) -> bool:
         """Return False for a reply to the host itself, or to a foreign interface."""
@@ -216,7 +226,7 @@ class DomainLearner:
 
     async def _renew_dns_diversion(self) -> None:
         """Periodically renew the expiring nftables element that diverts DNS replies to this process."""
-        while True:
+        while self.enforcer.is_reading_dns_replies:
             if self.enforcer.loaded_ruleset is not None and self.enforcer.loaded_ruleset.diverts_dns_replies:
                 self.enforcer.netlink.renew_dns_diversion()
             if self._has_unreported_addresses:
@@ -285,4 +295,4 @@ class DomainLearner:
             self.on_addresses_changed()
         finally:
             self._pending_dns_reply_count -= 1
-        sender.send(packet)
+            sender.send(packet)

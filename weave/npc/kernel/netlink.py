@@ -27,6 +27,7 @@ from weave.npc.ruleset.changes import RulesetChange, SetElement
 from weave.npc.ruleset.model import SetType
 from weave.npc.ruleset.nft_text import DELAYING, DELAYING_S
 
+DNS_PROTOCOLS = (IPPROTO_TCP, IPPROTO_UDP)
 NFTA_SET_ELEM_TIMEOUT = 4
 NOTICES_BYTES = 1 << 22
 """The receive buffer size, enough for the notifications of a full ruleset load. An overflow triggers a reload."""
@@ -53,15 +54,22 @@ class PolicyNetlink:
 
     def renew_dns_diversion(self) -> None:
         """Refresh the expiring set elements that make the kernel divert DNS replies to the controller."""
-        there = [_dns_diversion_element(protocol) for protocol in (IPPROTO_TCP, IPPROTO_UDP)]
-        for removed in (there, []):  # older kernels refuse to remove expired elements
-            try:
-                self._netlink.transact(_encode_dns_diversion_update(removed, there), "divert DNS replies to weave-npc")
-            except NetlinkFailure as exc:
-                if exc.code != errno.ENOENT:
-                    raise
-            else:
-                return
+        if not self._update_dns_diversion(removed=DNS_PROTOCOLS, added=DNS_PROTOCOLS):
+            self._update_dns_diversion(added=DNS_PROTOCOLS)  # older kernels refuse to remove expired elements
+
+    def stop_dns_diversion(self) -> None:
+        """Make the kernel deliver DNS replies directly, without waiting until the set elements expire."""
+        self._update_dns_diversion(removed=DNS_PROTOCOLS)
+
+    def _update_dns_diversion(self, *, removed: Sequence[int] = (), added: Sequence[int] = ()) -> bool:
+        """Change the diverted protocols. Return False if the set, or an element to remove, does not exist."""
+        try:
+            self._netlink.transact(_encode_dns_diversion_update(removed, added), "update the diversion of DNS replies")
+        except NetlinkFailure as exc:
+            if exc.code != errno.ENOENT:
+                raise
+            return False
+        return True
 
     def read_set_addresses(self, name: str) -> list[IPAddress] | None:
         """Return the addresses in a set of the policy table; None if the set does not exist."""
@@ -186,7 +194,7 @@ def _dns_diversion_element(protocol: int) -> bytes:
     )
 
 
-def _encode_dns_diversion_update(removed: Sequence[bytes], added: Sequence[bytes]) -> list[Message]:
+def _encode_dns_diversion_update(removed: Sequence[int], added: Sequence[int]) -> list[Message]:
     """Return the transaction that deletes and adds elements of `delaying`, the set that enables DNS interception."""
     head = _encode_set_header(POLICY, DELAYING)
     first, last = nftables.element_transaction([], [])
@@ -194,13 +202,13 @@ def _encode_dns_diversion_update(removed: Sequence[bytes], added: Sequence[bytes
         Message(
             nftables.NFNL_SUBSYS_NFTABLES << 8 | kind,
             flags,
-            head + nested(nftables.NFTA_SET_ELEM_LIST_ELEMENTS, *elements),
+            head + nested(nftables.NFTA_SET_ELEM_LIST_ELEMENTS, *map(_dns_diversion_element, protocols)),
         )
-        for kind, flags, elements in (
+        for kind, flags, protocols in (
             (nftables.NFT_MSG_DELSETELEM, 0, removed),
             (nftables.NFT_MSG_NEWSETELEM, NLM_F_CREATE, added),
         )
-        if elements
+        if protocols
     ]
     return [first, *middle, last]
 
