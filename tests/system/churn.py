@@ -48,20 +48,21 @@ def churn(cycles: int, endpoints: int) -> None:
         net.lab.kill("h3", signal.SIGTERM)
         toggle = stack.enter_context(crowd(net, endpoints))
         boxes = [stack.enter_context(net.box("h1", f"b{number}")) for number in range(BOXES)]
-        attach_and_detach(net, boxes, WARM_UP_CYCLES)
-        toggle()
-        toggle()
-        wait_for_endpoints(net, 0)
+
+        def run_cycles(count: int) -> None:
+            toggle()
+            wait_for_endpoints(net, endpoints)
+            attach_and_detach(net, boxes, count)
+            toggle()
+            wait_for_endpoints(net, 0)
+
+        run_cycles(WARM_UP_CYCLES)
         before, memory = stable_snapshots(net), {host: resident(net, host) for host in HOSTS}
-        toggle()
-        wait_for_endpoints(net, endpoints)
-        attach_and_detach(net, boxes, cycles)
-        toggle()
-        wait_for_endpoints(net, 0)
+        run_cycles(cycles)
         for host in HOSTS:
             wait_for_cleanup(net, host, before[host])
             grown = resident(net, host) - memory[host]
-            print(f"{host}: {cycles} cycles, {endpoints} endpoints: {grown:+} KiB")
+            print(f"{host}: {cycles} cycles, {endpoints} endpoints: {grown:+} KiB, from {memory[host]} KiB")
             assert grown < MEMORY_KIB, f"{host} has grown by {grown} KiB"
 
 
