@@ -127,6 +127,8 @@ class Overlay:
         self._device_errors: Mapping[str, EnvironmentFailure] = {}
         """The desired devices that could not be created, each with the reason."""
         self._is_forwarding_cache_stale = True
+        self._unannounced_ips: set[Packed] = set()
+        """The remote IPs that need a gratuitous ARP. They outlast an update that fails or is cancelled halfway."""
         self._last_resync_at = 0.0
         """The time of the last full resync of the entries."""
         self._lock = trio.Lock()
@@ -407,6 +409,7 @@ class Overlay:
                     await self._refresh_forwarding_cache()
                     self._record_forwarding_drift(cached)
                 await self._apply_change(await self._plan_forwarding_changes())
+                await self._send_gratuitous_arp_ndp()
                 self._desired_forwarding.clear_dirty()
             except EnvironmentFailure as exc:
                 if attempt == ATTEMPTS:
@@ -456,20 +459,23 @@ class Overlay:
         if not change:
             return
         self._is_forwarding_cache_stale = True
+        self._unannounced_ips.update(ip for ip, _ in change.neighbours)
         for _ in self.forwarding_table.apply(change):
             await trio.lowlevel.checkpoint()
         self._is_forwarding_cache_stale = False
-        if self.local_macs_and_ips.container_macs_by_ip and (frames := self._gratuitous_arp_nd_frames(change)):
-            await run_in_netns_async(self._netns_fd, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
 
-    def _gratuitous_arp_nd_frames(self, change: ForwardingChange) -> list[bytes]:
-        """Return gratuitous ARP and ND frames that notify local containers of remote IPs that are new or have moved.
+    async def _send_gratuitous_arp_ndp(self) -> None:
+        """Notify local containers of remote IPs that are new or have moved.
 
         The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them. A
         container may have cached an earlier MAC of any new IP, also from before this router started.
         """
         local_ips = self.local_macs_and_ips.container_macs_by_ip
-        return [gratuitous_arp_ndp_frame(mac, ip) for ip, mac in change.neighbours if ip not in local_ips]
+        if local_ips and (remote_ips := sorted(ip for ip in self._unannounced_ips if ip not in local_ips)):
+            mac_of = self.forwarding_table.neighbour_mac
+            frames = [gratuitous_arp_ndp_frame(mac, ip) for ip in remote_ips if (mac := mac_of(ip))]
+            await run_in_netns_async(self._netns_fd, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
+        self._unannounced_ips.clear()
 
 
 def _tunnel_ip_version(remote: Remote) -> int:

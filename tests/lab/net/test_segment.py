@@ -228,6 +228,20 @@ async def test_a_cached_mac_that_the_router_never_knew_is_replaced(net: Underlay
             assert await one.reaches("10.32.0.7"), "the stale neighbour entry was not updated"
 
 
+async def test_an_interrupted_update_still_sends_its_gratuitous_arp(net: Underlay) -> None:
+    async with segment(net) as (hosts, paths, (one, two)):
+        one.run("ip", "neighbour", "add", "10.32.0.7", "lladdr", "02:00:00:00:00:07", "dev", "ethwe", "nud", "stale")
+        await paths[1].detach("c2", "ethwe")
+        reused = hosts[1].endpoint(await paths[1].attach(request(two, "c3", "10.32.0.7/12")))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(paths[0].set_endpoints, [reused])
+            while not hosts[0].place.run("ip", "neighbour", "show", "10.32.0.7"):
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+        await paths[0].set_endpoints([reused])
+        assert await one.reaches("10.32.0.7"), "the stale neighbour entry was not updated"
+
+
 async def test_underlay_addresses_are_those_other_hosts_can_use(net: Underlay) -> None:
     async with segment(net) as (hosts, paths, _):
         await paths[0].add_bridge_address(request(Place(0), "x", "10.32.0.100/12").addresses[0])
