@@ -59,6 +59,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.fail(missing, pytrace=False)
 
 
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> None:
+    """Fail a test that would sleep in real time: pytest-trio ignores a clock that only a fixture requests."""
+    if "autojump_clock" in set(pyfuncitem.fixturenames) - set(pyfuncitem._fixtureinfo.argnames):
+        pytest.fail("the mock clock has no effect; add `autojump_clock` to the test's parameters", pytrace=False)
+
+
 def _fail_forbidden_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
     if report.skipped and not hasattr(report, "wasxfail") and os.environ.get(FORBID_SKIPS):
         report.outcome = "failed"

@@ -75,7 +75,7 @@ def test_a_sticky_backend_keeps_its_id_when_backends_are_added_and_across_a_rest
     before, after = (
         assign_hash_slots(Pool(webs, is_sticky=True, service="shop")) for webs in (WEBS[5 : 5 + count], WEBS[:200])
     )
-    for backend_id in before.backend_id_by_slot.values():
+    for backend_id in set(before.backend_id_by_slot.values()):
         assert after.backend_by_number[backend_id] == before.backend_by_number[backend_id]
     assert restore_assignment(before.backend_by_number) == before
 

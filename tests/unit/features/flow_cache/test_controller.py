@@ -3,7 +3,6 @@
 import errno
 import json
 import os
-from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 import trio
 
 from tests.unit.features.flow_cache.test_state import PORTS, WEB
+from tests.unit.threads import run_without_thread
 from weave.api.text.status import format_flow_cache_state
 from weave.features.flow_cache import controller
 from weave.features.flow_cache.controller import FlowCacheController
@@ -55,11 +55,8 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
             f"\n\n{PORTS.veths_by_ifindex[WEB].attachment.host_interface}:" + f" {packets}" * 16
         )
 
-    async def without_thread(function: Callable[[int], object], argument: int) -> object:
-        return function(argument)  # the mock clock does not wait for a thread
-
     refuse(monkeypatch, errno.ENOMEM)
-    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_without_thread)
     monkeypatch.setattr(controller, "reason_unsupported", str)
     monkeypatch.setattr(controller, "DEVICE_COUNTERS", tmp_path / "dev")
     count(0)

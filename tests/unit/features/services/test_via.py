@@ -34,7 +34,7 @@ async def host(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_
     return started
 
 
-async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Host) -> None:
+async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Host, autojump_clock: MockClock) -> None:
     report = await host.services.add(VIA)
     assert service_add_command(report) == "weave service add nas 445/tcp --check tcp:445 --to nas.lan --via home1"
     await trio.sleep(START_S + 1)
@@ -43,7 +43,9 @@ async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Ho
     assert "home1" in finding.text
 
 
-async def test_address_replaces_the_networks_and_its_omission_is_reported(host: Host) -> None:
+async def test_address_replaces_the_networks_and_its_omission_is_reported(
+    host: Host, autojump_clock: MockClock
+) -> None:
     await host.services.add(VIA)
     limited = await host.services.add(VIA, [DynamicIpRequest(parse_network("10.40.0.0/22"))])
     assert [address.startswith("10.40.0.") for address in limited["Addresses"]] == [True]
@@ -54,7 +56,7 @@ async def test_address_replaces_the_networks_and_its_omission_is_reported(host: 
     ]
 
 
-async def test_a_projects_own_container_keeps_its_name(host: Host) -> None:
+async def test_a_projects_own_container_keeps_its_name(host: Host, autojump_clock: MockClock) -> None:
     [address] = (await host.services.add(VIA))["Addresses"]
     assert host.name_registrar.record_store.fallback_service_ips == {parse_address(address)}
     common, project, container = map(parse_address, ("10.32.0.9", "10.40.1.9", "10.40.1.1"))
@@ -64,7 +66,7 @@ async def test_a_projects_own_container_keeps_its_name(host: Host) -> None:
         assert (found(store, ""), found(store, "back")) == ([str(common)], [str(container)])
 
 
-async def test_a_label_can_neither_replace_the_service_nor_join_it(host: Host) -> None:
+async def test_a_label_can_neither_replace_the_service_nor_join_it(host: Host, autojump_clock: MockClock) -> None:
     await host.services.add(VIA)
     with pytest.raises(Conflict, match="only `weave service add` can change it"):
         await host.services.add(parse_service_label("nas 445"), from_label=True)
@@ -72,7 +74,9 @@ async def test_a_label_can_neither_replace_the_service_nor_join_it(host: Host) -
 
 
 @pytest.mark.parametrize(("target", "error"), [("10.32.0.7", "container range"), ("2001:db8::1", "needs IPv6")])
-async def test_an_unusable_target_leaves_no_service(host: Host, target: str, error: str) -> None:
+async def test_an_unusable_target_leaves_no_service(
+    host: Host, autojump_clock: MockClock, target: str, error: str
+) -> None:
     with pytest.raises(LocalError, match=error):
         await host.services.add(replace(VIA, targets=(target,)))
     assert (host.services.reports(), host.addresses.allocated) == ([], {})

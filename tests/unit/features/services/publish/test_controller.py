@@ -9,6 +9,7 @@ from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.services.host import PEER, Host
+from tests.unit.threads import run_without_thread
 from weave.api.address_request import parse_address_requests
 from weave.api.services import ServiceSpec, parse_service_label, publish_warnings
 from weave.api.severity import WARNING
@@ -55,14 +56,16 @@ def mail(host: str) -> ServiceSpec:
 
 @pytest.fixture
 async def host(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock) -> PublishingHost:
-    autojump_clock.autojump_threshold = 0.002  # the controllers use threads
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_without_thread)
     made = PublishingHost(monkeypatch)
     await made.start(nursery)
     made.receive_backends("mail", Backend(BACKEND, BackendState.UP, needs_masquerade=True))
     return made
 
 
-async def test_a_host_dnats_its_own_address_and_keeps_the_client_ip(host: PublishingHost) -> None:
+async def test_a_host_dnats_its_own_address_and_keeps_the_client_ip(
+    host: PublishingHost, autojump_clock: MockClock
+) -> None:
     report = await host.services.add(mail("h1"))
     assert report["Published"] == [{"Host": "h1", "State": "published", "Conflicts": []}]
     loaded = await host.transactions()
@@ -72,7 +75,7 @@ async def test_a_host_dnats_its_own_address_and_keeps_the_client_ip(host: Publis
     assert not [*host.publisher.component.warnings()]
 
 
-async def test_another_host_loads_only_the_return_path(host: PublishingHost) -> None:
+async def test_another_host_loads_only_the_return_path(host: PublishingHost, autojump_clock: MockClock) -> None:
     assert publish_warnings([await host.services.add(mail("vps"))]) == [
         "vps has not confirmed the ports of the service mail; run `weave status` there"
     ]
@@ -86,7 +89,9 @@ async def test_another_host_loads_only_the_return_path(host: PublishingHost) -> 
     assert "dead_hosts" not in await host.transactions(), "the kernel of the VPS forwards while its router is down"
 
 
-async def test_a_later_listener_is_reported_and_gets_the_open_udp_flows(host: PublishingHost) -> None:
+async def test_a_later_listener_is_reported_and_gets_the_open_udp_flows(
+    host: PublishingHost, autojump_clock: MockClock
+) -> None:
     await host.services.add(mail("h1"))
     host.listeners = [Listener(17, ip_address("0.0.0.0"), 53, inode=1)]
     await trio.sleep(5)
@@ -103,12 +108,12 @@ async def test_a_later_listener_is_reported_and_gets_the_open_udp_flows(host: Pu
     assert len(host.deletions) == 2
 
 
-async def test_a_host_that_has_left_is_reported(host: PublishingHost) -> None:
+async def test_a_host_that_has_left_is_reported(host: PublishingHost, autojump_clock: MockClock) -> None:
     await host.services.add(mail("former"))
     assert_replayed("publish-host-unknown", WARNING, host.publisher.component.warnings())
 
 
-async def test_ipv6_is_not_published_without_forwarding(host: PublishingHost) -> None:
+async def test_ipv6_is_not_published_without_forwarding(host: PublishingHost, autojump_clock: MockClock) -> None:
     await host.services.add(mail("h1"), parse_address_requests(["10.32.1.9/12", "fd00::9/64"]))
     assert "2001:db8::10" not in await host.transactions()
     assert_replayed("published-without-ipv6", WARNING, host.publisher.component.warnings())
