@@ -20,7 +20,11 @@ sources=("${MIRROR:-http://deb.debian.org/debian} $suite")
 if [ -z "${MIRROR:-}" ] && [ "$suite" != sid ]; then
     sources+=("http://deb.debian.org/debian $suite-updates" "http://security.debian.org/debian-security $suite-security")
 fi
+# A machine that uses a snapshot of the archive has configured apt to accept expired Release files.
+checks_expiry=true
+if command -v apt-config >/dev/null; then eval "$(apt-config shell checks_expiry Acquire::Check-Valid-Until/b)"; fi
 for source in "${sources[@]}"; do echo "deb [signed-by=$keyring] $source main"; done |
     mmdebstrap --quiet --mode=root --variant=extract --architectures="$architecture" --include="$*" \
-        --aptopt='Acquire::Retries "3"' --skip=check/qemu --skip=cleanup/apt/cache "$suite" "$directory" -
+        --aptopt='Acquire::Retries "3"' --aptopt="Acquire::Check-Valid-Until \"$checks_expiry\"" \
+        --skip=check/qemu --skip=cleanup/apt/cache "$suite" "$directory" -
 echo "$suite $architecture $*" > "$directory.stamp"
