@@ -17,7 +17,8 @@ from statistics import median
 
 import trio
 
-from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.bridge_netfilter import enable_bridge_netfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import (
     CidrPeer,

@@ -18,7 +18,8 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.npc.kernel import nft
-from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.bridge_netfilter import enable_bridge_netfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.main import tune_gc
 from weave.npc.policy.model import (

@@ -124,12 +124,13 @@ def render_diagnosis() -> Iterator[str]:
         "A finding is *measured* by probes or counters, *reported* by a router, *inferred* from a setting, or says "
         "what was *not-tested*. A finding hides the findings that it *explains* on the same host, link or path."
     )
-    retired = ", ".join(f"`{code}`" for code in codes.RETIRED_CODES)
-    yield f"Only older routers report `unclassified` and {retired}."
     problems = [
         known for _, known in sorted(codes.finding_types_by_code().items()) if default_severity(known.code) != OK
     ]
     yield render_table(("code", "severity", "basis", "meaning", "fix"), [*map(_finding_row, problems)])
+    yield "### Retired codes"
+    yield "Only older routers report these codes, and `unclassified`. A retired code is never reused."
+    yield render_table(("code", "meaning"), [(f"`{code}`", meaning) for code, meaning in codes.RETIRED_CODES.items()])
 
 
 def _finding_row(known: FindingType) -> tuple[str, ...]:

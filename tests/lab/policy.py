@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -25,6 +26,18 @@ PUSH = read_script("tcp/byte_stream_server")
 PULL = read_script("tcp/read_until_silence")
 SHOUT = read_script("udp/send_forever")
 HEAR = read_script("udp/print_sources")
+
+
+def as_in_kubernetes(*, http_rules: bool = False) -> list[str]:
+    """Return the command prefix for the capabilities and the read-only /proc/sys that the chart gives to weave-npc."""
+    helpers = (Path(__file__).parents[2] / "deploy/helm/weave/templates/_helpers.tpl").read_text()
+    context = helpers.partition('define "weave.policyContext"')[2]
+    with_proxy, without_proxy, *_ = re.findall(r'"weave.confined" \(list (.*?)\)', context)
+    capabilities = re.findall(r"\w+", (with_proxy if http_rules else without_proxy).lower())
+    return [
+        *("unshare", "--mount", "sh", "-c", 'mount --bind -o ro /proc/sys /proc/sys && exec "$@"', "sh"),
+        *("setpriv", "--no-new-privs", f"--bounding-set=-all,+{',+'.join(capabilities)}"),
+    ]
 
 
 def _is_ready(status: dict[str, Any]) -> bool:

@@ -33,6 +33,7 @@ from weave.netlink.constants import (
     IFF_UP,
     IFLA_ADDRESS,
     IFLA_AF_SPEC,
+    IFLA_BR_NF_CALL,
     IFLA_CARRIER_DOWN_COUNT,
     IFLA_GROUP,
     IFLA_IFALIAS,
@@ -107,6 +108,10 @@ class NetworkDevice:
     def bridge_port_options(self) -> Mapping[int, bytes]:
         """Return the raw bridge port attributes. A port has about 40, and most readers of a link dump need none."""
         return read_attributes(self.bridge_port_data)
+
+    def has_nf_call_option(self, version: int) -> bool:
+        """Return whether br_netfilter filters this bridge's packets of an IP version, whatever the sysctl says."""
+        return self.kind == "bridge" and any(self.info_data.get(IFLA_BR_NF_CALL[version], b""))
 
 
 @dataclass(frozen=True, slots=True)

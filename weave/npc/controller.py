@@ -14,6 +14,7 @@ import logging
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
 from pathlib import Path
 
 import trio
@@ -32,7 +33,8 @@ from weave.npc.http.denial_log import DeniedRequest
 from weave.npc.http.proxy import HttpProxy
 from weave.npc.instance import Starter
 from weave.npc.kernel import reports
-from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.bridge_netfilter import BridgeNetfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.port_release import release_unrelated_ports
 from weave.npc.kernel.reports import DeniedPacket
@@ -61,6 +63,9 @@ COALESCE_S = 0.005
 long as the last compilation, so a busy cluster uses at most half a core."""
 HTTP_DIRECTORY = Path(DEFAULT_NPC_SOCKET).with_suffix(".http")
 DOMAINS_FILE = Path(DEFAULT_NPC_SOCKET).with_suffix(".domains")
+BRIDGES_FILE = Path(DEFAULT_NPC_SOCKET).with_suffix(".bridges")
+STARTUP_S = 30.0
+"""The time that a new process may wait for the router and the policies. A restarted router syncs for up to 10 s."""
 MAX_COUNTED_PORTS = 1000
 """The maximum number of ports with a separate denial counter; untrusted clients choose the ports."""
 
@@ -91,6 +96,7 @@ class PolicyController:
     """The journal of the IPs that were learned for domain names."""
     domain_min_lifetime_s: float = 0.0
     starter: Starter = Starter.OPERATOR
+    filtered_bridges_file: Path = BRIDGES_FILE
     policy_store: PolicyStore = field(default_factory=PolicyStore)
     endpoint_store: EndpointStore = field(default_factory=EndpointStore)
     reconcile_durations: ReconcileDurations = field(default_factory=ReconcileDurations)
@@ -116,6 +122,8 @@ class PolicyController:
     _unknown_label_rewriter: UnknownLabelRewriter = field(default_factory=UnknownLabelRewriter)
     _origin_merger: OriginMerger = field(default_factory=OriginMerger)
     _input_builder: CompilerInputBuilder = field(init=False)
+    _bridge_netfilter: BridgeNetfilter = field(init=False)
+    _startup_deadline: float = inf
     _port_releaser: Reconciler = field(init=False)
     _ruleset_reconciler: Reconciler = field(init=False)
     _policy_required_flag_reconciler: Reconciler = field(init=False)
@@ -136,6 +144,7 @@ class PolicyController:
             impact="after a boot, containers may start before policy is enforced",
         )
         self.enforcer = RulesetEnforcer(self.options, self.netlink)
+        self._bridge_netfilter = BridgeNetfilter(self.filtered_bridges_file)
         self._port_releaser = Reconciler(
             "port-release",
             self._release_ports_if_router_is_down,
@@ -169,7 +178,8 @@ class PolicyController:
 
     async def run(self) -> None:
         """Enforce policy; never returns."""
-        enable_bridge_netfilter()
+        self._startup_deadline = trio.current_time() + STARTUP_S
+        await self._bridge_netfilter.require([self.options.bridge])
         await self.http_proxy.adopt_running_proxy()
         self._can_log_denials = await passes_dry_run(render_nflog_probe())
         if not self._can_log_denials:
@@ -180,6 +190,7 @@ class PolicyController:
             nursery.start_soon(self.router_watcher.run)
             nursery.start_soon(self._policy_required_flag_reconciler.run)
             nursery.start_soon(self.enforcer.run)
+            nursery.start_soon(self._bridge_netfilter.reconciler.run)
             nursery.start_soon(self.domain_learner.run)
             nursery.start_soon(self.http_proxy.run)
             if self.pod_source is PodSource.CONTAINERS:
@@ -192,7 +203,7 @@ class PolicyController:
     @property
     def reconcilers(self) -> tuple[Reconciler, ...]:
         """Return the control loops of this process."""
-        return self._ruleset_reconciler, self.enforcer.drift_reconciler
+        return self._ruleset_reconciler, self.enforcer.drift_reconciler, self._bridge_netfilter.reconciler
 
     @property
     def policies(self) -> ClusterSnapshot:
@@ -207,7 +218,15 @@ class PolicyController:
     @property
     def enforcement_error(self) -> str:
         """Return the enforcement error; empty if the current rules are loaded in the kernel."""
-        return self._enforcement_error or self.enforcer.drift_reconciler.error or ""
+        repairs = (self._bridge_netfilter.reconciler, self.enforcer.drift_reconciler)
+        return self._enforcement_error or "; ".join(repair.error for repair in repairs if repair.error)
+
+    @property
+    def is_starting(self) -> bool:
+        """Return whether a new process still waits for its input, and nothing has failed."""
+        if self.is_ready or any(reconciler.error for reconciler in self.reconcilers):
+            return False
+        return trio.current_time() < self._startup_deadline
 
     @property
     def is_ready(self) -> bool:
@@ -295,6 +314,8 @@ class PolicyController:
             self._has_restored_domain_ips = True
         set_version = self.set_watcher.version
         placed, rules = await self._compile(endpoints)
+        foreign_bridges = (interface.bridge for _, interface in placed.local_pods.foreign_interfaces)
+        await self._bridge_netfilter.require([self.options.bridge, *foreign_bridges])  # before a container is admitted
         compiled = time.perf_counter()
         await self.enforcer.enforce(rules if self._can_log_denials else strip_log_rules(rules))
         await self.http_proxy.commit_rules(rules)

@@ -119,6 +119,7 @@ async def _enforce_until_stopped(settings: ControllerSettings) -> None:
             settings.learned_domain_ips_path,
             settings.domain_min_lifetime_s,
             starter,
+            settings.filtered_bridges_path,
         )
         async with trio.open_nursery() as nursery:
             if settings.is_managed:

@@ -55,6 +55,11 @@ class ControllerSettings:
         return self.status_socket.with_suffix(".domains")
 
     @property
+    def filtered_bridges_path(self) -> Path:
+        """Return the file that lists the bridges on which the controller has set `nf_call_iptables`."""
+        return self.status_socket.with_suffix(".bridges")
+
+    @property
     def http_proxy_directory(self) -> Path:
         """Return the directory for the HTTP proxy's files, next to the controller's socket."""
         return self.status_socket.with_suffix(".http")

@@ -208,6 +208,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     label_policies = [policy for policy, _, _ in list_label_policies(cluster)]
     return {
         "ready": controller.is_ready,
+        "starting": controller.is_starting,
         "trouble": controller.enforcement_error,
         "mode": controller.pod_source.value,
         "node": controller.node_name,

@@ -10,6 +10,7 @@ from weave.npc.http.foreign_bridges import connect_foreign_bridges
 from weave.npc.http.host import delete_proxy_bridge_port
 from weave.npc.instance import Starter, exclusive_instance, find_starter
 from weave.npc.kernel import nft
+from weave.npc.kernel.bridge_netfilter import restore_bridge_options
 from weave.npc.options import ControllerSettings
 from weave.npc.router_watch import set_router_flag
 from weave.npc.ruleset.nft_text import render_table_deletion
@@ -68,13 +69,19 @@ async def _stop_unit() -> None:
 
 
 async def _remove_rules_and_files(settings: ControllerSettings) -> None:
-    """Remove the controller's nftables tables, its HTTP proxy, its learned IPs and its records of policy files."""
+    """Remove the controller's nftables tables, HTTP proxy, bridge options, learned IPs and records of policy files."""
     await nft.load(render_table_deletion())
     await remove((STEERING, UNSTEERED, OWN))
     await delete_proxy_bridge_port()
     await connect_foreign_bridges(())
+    restore_bridge_options(settings.filtered_bridges_path)
     try:
-        for path in (settings.learned_domain_ips_path, settings.required_files_path, settings.accepted_files_path):
+        for path in (
+            settings.filtered_bridges_path,
+            settings.learned_domain_ips_path,
+            settings.required_files_path,
+            settings.accepted_files_path,
+        ):
             if path.exists():  # on Kubernetes, the root filesystem is read-only
                 path.unlink()
     except OSError as exc:

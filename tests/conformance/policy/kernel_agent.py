@@ -9,7 +9,8 @@ from ipaddress import ip_address
 
 import trio
 
-from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.bridge_netfilter import enable_bridge_netfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import NamespacedName
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler

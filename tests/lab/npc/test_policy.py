@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.lab.policy import HEAR, PULL, PUSH, SHOUT, Controllers, controllers, from_app, policy
+from tests.lab.policy import HEAR, PULL, PUSH, SHOUT, Controllers, as_in_kubernetes, controllers, from_app, policy
 from tests.lab.world import LAB
 from weave.api.client import Client
 from weave.lab.names import namespace
@@ -334,6 +334,32 @@ def test_disabled_bridge_netfilter_is_enabled_again(open_network: Controllers, a
         "nobody set the sysctl",
     )
     assert not world.reaches("shop", addresses["web"])
+
+
+def test_every_repair_works_with_the_privileges_of_a_pod(open_network: Controllers, addresses: dict[str, str]) -> None:
+    world = open_network.world
+    open_network.set(policy("web", "web", ingress=[from_app("far")]))
+    open_network.kill("h1")
+    world.inside("h1", "sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=0", "net.bridge.bridge-nf-call-ip6tables=0")
+    assert not world.reaches("shop", addresses["web"]), "the sysctl opens the host while the controller is stopped"
+    open_network.start("h1", "--http-proxy=off", prefix=as_in_kubernetes())
+    world.inside("h1", "sh", "-c", "ip link set weave type bridge nf_call_iptables 0 nf_call_ip6tables 0")
+    for damage in ("flush chain inet weave-npc stage-ingress", "delete table bridge weave-npc", "flush ruleset"):
+        before = open_network.status("h1")["kernel"]["repairs"]
+        world.inside("h1", "nft", damage)
+        open_network.until(
+            "h1",
+            lambda status, before=before: status["kernel"]["repairs"] > before and status["kernel"]["intact"],
+            f"did not repair `nft {damage}`",
+        )
+    world.until(
+        lambda: world.inside("h1", "ip", "-details", "link", "show", "weave"),
+        lambda link: "nf_call_iptables 1 nf_call_ip6tables 1" in link,
+        "the bridge's options stay off",
+    )
+    world.until(lambda: world.reaches("far", addresses["web"]), bool, "the allowed client is blocked")
+    assert not world.reaches("shop", addresses["web"])
+    open_network.kill("h1")
 
 
 def test_a_restarted_router_remembers_the_addresses_of_a_host_that_is_down(open_network: Controllers) -> None:

@@ -24,7 +24,7 @@ import pytest
 from tests.lab import http_clients, http_traffic
 from tests.lab.cached_flows import Sockets, captured
 from tests.lab.http_streams import keep_streams
-from tests.lab.policy import Controllers, controllers
+from tests.lab.policy import Controllers, as_in_kubernetes, controllers
 from tests.lab.releases import release
 from tests.lab.web import (
     ASK,
@@ -487,11 +487,19 @@ def test_the_proxy_runs_in_its_own_container_and_its_successor_takes_over(runnin
     running.kill("h1")
     os.kill(proxy_of(running), signal.SIGKILL)
     with waiting(running, "h1") as first, waiting(running, "h1"):
-        running.start("h1", "--http-proxy=apart", prefix=as_in_kubernetes())
-        for is_replaced in (False, True):
-            if is_replaced:
-                first.kill()
-                os.kill(proxy_of(running), signal.SIGKILL)
+        running.start("h1", "--http-proxy=apart", prefix=as_in_kubernetes(http_rules=True))
+
+        def replace_proxy() -> None:
+            first.kill()
+            os.kill(proxy_of(running), signal.SIGKILL)
+
+        def detach_proxy_and_delete_its_table() -> None:
+            running.world.inside(
+                "h1", "sh", "-ec", "ip link set weave-http nomaster; nft delete table netdev weave-npc"
+            )
+
+        for disturb in (lambda: None, replace_proxy, detach_proxy_and_delete_its_table):
+            disturb()
             running.world.until(
                 partial(ask, running, "near", "GET /open/1", "GET /secret"),
                 lambda said: [line[:4] for line in said] == ["200 ", "403 "],
@@ -509,30 +517,13 @@ def test_the_proxy_runs_in_its_own_container_and_its_successor_takes_over(runnin
     running.start("h1")
 
 
-def as_in_kubernetes() -> list[str]:
-    """Return the command prefix for the capabilities and the read-only /proc/sys of the container http-proxy."""
-    manifest = Path(__file__).parents[3] / "deploy/kubernetes/http-proxy.yaml"
-    [added] = re.findall(r"add: \[(.*?)]", manifest.read_text())
-    return [
-        "unshare",
-        "--mount",
-        "sh",
-        "-c",
-        'mount --bind -o ro /proc/sys /proc/sys && exec "$@"',
-        "sh",
-        "setpriv",
-        "--no-new-privs",
-        f"--bounding-set=-all,+{added.lower().replace(', ', ',+')}",
-    ]
-
-
 @contextmanager
 def waiting(running: Controllers, host: str) -> "Iterator[subprocess.Popen[bytes]]":
     """Run the main process of the container http-proxy during the block."""
     with subprocess.Popen(
         kernel.inside(
             namespace(running.world.lab.name, host),
-            *as_in_kubernetes(),
+            *as_in_kubernetes(http_rules=True),
             sys.executable,
             "-m",
             "weave.npc",

@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from tests.lab.policy import Controllers, controllers
+from tests.lab.policy import Controllers, as_in_kubernetes, controllers
 from tests.lab.world import LAB
 from tests.scripts import read_script
 from weave.lab import kernel
@@ -122,10 +122,13 @@ def test_connections_survive_replacement_of_the_controller(running: Controllers)
         assert client.stdout is not None
         assert client.stdout.readline() == "connected\n"
         running.kill("h1")
-        running.start("h1")
+        running.start("h1", "--http-proxy=off", prefix=as_in_kubernetes())
         print("more", file=client.stdin, flush=True)
         assert client.stdout.readline() == "b'x'\n"
         client.kill()
+    running.world.inside("h1", "nft", "delete", "table", "inet", "weave-npc")
+    running.until("h1", lambda status: status["kernel"]["repairs"] and status["kernel"]["intact"], "repairs nothing")
+    assert connect(running, "web", "n20.example.org", "n21.example.org") == ["open", "shut"]
 
 
 def test_restart_and_edits_keep_each_address_with_its_name(running: Controllers) -> None:
@@ -160,6 +163,7 @@ def test_wipe_needs_a_stopped_controller_and_removes_its_rules(running: Controll
         assert wipe().returncode == 0
         assert "npc" not in running.world.inside("h1", "nft", "list", "tables")
         assert not running.socket("h1").with_suffix(".domains").exists()
+        assert "nf_call_iptables 0" in running.world.inside("h1", "ip", "-details", "link", "show", "weave")
         assert connect(running, "web", "n51.example.org") == ["open"]
     finally:
         running.start("h1")

@@ -243,6 +243,8 @@ MACVLAN = NetworkDevice(3, "eth1", "macvlan", True, False, 1500, MAC, 0, 0, 0, "
 UNMATCHED = [{"selector": f"app={name}", "policy": "default/db"} for name in "abcd"]
 POLICY = [
     case("npc-timed-out", WARNING, npc(status=None)),
+    case("npc-not-enforcing", BROKEN, npc_status(ready=False, trouble="br_netfilter is not loaded")),
+    case("policy-rules-missing", BROKEN, h1(options=("--expect-npc",))),
     case("more-selectors-unmatched", WARNING, npc(unmatched={"unmatched": UNMATCHED})),
     case("policies-not-read", WARNING, npc_status({"well": False, "state": "db.yaml is not valid YAML"})),
     case("policy-overridden", BROKEN, npc_status({"overridden_policies": ["default/db in db.yaml"]})),

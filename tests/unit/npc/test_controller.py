@@ -10,7 +10,8 @@ from tests.unit.npc.test_npc_source import pod, policy, upsert
 from weave.errors import EnvironmentFailure
 from weave.nft.hooks import OWN, STEERING
 from weave.npc import controller as controller_module
-from weave.npc.controller import MAX_BACKOFF_S, PolicyController
+from weave.npc.controller import MAX_BACKOFF_S, STARTUP_S, PolicyController
+from weave.npc.kernel import bridge_netfilter
 from weave.npc.kernel import enforcer as enforcer_module
 from weave.npc.kernel.enforcer import POLL_INTERVAL_S, RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
@@ -26,6 +27,16 @@ class FakeKernel:
     is_flushed: bool = True
     error: str = ""
     http_tables: frozenset = frozenset()
+    has_br_netfilter: bool = True
+
+    def replace_br_netfilter(self, monkeypatch):
+        monkeypatch.setattr(bridge_netfilter, "enable_bridge_netfilter", self.enable_bridge_netfilter)
+        monkeypatch.setattr(bridge_netfilter, "set_bridge_options", lambda *_, **__: False)
+
+    def enable_bridge_netfilter(self):
+        if not self.has_br_netfilter:
+            raise EnvironmentFailure("br_netfilter is not loaded")
+        return True
 
     async def remove(self, tables, _started):
         self.http_tables -= {*tables}
@@ -57,8 +68,7 @@ def kernel(monkeypatch):
     monkeypatch.setattr(enforcer_module, "remove", made.remove)
     monkeypatch.setattr(controller_module, "passes_dry_run", succeed)
     monkeypatch.setattr(RulesetEnforcer, "_watch", succeed)
-    for module in (enforcer_module, controller_module):
-        monkeypatch.setattr(module, "enable_bridge_netfilter", lambda: None)
+    made.replace_br_netfilter(monkeypatch)
     return made
 
 
@@ -125,3 +135,22 @@ async def test_failed_restore_makes_the_controller_unready_until_it_succeeds(ker
     kernel.error = ""
     await trio.sleep(POLL_INTERVAL_S)
     assert (controller.is_ready, kernel.loads) == (True, 2)
+
+
+async def test_a_failed_repair_is_reported_and_does_not_skip_the_others(kernel, nursery, tmp_path, autojump_clock):
+    controller = start(nursery, kernel, tmp_path)
+    await controller.initial_policy_enforced.wait()
+    kernel.is_flushed, kernel.has_br_netfilter = True, False
+    await trio.sleep(POLL_INTERVAL_S + 1)
+    assert (controller.is_ready, controller.is_starting, kernel.is_flushed) == (False, False, False)
+    kernel.has_br_netfilter = True
+    await trio.sleep(POLL_INTERVAL_S)
+    assert controller.is_ready
+
+
+async def test_a_lasting_wait_for_policies_is_no_longer_a_start(kernel, nursery, tmp_path, autojump_clock):
+    controller = start(nursery, kernel, tmp_path, PodSource.CONTAINERS)
+    await trio.sleep(1)
+    assert controller.is_starting
+    await trio.sleep(STARTUP_S)
+    assert (controller.is_ready, controller.is_starting) == (False, False)

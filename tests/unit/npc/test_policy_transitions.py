@@ -118,6 +118,7 @@ class Host:
         self.connections: list[TcpSocket] = []
         self.failing_step = 0
         self.is_failed_step_applied = False
+        FakeKernel().replace_br_netfilter(monkeypatch)
         monkeypatch.setattr(HaproxyRuntimeClient, "replace_map", self.replace_map)
         monkeypatch.setattr(HttpProxy, "_reset_denied_connections", self.reset_denied_connections)
         monkeypatch.setattr(RulesetEnforcer, "enforce", self.enforce)

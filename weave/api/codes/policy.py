@@ -51,6 +51,18 @@ NPC_TIMED_OUT = FindingType(
     remedy="try again; if the timeout repeats, check the load of this host and the log of weave-npc",
     basis=Basis.NOT_TESTED,
 )
+NPC_NOT_ENFORCING = FindingType(
+    "npc-not-enforcing",
+    "policy",
+    "weave-npc cannot enforce the policies on this host: {error}",
+    remedy="fix what `weave policy status` reports",
+)
+POLICY_RULES_MISSING = FindingType(
+    "policy-rules-missing",
+    "policy",
+    "this host expects weave-npc, but weave-npc does not respond and has no rules loaded, so all containers are open",
+    remedy="start weave-npc; on Kubernetes, read the log of the container weave-npc",
+)
 POLICIES_NOT_READ = FindingType(
     "policies-not-read",
     "policy",
@@ -165,6 +177,7 @@ POLICY_SET_UNKNOWN = FindingType(
     "this host admits no container, because it has not received the network's policies since it joined or lost its "
     "state",
     remedy="connect this host to another host of the network; to run without policy, run `weave-npc --wipe`",
+    explains=("npc-not-enforcing",),
 )
 POLICY_SET_NOT_ENFORCED = FindingType(
     "policy-set-not-enforced",

@@ -79,7 +79,9 @@ class DiagnosisService:
         self._secondary_interfaces = secondary_interfaces
         self._cached_status = status = CachedResult(lambda: parse_status(report()))
         reader = KernelStateReader(settings, datapath, containers, status, foreign_interfaces)
-        self._npc_client = policy = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME))
+        self._npc_client = policy = NpcClient(
+            settings.socket.with_name(NPC_SOCKET_NAME), is_expected=settings.expect_npc
+        )
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
         self._published_tracer = PublishedPortTracer(
             self.tracer, components, containers.attachments, foreign_interfaces

@@ -6,10 +6,8 @@ rules.
 """
 
 import logging
-import subprocess
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import trio
 
@@ -31,7 +29,6 @@ from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.npc")
 
-BRIDGE_SYSCTLS = ("bridge-nf-call-iptables", "bridge-nf-call-ip6tables")
 POLL_INTERVAL_S = 5.0
 """The tables are checked at this interval, in case a notification was lost."""
 MIN_RESTORE_INTERVAL_S = 0.2
@@ -137,7 +134,6 @@ class RulesetEnforcer:
 
     async def _repair_drift(self) -> None:
         async with self._lock:
-            enable_bridge_netfilter()
             is_modified = self._has_external_nft_change
             self._has_external_nft_change = False
             if self._desired_ruleset is None or (not is_modified and self.are_tables_intact()):
@@ -224,26 +220,3 @@ def _render_proxy_redirects(
 ) -> str:
     lines = proxy_redirect_commands(None if old is None else old.proxy_redirects, new.proxy_redirects, listed)
     return "".join(f"{line}\n" for line in lines)
-
-
-def enable_bridge_netfilter(root: Path = Path("/proc/sys/net/bridge"), probe: Callable[[], None] | None = None) -> None:
-    """Enable nftables for bridged packets; raise `EnvironmentFailure` if the kernel does not support it."""
-    if not root.is_dir():
-        (probe or _load_br_netfilter)()
-    for name in BRIDGE_SYSCTLS:
-        try:
-            if (root / name).read_text().strip() != "1":
-                (root / name).write_text("1")
-                log.info("enabled netfilter for bridged packets", extra=fields(sysctl=f"net.bridge.{name}"))
-        except OSError as exc:
-            raise EnvironmentFailure(
-                f"cannot set net.bridge.{name}: {exc.strerror}; load the module br_netfilter and "
-                "run as root; otherwise policies cannot filter traffic within a host"
-            ) from exc
-
-
-def _load_br_netfilter() -> None:
-    try:
-        subprocess.run(["modprobe", "br_netfilter"], check=False, capture_output=True, timeout=10)
-    except (OSError, subprocess.TimeoutExpired):
-        return  # the following steps report what is missing

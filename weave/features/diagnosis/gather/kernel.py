@@ -25,7 +25,7 @@ from weave.features.diagnosis.facts import (
     RouteLookup,
     interface_forwarding_sysctl,
 )
-from weave.features.diagnosis.findings.host import EXTERNAL
+from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL
 from weave.features.diagnosis.firewall.ruleset import (
     WEAVE_PREFIX,
     FirewallRuleset,
@@ -218,7 +218,7 @@ def read_host_netns_facts(
         }
         return HostNetnsFacts(
             read_ruleset() if reads_rules else FirewallRuleset(),
-            read_sysctls(names),
+            _read_effective_sysctls(names, next((link for link in links if link.index == index), None)),
             {link.name: _parse_bridge_port(link) for link in links if index and link.master == index},
             None if underlay is None else _query_route_to_host(netlink, underlay, links),
             egress,
@@ -228,6 +228,12 @@ def read_host_netns_facts(
             parse_conntrack_drop_count(read_text(THREAD_NET / "stat/nf_conntrack")),
             _find_uplink_without_ipv6(netlink) if lacks_ipv6_route else "",
         )
+
+
+def _read_effective_sysctls(names: Iterable[str], bridge: NetworkDevice | None) -> Mapping[str, str]:
+    """Return sysctls as they apply to a bridge, whose own `nf_call_iptables` overrides the host's setting."""
+    overridden = {name for version, name in BRIDGE_NF_CALL.items() if bridge and bridge.has_nf_call_option(version)}
+    return {name: "1" if name in overridden else value for name, value in read_sysctls(names).items()}
 
 
 def _find_uplink_without_ipv6(netlink: Netlink) -> str:

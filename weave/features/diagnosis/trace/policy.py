@@ -33,8 +33,9 @@ MAX_LISTED = 3
 class NpcClient:
     """Queries the policy controller of this host, if there is one."""
 
-    def __init__(self, socket: Path) -> None:
+    def __init__(self, socket: Path, *, is_expected: bool = False) -> None:
         self._client = Client(socket)
+        self._is_expected = is_expected
 
     async def trace_policy(
         self,
@@ -108,10 +109,13 @@ class NpcClient:
 
     async def list_policy_findings(self) -> list[Finding]:
         """Return the policy errors and the unmatched selectors, or a warning if weave-npc runs but does not respond."""
-        is_running = await trio.to_thread.run_sync(_has_policy_rules) and not await self.has_rules_but_is_stopped()
+        has_rules = await trio.to_thread.run_sync(_has_policy_rules)
+        is_running = has_rules and not await self.has_rules_but_is_stopped()
         status = await self._query("status")
         if is_running and status is None:
             return [codes.NPC_TIMED_OUT.finding()]
+        if self._is_expected and not has_rules and status is None:
+            return [codes.POLICY_RULES_MISSING.finding()]
         return [*npc_status_findings(status or {}), *await self.find_unmatched_selectors()]
 
     async def find_unmatched_selectors(self, *pod_ips: IPAddress) -> list[Finding]:
@@ -183,7 +187,9 @@ class NpcClient:
 
 
 def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
-    """Yield a warning for each reason why the rules in force differ from the policies as they are written."""
+    """Yield a finding for each reason why the rules in force differ from the policies as they are written."""
+    if status.get("ready") is False and not status.get("starting"):
+        yield codes.NPC_NOT_ENFORCING.finding(error=status.get("trouble"))
     if isinstance(http := status.get("http"), dict) and http.get("trouble"):
         yield codes.HTTP_PROXY_DOWN.finding(error=http["trouble"])
     invalid_labels = status.get("invalid_labels")
