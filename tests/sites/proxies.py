@@ -80,9 +80,9 @@ def read_traefik_api(runtime: Runtime, name: str) -> dict[str, Any]:
     )
 
 
-def request(net: World, server: str, host_name: str, timeout_s: int = 10) -> str:
+def request(net: World, server: str, host_name: str, timeout_s: int = 10, path: str = "/") -> str:
     """Return the body of a site, as the laptop gets it from a proxy; empty if there is no response."""
-    curl = ("curl", "-s", f"-m{timeout_s}", "--noproxy", "*", "-H", f"Host: {host_name}", f"http://{server}/")
+    curl = ("curl", "-s", f"-m{timeout_s}", "--noproxy", "*", "-H", f"Host: {host_name}", f"http://{server}{path}")
     return net.lab.execute(SWITCH, *curl).stdout.strip()
 
 

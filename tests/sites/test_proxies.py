@@ -273,6 +273,21 @@ def test_bad_labels_and_other_projects_do_not_disturb_a_site(lab: DockerHosts) -
         docker.run("rm", "-f", "typo", "copy", "any", "far")
 
 
+def test_the_site_label_does_not_bypass_a_router_of_another_entry_point(lab: DockerHosts) -> None:
+    labels = {
+        "weave.site": "wiki.test 80",
+        "traefik.enable": "true",
+        "traefik.http.routers.admin.rule": "Host(`wiki.test`) && PathPrefix(`/index`) || HostRegexp(`^admin`)",
+        "traefik.http.routers.admin.entrypoints": "websecure",
+    }
+    start(lab.docker["h3"], "guarded", "wiki/web", labels, "--expose=80")
+    try:
+        expect(lab, TRAEFIKS[0], "wiki.test", "guarded")
+        assert request(lab.net, TRAEFIKS[0], "wiki.test", path="/index.html") == "404 page not found"
+    finally:
+        lab.docker["h3"].run("rm", "-f", "guarded")
+
+
 def test_a_site_can_share_the_network_namespace_of_another_container(lab: DockerHosts) -> None:
     docker = lab.docker["h3"]
     detached = ("run", "-d", "--stop-signal=KILL")

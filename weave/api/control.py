@@ -67,7 +67,7 @@ class AttachSpec:
     temporary_ifname: str | None = None
     """If set, the interface stays on the host under this name, and the runtime moves it into the container."""
     network_name: str = ""
-    """The name of the Docker or Podman network, for display."""
+    """The name of the Docker or Podman network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ class ContainerAttachment:
     already_routed_subnets: tuple[IPNetwork, ...] = ()
     """Destinations of the optional routes that were left out; set only in the result of `attach`."""
     network_name: str = ""
-    """The name of the Docker or Podman network, for display."""
+    """The name of the Docker or Podman network."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,18 @@ SITE_REFERENCE_MISSING = FindingType(
     "the {name} of container {container} uses the {reference}, which no container defines",
     remedy="start the container that defines it, or append its provider, as in NAME@file",
 )
+SITE_LABEL_SUPPRESSED = FindingType(
+    "site-label-suppressed",
+    "sites",
+    "the label weave.site of container {container} is ignored while container {other} has a Traefik router for {name}",
+    remedy="remove the label weave.site, or limit the router to a path",
+)
+SITE_MIDDLEWARES_IGNORED = FindingType(
+    "site-middlewares-ignored",
+    "sites",
+    "Caddy serves {name} of container {container} without the middlewares of its Traefik router, such as a login",
+    remedy="remove the label weave.site, or the Traefik labels",
+)
 SITE_NO_SHARED_NETWORK = FindingType(
     "site-no-shared-network",
     "sites",

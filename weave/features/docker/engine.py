@@ -46,6 +46,7 @@ class JoiningContainer:
     """The container is already running and gets an additional interface."""
     is_network_internal: bool
     """The network is internal, so its containers cannot reach external addresses."""
+    network_name: str = ""
 
 
 class DockerApiClient:
@@ -82,6 +83,7 @@ class DockerApiClient:
                 addresses=tuple(str(matches[0][key]) for key in ("IPv4Address", "IPv6Address") if matches[0].get(key)),
                 is_running=listed[0].get("State") == "running",
                 is_network_internal=bool(description.get("Internal")),
+                network_name=str(description.get("Name") or ""),
             )
 
     async def inspect(self, *segments: str, deadline_s: float = DEADLINE_S) -> Mapping[str, Any]:

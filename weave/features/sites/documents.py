@@ -6,11 +6,12 @@ A Caddyfile gets only validated host names, IPs and ports, so no label can add a
 
 import json
 
-from weave.addresses import IPNetwork, join_host_port
+from weave.addresses import join_host_port
 from weave.api.sites import ProxyType
+from weave.features.sites.state import Memberships
 from weave.features.sites.table import Definition, SiteTable
 from weave.features.sites.traefik.labels import Options
-from weave.features.sites.traefik.objects import SERVICES, SITE_PREFIX
+from weave.features.sites.traefik.objects import SERVICES
 
 CADDYFILE_HEADER = """\
 # weave generates this file from the label weave.site. Put global options and other sites in /etc/caddy/*.caddy.
@@ -25,37 +26,37 @@ import /etc/caddy/*.caddy
 """
 
 
-def render_traefik(table: SiteTable, subnets: frozenset[IPNetwork]) -> bytes:
-    """Return the JSON for a Traefik that is in these subnets."""
+def render_traefik(table: SiteTable, memberships: Memberships) -> bytes:
+    """Return the JSON for a Traefik that is in these networks."""
     config: Options = {}
     for name, definition in table.definitions.items():
         options = definition.proxy_object.options
         if name.kind == SERVICES:
-            options = _render_service(table, definition, subnets)
-        if options:
+            options = _render_service(table, definition, memberships)
+        if options and definition.applies_to(ProxyType.TRAEFIK):
             config.setdefault(name.protocol, {}).setdefault(name.kind, {})[name.name] = options
     # Traefik parses the JSON as YAML, which has no escapes for surrogate pairs.
     return json.dumps(config, ensure_ascii=False, sort_keys=True).encode()
 
 
-def _render_service(table: SiteTable, service: Definition, subnets: frozenset[IPNetwork]) -> Options:
+def _render_service(table: SiteTable, service: Definition, memberships: Memberships) -> Options:
     """Return the options of a service. An HTTP service without servers answers 503; another one is left out."""
     options = service.proxy_object.options
-    servers = _list_servers(table, service, subnets)
+    servers = _list_servers(table, service, memberships)
     balancer = {**options.get("loadbalancer", {}), **({"servers": servers} if servers else {})}
     if service.proxy_object.name.protocol == "http":
         return {**options, "loadbalancer": {"passhostheader": "true", **balancer}}  # Traefik rejects an empty section
     return {**options, "loadbalancer": balancer} if servers else {}
 
 
-def _list_servers(table: SiteTable, service: Definition, subnets: frozenset[IPNetwork]) -> list[dict[str, str]]:
+def _list_servers(table: SiteTable, service: Definition, memberships: Memberships) -> list[dict[str, str]]:
     is_http = service.proxy_object.name.protocol == "http"
     servers = {}
     for member, server in service.servers.items():
         assert server is not None
         if not server.port:
             servers[member] = dict(server.options)
-        elif (address := member.address_for(subnets, table.networks)) is not None:
+        elif (address := member.address_for(memberships, table.networks)) is not None:
             endpoint = join_host_port(str(address), server.port)
             target = {"url": f"{server.scheme}://{endpoint}"} if is_http else {"address": endpoint}
             servers[member] = {**server.options, **target}
@@ -63,19 +64,14 @@ def _list_servers(table: SiteTable, service: Definition, subnets: frozenset[IPNe
     return [dict(server) for server in sorted(unique)]
 
 
-def render_caddyfile(table: SiteTable, subnets: frozenset[IPNetwork], proxy_type: ProxyType) -> str:
-    """Return the Caddyfile for a Caddy that is in these subnets."""
+def render_caddyfile(table: SiteTable, memberships: Memberships, proxy_type: ProxyType) -> str:
+    """Return the Caddyfile for a Caddy that is in these networks."""
     scheme = "http" if proxy_type is ProxyType.CADDY_HTTP else "https"
     blocks = {}
     for router in table.routers():
-        if is_from_site_label(router) and (service := table.service_of(router)) is not None:
+        if router.applies_to(proxy_type) and (service := table.service_of(router)) is not None:
             [host_name] = router.proxy_object.rule.host_names
-            upstreams = " ".join(server["url"] for server in _list_servers(table, service, subnets))
+            upstreams = " ".join(server["url"] for server in _list_servers(table, service, memberships))
             handler = f"reverse_proxy {upstreams} {{\n\t\timport weave_upstream\n\t}}" if upstreams else "respond 503"
             blocks[host_name] = f"\n{scheme}://{host_name} {{\n\t{handler}\n}}\n"
     return CADDYFILE_HEADER + "".join(blocks[host_name] for host_name in sorted(blocks))
-
-
-def is_from_site_label(router: Definition) -> bool:
-    """Return whether a router comes from the label `weave.site`, and so also applies to Caddy."""
-    return router.proxy_object.name.name.startswith(SITE_PREFIX)

@@ -4,8 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from weave.api import codes
-from weave.api.sites import BackendState, ProxyType, SiteBackendReport, SiteReport
-from weave.features.sites.documents import is_from_site_label
+from weave.api.sites import BackendState, SiteBackendReport, SiteReport
 from weave.features.sites.state import Member, SiteSettings
 from weave.features.sites.table import Definition, Problem, SiteTable
 from weave.features.sites.traefik.objects import Server
@@ -36,6 +35,8 @@ def list_sites(table: SiteTable, settings: SiteSettings, nicknames: Mapping[Peer
     for router in table.routers():
         names = router.proxy_object.rule.host_names or {str(router.proxy_object.name)}
         proxies = _list_proxies(table, settings, router)
+        if router.is_suppressed and not proxies:
+            continue
         service = table.service_of(router)
         for member, server in (service or router).servers.items():
             row, connected = _describe_backend(table, member, server, router, proxies)
@@ -62,8 +63,7 @@ def _list_proxies(table: SiteTable, settings: SiteSettings, router: Definition) 
     return [
         proxy
         for proxy, workload in table.proxies.items()
-        if proxy.peer in table.hosts.serving
-        and (settings.proxies[workload] is ProxyType.TRAEFIK or is_from_site_label(router))
+        if proxy.peer in table.hosts.serving and router.applies_to(settings.proxies[workload])
     ]
 
 
@@ -75,7 +75,9 @@ def _describe_backend(
     if server is None or not server.port:
         return row, proxies
     row["Port"] = f"{'udp' if router.proxy_object.name.protocol == 'udp' else 'tcp'}/{server.port}"
-    addresses = {proxy: address for proxy in proxies if (address := member.address_for(proxy.subnets, table.networks))}
+    addresses = {
+        proxy: address for proxy in proxies if (address := member.address_for(proxy.memberships, table.networks))
+    }
     if addresses:
         address = next(iter(addresses.values()))
         sources = (own for proxy in addresses for own, _ in proxy.container.addresses)

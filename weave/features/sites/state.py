@@ -11,6 +11,9 @@ from weave.features.sites.traefik.objects import ProxyObject, derive_objects
 from weave.names import PeerName
 from weave.networks import NetworkMap
 
+Memberships = frozenset[tuple[IPNetwork, str]]
+"""The subnet and the network name of each address of a container. The name is empty unless a runtime has set it."""
+
 
 @dataclass(frozen=True, slots=True)
 class SiteSettings:
@@ -68,13 +71,22 @@ class Member:
             return cls(peer, container, error=str(exc))
 
     @property
-    def subnets(self) -> frozenset[IPNetwork]:
-        """Return the subnets of the container's addresses."""
-        return frozenset(address.network for address, _ in self.container.addresses)
+    def memberships(self) -> Memberships:
+        """Return the networks of the container."""
+        return frozenset((address.network, name) for address, name in self.container.addresses)
 
-    def address_for(self, subnets: frozenset[IPNetwork], networks: NetworkMap) -> IPAddress | None:
-        """Return the IP that a proxy in these subnets reaches. Prefer `traefik.docker.network`, then IPv4."""
-        shared = [row for row in self.container.addresses if networks.can_reach(subnets, row[0].ip)]
+    def address_for(self, proxy: Memberships, networks: NetworkMap) -> IPAddress | None:
+        """Return the container's IP in a network of a proxy. Prefer `traefik.docker.network`, then IPv4.
+
+        All shared networks have one subnet, so the names must be equal too, unless one of them is empty.
+        """
+        shared = [
+            (address, network)
+            for address, network in self.container.addresses
+            if networks.can_reach(
+                (subnet for subnet, name in proxy if not network or name in ("", network)), address.ip
+            )
+        ]
         if len(shared) > 1:
             name = dict(self.container.labels).get(NETWORK_LABEL)
             preferred = (name, f"{self.container.project}_{name}")

@@ -18,7 +18,8 @@ from typing import Any
 
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
-from weave.api.sites import BackendState, normalise_host_name
+from weave.api.sites import BackendState, ProxyType, normalise_host_name
+from weave.features.sites.precedence import find_preceding_routers
 from weave.features.sites.state import Member, ServingHosts, SiteSettings
 from weave.features.sites.traefik.objects import (
     MIDDLEWARES,
@@ -30,7 +31,7 @@ from weave.features.sites.traefik.objects import (
     Server,
     guess_container_host_names,
 )
-from weave.features.sites.traefik.rules import exclude_host_names
+from weave.features.sites.traefik.rules import exclude_host_names, match_unrouted_paths
 from weave.networks import NetworkMap
 
 
@@ -60,11 +61,17 @@ class Definition:
     proxy_object: ProxyObject
     servers: dict[Member, Server | None]
     """All containers that have the object. For a service, each has its server."""
+    is_suppressed: bool = False
+    """Traefik does not get this router of `weave.site`, because other routers have its whole host name."""
 
     @property
     def author(self) -> Member:
         """Return the container whose labels are used."""
         return next(iter(self.servers))
+
+    def applies_to(self, proxy_type: ProxyType) -> bool:
+        """Return whether the proxies of a type get the object."""
+        return not self.is_suppressed if proxy_type is ProxyType.TRAEFIK else self.proxy_object.is_from_site_label
 
 
 @dataclass(slots=True)
@@ -101,6 +108,7 @@ def build_table(
     for member in sorted(admitted, key=lambda member: hosts.state_of(member) is not BackendState.UP):
         for proxy_object in admitted[member]:
             builder.define(member, proxy_object, private_names.get(member.container.project, {}))
+    builder.restrict_site_labels(oldest_first)
     builder.check_references()
     return builder.table
 
@@ -112,6 +120,12 @@ def _host_names_of(member: Member) -> frozenset[str]:
 def _private_name(name: ObjectName, project: str) -> ObjectName:
     separator = ":" if name.name.startswith(SITE_PREFIX) else "."  # a dot would yield the host name of another site
     return name._replace(name=f"{name.name}{separator}{project}")
+
+
+def _narrow_rule(router: ProxyObject, rule: str) -> ProxyObject:
+    """Return the router with another rule, and its present priority. The default priority is the rule's length."""
+    priority = int(router.options.get("priority", 0)) or len(router.options["rule"].encode())
+    return replace(router, options=router.options | {"rule": rule, "rulesyntax": "v3", "priority": str(priority)})
 
 
 class _TableBuilder:
@@ -210,12 +224,30 @@ class _TableBuilder:
 
     def _exclude_foreign_host_names(self, router: ProxyObject, project: str) -> ProxyObject:
         foreign = [name for name, owner in self._owners.items() if owner != project and normalise_host_name(name)]
-        if not foreign:
-            return router
-        rule = router.options["rule"]
-        priority = int(router.options.get("priority", 0)) or len(rule.encode())  # the default is the rule's length
-        options = {"rule": exclude_host_names(rule, foreign), "rulesyntax": "v3", "priority": str(priority)}
-        return replace(router, options=router.options | options)
+        return _narrow_rule(router, exclude_host_names(router.options["rule"], foreign)) if foreign else router
+
+    def restrict_site_labels(self, members: Iterable[Member]) -> None:
+        """Keep each router of `weave.site` from bypassing the Traefik routers of its project."""
+        projects: dict[str, list[Member]] = {}
+        for member in members:
+            projects.setdefault(member.container.project, []).append(member)
+        for site in self.table.routers():
+            if site.proxy_object.is_from_site_label:
+                self._restrict_site(site, projects[site.author.container.project])
+
+    def _restrict_site(self, site: Definition, project: Sequence[Member]) -> None:
+        [host_name] = site.proxy_object.rule.host_names
+        routers = list(find_preceding_routers(host_name, (self.table.service_of(site) or site).servers, project))
+        paths = match_unrouted_paths((router.rule for router in routers), host_name)
+        proxy_types = set(self._settings.proxies.values())
+        site.is_suppressed = not paths
+        if isinstance(paths, str):
+            site.proxy_object = _narrow_rule(site.proxy_object, f"{site.proxy_object.options['rule']} && {paths}")
+        if site.is_suppressed and proxy_types == {ProxyType.TRAEFIK}:
+            other = routers[0].member.container.name
+            self._report(codes.SITE_LABEL_SUPPRESSED, site.author, [host_name], name=host_name, other=other)
+        if proxy_types - {ProxyType.TRAEFIK} and any(router.has_middlewares for router in routers):
+            self._report(codes.SITE_MIDDLEWARES_IGNORED, site.author, [host_name], name=host_name)
 
     def check_references(self) -> None:
         """Report the references to objects that no container defines. Traefik disables the routers that need them."""

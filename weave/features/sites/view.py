@@ -3,7 +3,6 @@
 from collections.abc import Callable, Mapping
 from functools import cached_property
 
-from weave.addresses import IPNetwork
 from weave.api.sites import ProxyType
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.presence.view import Presence
@@ -11,7 +10,7 @@ from weave.features.sites.documents import render_caddyfile, render_traefik
 from weave.features.sites.gossip import SiteContainer
 from weave.features.sites.provider import Document
 from weave.features.sites.report import SiteList, list_sites
-from weave.features.sites.state import Member, ServingHosts, SiteSettings
+from weave.features.sites.state import Member, Memberships, ServingHosts, SiteSettings
 from weave.features.sites.table import build_table
 from weave.names import PeerName
 from weave.networks import NetworkMap
@@ -68,17 +67,17 @@ class SiteView:
             proxy = self.local_proxies(ProxyType.TRAEFIK).get(container_id)
             if proxy is None:
                 return None
-            self._documents[container_id] = Document(render_traefik(self.table, proxy.subnets))
+            self._documents[container_id] = Document(render_traefik(self.table, proxy.memberships))
         return self._documents[container_id]
 
     def caddyfiles(self) -> dict[str, str]:
         """Return the Caddyfile of each Caddy workload, for the networks of its containers on this host."""
-        subnets: dict[str, frozenset[IPNetwork]] = {}
+        memberships: dict[str, Memberships] = {}
         for proxy in self.local_proxies(ProxyType.CADDY, ProxyType.CADDY_HTTP).values():
             workload = self.table.proxies[proxy]
-            subnets[workload] = subnets.get(workload, proxy.subnets) & proxy.subnets
+            memberships[workload] = memberships.get(workload, proxy.memberships) & proxy.memberships
         return {
-            workload: render_caddyfile(self.table, subnets.get(workload, frozenset()), proxy_type)
+            workload: render_caddyfile(self.table, memberships.get(workload, frozenset()), proxy_type)
             for workload, proxy_type in self.settings.proxies.items()
             if proxy_type is not ProxyType.TRAEFIK
         }

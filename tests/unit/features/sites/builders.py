@@ -16,7 +16,7 @@ from weave.networks import NetworkMap
 
 ME = PeerName("02:00:00:00:00:01")
 OTHER = PeerName("02:00:00:00:00:02")
-SUBNETS = frozenset({ip_network("10.32.0.0/12")})
+MEMBERSHIPS = frozenset({(ip_network("10.32.0.0/12"), "proxy")})
 NETWORKS = NetworkMap({ip_network("10.40.1.0/24"): "shop_front"})
 SETTINGS = SiteSettings(proxies={"edge/traefik": ProxyType.TRAEFIK})
 
@@ -44,7 +44,7 @@ def table_of(*members: Member, **settings: Any) -> SiteTable:
 
 
 def config_of(table: SiteTable) -> Any:
-    return json.loads(render_traefik(table, SUBNETS))
+    return json.loads(render_traefik(table, MEMBERSHIPS))
 
 
 def urls_of(table: SiteTable, service: str) -> list[str]:

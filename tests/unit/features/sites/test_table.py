@@ -8,10 +8,10 @@ import pytest
 
 from tests.unit.features.sites.builders import (
     ME,
+    MEMBERSHIPS,
     NETWORKS,
     OTHER,
     SETTINGS,
-    SUBNETS,
     codes_of,
     config_of,
     member,
@@ -19,7 +19,7 @@ from tests.unit.features.sites.builders import (
     urls_of,
 )
 from weave.api.sites import BackendState, ProxyType
-from weave.features.sites.documents import render_caddyfile
+from weave.features.sites.documents import render_caddyfile, render_traefik
 from weave.features.sites.gossip import CONTAINERS, MAX_LABEL_BYTES
 from weave.features.sites.local_containers import select_site_containers
 from weave.features.sites.names import find_public_addresses, resolve_sites
@@ -128,8 +128,10 @@ def test_a_host_that_does_not_serve_is_the_last_resort() -> None:
 def test_the_network_label_chooses_among_the_shared_networks() -> None:
     addresses = ((ip_interface("10.32.0.1/12"), "proxy"), (ip_interface("10.40.1.2/24"), "shop_front"))
     chosen = member(1, "shop", {"docker.network": "front"}, addresses=addresses)
-    assert chosen.address_for(SUBNETS | {ip_network("10.40.1.0/24")}, NETWORKS) == ip_address("10.40.1.2")
-    assert chosen.address_for(SUBNETS, NETWORKS) == ip_address("10.32.0.1")
+    assert chosen.address_for(MEMBERSHIPS | {(ip_network("10.40.1.0/24"), "shop_front")}, NETWORKS) == ip_address(
+        "10.40.1.2"
+    )
+    assert chosen.address_for(MEMBERSHIPS, NETWORKS) == ip_address("10.32.0.1")
 
 
 def test_a_container_in_a_nested_isolated_subnet_shares_no_network() -> None:
@@ -139,9 +141,21 @@ def test_a_container_in_a_nested_isolated_subnet_shares_no_network() -> None:
     assert sites.rows[0]["Backends"][0]["State"] == "isolated"
 
 
+@pytest.mark.parametrize(
+    ("of_proxy", "of_site", "state"),
+    [("proxy", "proxy", "up"), ("proxy", "lanonly", "isolated"), ("proxy", "", "up"), ("", "lanonly", "up")],
+)
+def test_networks_in_one_subnet_are_matched_by_name(of_proxy: str, of_site: str, state: str) -> None:
+    proxy = member(1, "edge", {}, addresses=((ip_interface("10.32.0.1/12"), of_proxy),))
+    table = table_of(proxy, member(2, "shop", SITE, addresses=((ip_interface("10.32.0.2/12"), of_site),)))
+    assert list_sites(table, SETTINGS, {}).rows[0]["Backends"][0]["State"] == state
+    assert (b"10.32.0.2" in render_traefik(table, proxy.memberships)) == (state == "up")
+    assert ("10.32.0.2" in render_caddyfile(table, proxy.memberships, ProxyType.CADDY)) == (state == "up")
+
+
 def test_caddy_gets_only_the_site_label() -> None:
     table = table_of(member(1, "shop", SITE), member(2, "blog", {"http.routers.x.rule": "Host(`b.example.com`)"}))
-    text = render_caddyfile(table, SUBNETS, ProxyType.CADDY)
+    text = render_caddyfile(table, MEMBERSHIPS, ProxyType.CADDY)
     assert ("https://a.example.com {\n\treverse_proxy http://10.32.0.1:80 {" in text, "b.example" in text) == (
         True,
         False,

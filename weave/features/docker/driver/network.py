@@ -330,7 +330,7 @@ class DockerDriver:
             fqdns=() if joining is None else self._network_controller.dns_interceptor.names_to_fqdns([joining.name]),
             labels=await self._choose_labels(joining),
             network=DOCKER_PREFIX + endpoint,
-            network_name=self._network_controller.registry.docker_network_name(_read_string(request, "NetworkID")),
+            network_name=self._find_network_name(_read_string(request, "NetworkID"), joining),
             multicast_route=False,
         )
         waits_as = f"wv{endpoint[:12]}"
@@ -354,6 +354,11 @@ class DockerDriver:
             "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
             **(self._build_gateway_fields(created.addresses) if needs_gateway and created.has_subnet_route else {}),
         }
+
+    def _find_network_name(self, network_id: str, joining: JoiningContainer | None) -> str:
+        """Return the name by which proxies match a network. The registry lacks the name of a network that is new."""
+        registered = self._network_controller.registry.docker_network_name(network_id)
+        return registered or ("" if joining is None else joining.network_name)
 
     async def _choose_labels(self, joining: JoiningContainer | None) -> Labels:
         if joining is None:

@@ -63,6 +63,11 @@ class ProxyObject:
     rule: Rule = field(default_factory=Rule)
     server: Server | None = None
 
+    @property
+    def is_from_site_label(self) -> bool:
+        """Return whether the object comes from the label `weave.site`, and so also applies to Caddy."""
+        return self.name.name.startswith(SITE_PREFIX)
+
     def references(self) -> list[ObjectName]:
         """Return the services and middlewares that this object uses. Those of other providers have an `@`."""
         names: list[ObjectName] = []
@@ -109,9 +114,14 @@ def derive_objects(container: SiteContainer) -> list[ProxyObject]:
 
 def guess_container_host_names(container: SiteContainer) -> frozenset[str]:
     """Return the host names in the labels of a container that is not served, for display."""
-    rules = [value for key, value in container.labels if key.lower().endswith(".rule")]
     site = normalise_host_name(dict(container.labels).get(SITE_LABEL, "").strip().partition(" ")[0])
-    return frozenset({site} - {""}).union(*map(guess_host_names, rules))
+    return frozenset({site} - {""}) | guess_router_host_names(container)
+
+
+def guess_router_host_names(container: SiteContainer) -> frozenset[str]:
+    """Return the host names in the Traefik rules of a container whose labels may be invalid."""
+    rules = [value for key, value in container.labels if key.lower().endswith(".rule")]
+    return frozenset[str]().union(*map(guess_host_names, rules))
 
 
 def _derive_site_objects(text: str, container: SiteContainer) -> list[ProxyObject]:

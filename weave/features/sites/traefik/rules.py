@@ -1,4 +1,4 @@
-"""Find the host names that the rule of a Traefik router matches.
+"""Find the host names and the paths that the rule of a Traefik router matches.
 
     rule := term { "||" term }      term := factor { "&&" factor }
     factor := "!" factor | "(" rule ")" | MATCHER "(" [ STRING { "," STRING } ] ")"
@@ -10,12 +10,16 @@ A rule is *confined* if it matches no request for another host name. Any matcher
 import re
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from weave.api.sites import normalise_host_name
 
 MAX_DEPTH = 32
 HOST_MATCHERS = ("host", "hostsni")
+AND, OR, NOT = "&&", "||", "!"
+_PATH_MATCHERS = {name.lower(): name for name in ("Path", "PathPrefix", "PathRegexp")}
+_VERSION_DEPENDENT = re.compile(r'\{[^0-9]|^".*\\')
+"""Matches a quoted argument that may be a template of Traefik 2, or that has an escape sequence."""
 _TOKEN = re.compile(r'`[^`]*`|"(?:[^"\\\n]|\\.)*"|&&|\|\||[A-Za-z]+|\S')
 _HOST_CALL = re.compile(r"""\bhost(?:sni)?\(\s*[`"']([^`"']*)""", re.IGNORECASE)
 
@@ -26,10 +30,15 @@ class RuleError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """The host names of a rule."""
+    """A rule or a part of a rule, with its host names."""
 
     host_names: frozenset[str] = frozenset()
     is_confined: bool = False
+    operator: str = field(default="", compare=False)
+    """`AND`, `OR`, `NOT`, or the name of a matcher in lower case."""
+    operands: tuple["Rule", ...] = field(default=(), compare=False)
+    arguments: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    """The arguments of a matcher, with their quotes."""
 
 
 def parse_rule(text: str) -> Rule:
@@ -55,35 +64,81 @@ def exclude_host_names(text: str, host_names: Iterable[str]) -> str:
     return rf"({text.strip()}) && !HostRegexp(`(?i)^({alternatives})\.?$`)"
 
 
+def match_unrouted_paths(rules: Iterable[Rule], host_name: str) -> str | bool:
+    """Return an HTTP rule for the paths of a host name that none of `rules` can match; True for all, False for none.
+
+    A client chooses its method, headers and source IP. So a path counts as routed if any request for it can match.
+    """
+    return _combine(AND, [_condition_for(rule, host_name, result=False) for rule in rules])
+
+
+def _condition_for(rule: Rule, host_name: str, *, result: bool) -> str | bool:
+    """Return a condition under which a rule is certain to have this result, for a request for the host name."""
+    if rule.operator == NOT:
+        return _condition_for(rule.operands[0], host_name, result=not result)
+    if rule.operator in (AND, OR):
+        conditions = [_condition_for(operand, host_name, result=result) for operand in rule.operands]
+        return _combine(AND if (rule.operator == AND) == result else OR, conditions)
+    conditions = [_matcher_condition(rule.operator, quoted, host_name, result=result) for quoted in rule.arguments]
+    return bool(conditions) and _combine(OR if result else AND, conditions)
+
+
+def _matcher_condition(matcher: str, quoted: str, host_name: str, *, result: bool) -> str | bool:
+    argument = quoted[1:-1]
+    if _VERSION_DEPENDENT.search(quoted):
+        return False
+    if matcher == "host" and argument.startswith("*."):
+        return not result and not host_name.endswith(argument[1:].lower().rstrip("."))
+    if matcher == "host" and (name := normalise_host_name(argument)):
+        return (name == host_name) == result
+    if matcher == "hostregexp" and not result:  # unlike an expression, `Host` ignores a trailing dot
+        return rf"(!HostRegexp({quoted}) && !HostRegexp(`\.$`))"
+    if (matcher, argument) == ("pathprefix", "/"):
+        return result
+    return matcher in _PATH_MATCHERS and f"{'' if result else NOT}{_PATH_MATCHERS[matcher]}({quoted})"
+
+
+def _combine(operator: str, conditions: list[str | bool]) -> str | bool:
+    decisive = operator == OR
+    if decisive in conditions:
+        return decisive
+    texts = sorted({condition for condition in conditions if isinstance(condition, str)})
+    if len(texts) > 1:
+        return f"({f' {operator} '.join(texts)})"
+    return texts[0] if texts else not decisive
+
+
 def _parse_alternatives(tokens: deque[str], depth: int) -> Rule:
     terms = [_parse_term(tokens, depth)]
-    while _accept(tokens, "||"):
+    while _accept(tokens, OR):
         terms.append(_parse_term(tokens, depth))
-    return Rule(_all_host_names(terms), all(term.is_confined for term in terms))
+    return Rule(_all_host_names(terms), all(term.is_confined for term in terms), OR, tuple(terms))
 
 
 def _parse_term(tokens: deque[str], depth: int) -> Rule:
     factors = [_parse_factor(tokens, depth)]
-    while _accept(tokens, "&&"):
+    while _accept(tokens, AND):
         factors.append(_parse_factor(tokens, depth))
-    return Rule(_all_host_names(factors), any(factor.is_confined for factor in factors))
+    return Rule(_all_host_names(factors), any(factor.is_confined for factor in factors), AND, tuple(factors))
 
 
 def _parse_factor(tokens: deque[str], depth: int) -> Rule:
     if not depth or not tokens:
         raise RuleError
-    if _accept(tokens, "!"):
-        _parse_factor(tokens, depth - 1)
-        return Rule()
+    if _accept(tokens, NOT):
+        return Rule(operator=NOT, operands=(_parse_factor(tokens, depth - 1),))
     if _accept(tokens, "("):
         rule = _parse_alternatives(tokens, depth - 1)
         _expect(tokens, ")")
         return rule
-    matcher = tokens.popleft()
+    matcher = tokens.popleft().lower()
     if not matcher.isalpha():
         raise RuleError
-    names = [normalise_host_name(argument) for argument in _parse_arguments(tokens)]
-    return Rule(frozenset(filter(None, names)), all(names)) if matcher.lower() in HOST_MATCHERS else Rule()
+    arguments = tuple(_parse_arguments(tokens))
+    if matcher not in HOST_MATCHERS:
+        return Rule(operator=matcher, arguments=arguments)
+    names = [normalise_host_name(argument[1:-1]) for argument in arguments]
+    return Rule(frozenset(filter(None, names)), all(names), matcher, arguments=arguments)
 
 
 def _parse_arguments(tokens: deque[str]) -> list[str]:
@@ -92,7 +147,7 @@ def _parse_arguments(tokens: deque[str]) -> list[str]:
     while not arguments or _accept(tokens, ","):
         if not tokens or len(tokens[0]) < 2 or tokens[0][0] not in '`"':
             raise RuleError
-        arguments.append(tokens.popleft()[1:-1])
+        arguments.append(tokens.popleft())
     _expect(tokens, ")")
     return arguments
 
