@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING
 from tests.sim.allocator import CHANNEL as ALLOCATION
 from tests.sim.allocator import Ledger
 from tests.sim.cluster import Cluster
-from tests.sim.containers import ContainerHost
+from tests.sim.containers import SERVICES, ContainerHost
 from tests.sim.world import InvariantBroken, World
 from weave.api import codes
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.defaults import SERVICE_OWNER_PREFIX
+from weave.ipam.limits import STALE_SYNC_TIMEOUT_S
 from weave.mesh.peers import MeshConfig
 
 if TYPE_CHECKING:
@@ -38,12 +40,12 @@ CONFIG = MeshConfig(channels=(ENDPOINTS, ALLOCATION), durable_channels=frozenset
 class Hosts:
     """A cluster whose hosts run containers."""
 
-    def __init__(self, world: World, peers: int) -> None:
+    def __init__(self, world: World, peers: int, config: MeshConfig = CONFIG) -> None:
         self.world = world
         self.rng = world.rng("hosts")
         self.ledger = Ledger(electors=peers, addresses_per_host=16)
         self.ledger.has_unique_owners = False
-        self.cluster = Cluster(world, peers, make_app=lambda node: ContainerHost(node, self.ledger), config=CONFIG)
+        self.cluster = Cluster(world, peers, make_app=lambda node: ContainerHost(node, self.ledger), config=config)
         self._count = 0
         self.nodes[0].targets = (f"{self.nodes[1].ip}:6783",)  # no peer dials a host whose copy is connected
         self.cluster.start()
@@ -208,6 +210,31 @@ def restored_backup(world: World, peers: int) -> Summary:
     return hosts.settle()
 
 
+def snapshot_rollback(world: World, peers: int) -> Summary:
+    """A VM is rolled back to before it added a service, and starts containers before its link is up."""
+    config = MeshConfig(channels=(*CONFIG.channels, SERVICES), durable_channels=CONFIG.durable_channels | {SERVICES})
+    hosts = Hosts(world, peers, config)
+    host = hosts.rng.choice(hosts.nodes)
+    world.run(world.now + KNOWN_S)
+    snapshot = deepcopy(host.disk)
+    hosts.allocator(host).allocate(SERVICE_OWNER_PREFIX + "shop")
+    world.run(world.now + NOTICED_S)
+    [service_ip] = hosts.allocator(host).core.space.addresses_of(SERVICE_OWNER_PREFIX + "shop")
+    host.crash()
+    host.disk = snapshot
+    hosts.cluster.network.partition([host.ip], [node.ip for node in hosts.nodes if node is not host])
+    host.start()
+    for _ in range(hosts.rng.randint(1, 6)):
+        hosts.start_container(host)
+    world.run(world.now + STALE_SYNC_TIMEOUT_S + NOTICED_S)
+    before = hosts.ledger.held_by(host.ip).keys()
+    hosts.cluster.network.heal()
+    world.run(world.now + 4 * RECONNECTED_S)
+    if hosts.ledger.held_by(host.ip).keys() != before - {service_ip}:
+        raise InvariantBroken("a container has kept the IP of a service, or has lost another IP")
+    return {"was assigned twice": service_ip in before, **hosts.settle()}
+
+
 def suspension(world: World, peers: int) -> Summary:
     """A laptop sleeps, is removed, wakes up, and is asked for an address at once."""
     hosts = Hosts(world, peers)
@@ -248,6 +275,7 @@ ADDRESS_SCENARIOS = {
     "takeover-and-return": takeover_and_return,
     "clone": clone,
     "restored-backup": restored_backup,
+    "snapshot-rollback": snapshot_rollback,
     "suspension": suspension,
     "split-removal": split_removal,
 }

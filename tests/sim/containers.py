@@ -11,9 +11,16 @@ from typing import TYPE_CHECKING
 
 from tests.sim.allocator import CHANNEL as ALLOCATION
 from tests.sim.allocator import Allocator, Ledger
+from weave.controllers.containers.address_conflicts import find_address_conflicts
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.endpoints import encode_endpoint
-from weave.controllers.containers.remote_endpoints import Announced, GossipedAddressTracker, announced_addresses
+from weave.controllers.containers.remote_endpoints import (
+    Announced,
+    GossipedAddressTracker,
+    ServiceIps,
+    announced_addresses,
+)
+from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
 from weave.net import Endpoint
 
@@ -23,6 +30,9 @@ if TYPE_CHECKING:
     from weave.mesh.effects import LocalEvent, PeersChanged
     from weave.mesh.gossip.entries import ChannelChange
     from weave.names import PeerName
+
+SERVICES = "services"
+"""In the simulator, the key of an entry is the owner id of a service, and the value its IP."""
 
 
 class HostAllocator(Allocator):
@@ -50,6 +60,14 @@ class HostAllocator(Allocator):
         """Process announcements of other hosts."""
         self._announced.apply_endpoint_gossip([change for change in changes if change.owner != self.node.name])
 
+    def services_changed(self, changes: tuple[ChannelChange, ...]) -> None:
+        """Process the definitions of services, including those of an earlier life of this host."""
+        self._announced.set_service_ips(
+            ServiceIps(change.key.decode(), frozenset({ip_address(change.value)}), change.owner == self.node.name)
+            for change in changes
+            if change.value is not None
+        )
+
     def release(self, address: int, ident: str) -> None:
         """Release a container of this host, and withdraw its endpoint."""
         self._announce(address, None)
@@ -61,11 +79,11 @@ class HostAllocator(Allocator):
         self._feed(self.core.claim(self._new_request(ident), ident, interface, self.node.world.now))
 
     def _feed(self, effects: list[Effect]) -> None:
-        """Also take away an IP of the solo ring whose owner reports another user, as the router does."""
+        """Also take away an IP that has another user, as the router does."""
         super()._feed(effects)
-        for address, (ident, remote_user) in self.core.unconfirmed_addresses().items():
-            if remote_user and self.core.space.allocation(int(address.ip)) is not None:
-                self.release(int(address.ip), ident)
+        for conflict in find_address_conflicts(self.core, self._announced, lambda _address: ""):
+            if conflict.must_release:
+                self.release(int(conflict.address.ip), conflict.owner_id)
 
     def _in_use(self, channel: str, changes: tuple[ChannelChange, ...]) -> list[int]:
         return list(map(int, announced_addresses(changes))) if channel == ENDPOINTS else []
@@ -91,6 +109,9 @@ class HostAllocator(Allocator):
             self.ledger.allocations.pop(claim[0], None)
 
     def _granted(self, ident: str, address: int) -> None:
+        if ident.startswith(SERVICE_OWNER_PREFIX):
+            self.node.publish(SERVICES, ident.encode(), ip_address(address).packed)
+            return
         super()._granted(ident, address)
         self._announce(address, ident)
 
@@ -120,6 +141,8 @@ class ContainerHost:
             self.allocator.changed(channel, changes)
         elif channel == ENDPOINTS:
             self.allocator.received(changes)
+        elif channel == SERVICES:
+            self.allocator.services_changed(changes)
 
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
         self.allocator.delivered(source, kind, payload)

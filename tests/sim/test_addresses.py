@@ -38,6 +38,7 @@ def ignore(_self: object, *_events: object) -> list[Effect]:
     ("place", "method", "scenario", "seed"),
     [
         (HostAllocator, "_others_use", "takeover-and-return", 6),
+        (HostAllocator, "services_changed", "snapshot-rollback", 1),
         (IpamCore, "clone_seen", "clone", 1),
         (IpamCore, "resync", "suspension", 1),
         (SpaceGranter, "_grant_reclaimed_ranges", "split-removal", 1),

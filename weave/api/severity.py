@@ -84,6 +84,7 @@ _REPORTED_AS: Final = {
     OK: Qualifier.REPORTED_PASS,
 }
 FAILURES: Final = {
+    "address-duplicate",
     "address-in-no-cluster",
     "address-lost",
     "address-missing",

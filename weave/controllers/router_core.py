@@ -405,7 +405,7 @@ class RouterCore:
         settings = self.settings
         datapath = self.datapath
         remote_endpoints = RemoteConflictChecker(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)
-        self.announced = GossipedAddressTracker(self.on_remote_addresses_changed)
+        self.announced = GossipedAddressTracker(self._on_remote_addresses_changed)
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
@@ -439,6 +439,7 @@ class RouterCore:
             containers=self.containers,
             exposure=self.exposure,
             remote_endpoints=remote_endpoints,
+            gossiped=self.announced,
         )
         self.foreign_interfaces = ForeignInterfaceTracker(
             self.settings.bridge, self.containers.attachments, self.endpoint_watch.increment
@@ -630,6 +631,7 @@ class RouterCore:
         self.mesh.on_channel_changed.subscribe(lambda _channel, _changes: self.address_claims.review_claims())
         self.mesh.on_unicast.subscribe(lambda _kind, _source, _payload: self.address_claims.review_claims())
         self.mesh.hello_features_hook.subscribe(lambda: {external_names.CHANNEL: True})
+        self.address_manager.find_address_conflict.subscribe(self.announced.find_other_service)
         self.mesh.on_commit_to_store.subscribe(self.store_writer.enqueue)
         self.mesh.on_local_event.subscribe(self._on_local_mesh_event)
         if self.inter_cluster is not None:
@@ -711,7 +713,7 @@ class RouterCore:
             case NetworkJoined(rings):
                 self.ipam.switch_rings({ring.family: ring.ring_id for ring in rings})
 
-    def on_remote_addresses_changed(self, announced: Announced) -> None:
+    def _on_remote_addresses_changed(self, announced: Announced) -> None:
         """Notify the allocator of the addresses that other hosts use."""
         if self.ipam is not None:
             self.ipam.set_remotely_used_addresses(announced)

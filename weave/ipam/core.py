@@ -487,7 +487,7 @@ class IpamCore(IpamStatus):
             self._has_had_peer = True
             self._ranges_received_before_ring.clear()
             self._outbox.persist([self._row_codec.put_shared()])
-        if self.is_claiming and not self.unconfirmed_addresses():
+        if self.is_claiming and not self.unowned_addresses():
             self.is_claiming = False
             self._outbox.persist([self._row_codec.set_claiming(False)])
 

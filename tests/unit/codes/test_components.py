@@ -18,7 +18,7 @@ from tests.unit.codes.assertions import assert_checked, assert_replayed, case
 from tests.unit.codes.simulated_hosts import h1, run_check
 from tests.unit.codes.test_connection_check import LOST, TO_C2
 from tests.unit.controllers import test_disk
-from tests.unit.controllers.host import ME, fake_host, spec
+from tests.unit.controllers.host import ME
 from tests.unit.controllers.links.test_direct import NAME, peer
 from tests.unit.features.clusters import test_findings as clusters
 from tests.unit.features.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
@@ -39,9 +39,7 @@ from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.cni.netavark import PortMapping
 from weave.config.settings import parse_settings
 from weave.controllers.component import Component, restore_component_states, start_component_tasks
-from weave.controllers.containers.address_claims import AddressClaimController
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
-from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.disk import WriteErrorTrackingStore
 from weave.controllers.links.direct import DirectRoutingController
 from weave.controllers.lww import VersionedValue
@@ -130,23 +128,6 @@ async def test_a_dns_server_that_cannot_bind(tmp_path: Path, nursery: trio.Nurse
     while not controller.server.problems:  # noqa: ASYNC110 - no event signals this value
         await trio.sleep(1)
     assert_replayed("dns-not-listening", WARNING, controller.component.warnings())
-
-
-async def test_an_ip_from_a_solo_ring_that_another_host_uses(autojump_clock: MockClock) -> None:
-    async with fake_host() as host, trio.open_nursery() as nursery:
-        [address] = (await host.containers.attach(spec("blue"))).addresses
-        allocator: Any = SimpleNamespace(unconfirmed_addresses=lambda: {address: ("blue", "")})
-        claims = AddressClaimController(
-            store=host.store,
-            allocators=lambda: [allocator],
-            address_manager=host.address_manager,
-            containers=host.containers,
-            exposure=host.exposure,
-            remote_endpoints=RemoteConflictChecker(lambda: [endpoint("db", str(address))], lambda: {NAME: "h2"}),
-        )
-        await start_component_tasks(nursery, [claims.component])
-        assert_replayed("address-lost", BROKEN, claims.component.warnings())
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_host_with_too_many_addresses(monkeypatch: pytest.MonkeyPatch) -> None:

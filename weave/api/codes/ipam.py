@@ -8,9 +8,15 @@ IPAM_CONFLICT = FindingType(
 ADDRESS_LOST = FindingType(
     "address-lost",
     "addresses",
-    "the container {container} has lost {address}: this host assigned the IP before it joined the network, where "
-    "{user} has it",
+    "the container {container} has lost {address}: this host assigned the IP before it had the state of the "
+    "network, where {user} has it",
     remedy="restart the container, or attach it again",
+)
+ADDRESS_DUPLICATE = FindingType(
+    "address-duplicate",
+    "addresses",
+    "{address} is assigned both to {owner} and to {user}",
+    remedy="give one of them another IP: recreate the container, or remove the service and add it again",
 )
 IPAM_OWNERS_UNREACHABLE = FindingType(
     "ipam-owners-unreachable",

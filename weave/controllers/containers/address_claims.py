@@ -1,11 +1,11 @@
-"""Take away the IPs that a solo host has assigned, and that are in use in the network which the host has joined.
+"""Take away the IPs that this host has assigned although the network uses them, and report all other conflicts.
 
-IPAM claims every IP of the solo ring from its owner. If a container, a service or an allocation on another host has the
-IP, the local user loses it. A warning names the container until the container has another IP, or is detached.
+`address_conflicts` decides which user loses an IP. A gateway and a forwarder get another IP. A warning names a
+container until the container has another IP, or is detached.
 """
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from store import Store
@@ -14,13 +14,14 @@ from weave.addresses import IPInterface, parse_ip_interface
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.errors import NotFound
-from weave.api.findings import Finding
+from weave.api.findings import THIS_HOST, Finding
 from weave.api.text.ids import short_id
 from weave.controllers.component import Component
+from weave.controllers.containers.address_conflicts import AddressConflict, find_address_conflicts
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID, AddressManager
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
-from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.controllers.containers.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker, ServiceIps
 from weave.ipam.core import IpamCore
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
@@ -37,7 +38,7 @@ _LostAddress = tuple[str, IPInterface]
 
 
 class AddressClaimController:
-    """Resolves the address conflicts of a host that has left its solo ring."""
+    """Resolves the address conflicts of a host that has left its solo ring, or was rolled back."""
 
     def __init__(
         self,
@@ -48,7 +49,9 @@ class AddressClaimController:
         containers: AttachmentManager,
         exposure: HostExposure,
         remote_endpoints: RemoteConflictChecker,
+        gossiped: GossipedAddressTracker,
     ) -> None:
+        self._gossiped = gossiped
         self._store = store
         self._allocators = allocators
         self._address_manager = address_manager
@@ -56,6 +59,8 @@ class AddressClaimController:
         self._exposure = exposure
         self._remote_endpoints = remote_endpoints
         self._remote_user_by_lost_address: dict[_LostAddress, str] = {}
+        self._had_conflicts = False
+        """The last pass found a conflict, whose container may not have been attached yet."""
         self._reconciler = Reconciler(
             "address claims", self._reconcile, debounce_s=DEBOUNCE_S, impact="two containers may have the same IP"
         )
@@ -70,15 +75,28 @@ class AddressClaimController:
             on_peers_changed=lambda _reachable: self.review_claims(),
             on_containers_changed=self._review_warnings,
             warnings=self._warnings,
+            check_only_findings=self._warnings,
         )
 
     def review_claims(self) -> None:
-        """Check the unconfirmed IPs again, because gossip or a reply of an owner has arrived."""
-        if any(allocator.is_claiming for allocator in self._allocators()):
+        """Check the IPs in other hosts' ranges again, because gossip or a reply of an owner has arrived."""
+        if any(allocator.unowned_addresses() for allocator in self._allocators()):
             self._reconciler.trigger()
 
+    def set_service_ips(self, services: Iterable[ServiceIps]) -> None:
+        """Reserve the IPs of these services, and check whether this host has assigned one of them to another user."""
+        self._gossiped.set_service_ips(services)
+        self._reconciler.trigger()
+
+    def _find_conflicts(self) -> list[AddressConflict]:
+        return [
+            conflict
+            for allocator in self._allocators()
+            for conflict in find_address_conflicts(allocator, self._gossiped, self._remote_endpoints.describe_user_of)
+        ]
+
     def _review_warnings(self) -> None:
-        if self._remote_user_by_lost_address:
+        if self._remote_user_by_lost_address or self._had_conflicts:
             self._reconciler.trigger()
 
     async def _load_lost_addresses(self) -> None:
@@ -90,10 +108,15 @@ class AddressClaimController:
             )
 
     def _warnings(self) -> Iterator[Finding]:
+        for conflict in self._find_conflicts():
+            if conflict.address.ip in self._gossiped.services_by_ip:  # IPAM's status has the conflicts of two endpoints
+                yield codes.ADDRESS_DUPLICATE.finding(
+                    THIS_HOST, address=conflict.address.ip, owner=short_id(conflict.owner_id), user=conflict.other_user
+                )
         for lost, user in self._remote_user_by_lost_address.items():
             if (attachment := self._disconnected_attachment(lost)) is not None:
                 yield codes.ADDRESS_LOST.finding(
-                    container=short_id(attachment.container), address=lost[1].ip, user=user
+                    THIS_HOST, container=short_id(attachment.container), address=lost[1].ip, user=user
                 )
 
     def _disconnected_attachment(self, lost: _LostAddress) -> ContainerAttachment | None:
@@ -105,21 +128,17 @@ class AddressClaimController:
         return None
 
     async def _reconcile(self) -> None:
-        for allocator in self._allocators():
-            for address, (owner_id, reported_user) in allocator.unconfirmed_addresses().items():
-                user = (
-                    self._remote_endpoints.describe_user_of(address.ip)
-                    or self._address_manager.find_address_conflict.first_result(owner_id, address.ip)
-                    or reported_user
-                )
-                if user:
-                    await self._give_up(address, owner_id, user)
+        conflicts = self._find_conflicts()
+        self._had_conflicts = bool(conflicts)
+        for conflict in conflicts:
+            if conflict.must_release:
+                await self._give_up(conflict.address, conflict.owner_id, conflict.other_user)
         for lost in [lost for lost in self._remote_user_by_lost_address if not self._disconnected_attachment(lost)]:
             await self._store.commit([Delete(TABLE, _row_key(lost))])
             del self._remote_user_by_lost_address[lost]
 
     async def _give_up(self, address: IPInterface, owner_id: str, user: str) -> None:
-        """Remove an IP from the bridge or from its container. IPAM reports the conflict of any other allocation."""
+        """Remove an IP from the bridge or from its container. Any other allocation remains a conflict."""
         if owner_id == EXPOSE_OWNER_ID:
             log.warning("address conflict: removing the IP from the bridge", extra=fields(address=address, user=user))
             await self._exposure.give_up_address(address)

@@ -6,6 +6,7 @@ an unreachable peer may have moved, even to this host.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from weave.addresses import IPAddress
 from weave.api.errors import Conflict
@@ -18,6 +19,17 @@ from weave.net import Endpoint
 
 Announced = list[tuple[IPAddress, frozenset[PeerName]]]
 """Addresses, each with the peers that announce an endpoint with it; the set is empty after the last withdrawal."""
+PSEUDO_PEER = PeerName("services")
+"""The peer name under which service IPs are reported as in use, so that the allocator skips them."""
+
+
+class ServiceIps(NamedTuple):
+    """The IPs of a service, or of a service that is imported from another cluster."""
+
+    owner_id: str
+    addresses: frozenset[IPAddress]
+    is_defined_locally: bool = False
+    """This peer has written a gossip entry for the service."""
 
 
 class RemoteConflictChecker:
@@ -58,12 +70,33 @@ class RemoteConflictChecker:
 
 
 class GossipedAddressTracker:
-    """Tracks which peers announce which addresses, and notifies the allocator of changes."""
+    """Tracks the IPs of remote endpoints and of all services, and notifies the allocator of changes."""
 
     def __init__(self, notify: Callable[[Announced], None]) -> None:
         self._on_addresses_changed = notify
         self._addresses_by_entry: dict[tuple[PeerName, bytes], frozenset[IPAddress]] = {}
         self._entries_by_address: dict[IPAddress, set[tuple[PeerName, bytes]]] = {}
+        self._ips_by_service: dict[str, frozenset[IPAddress]] = {}
+        self.services_by_ip: dict[IPAddress, dict[str, ServiceIps]] = {}
+        """The services that have each IP, by their IPAM owner id."""
+
+    def set_service_ips(self, services: Iterable[ServiceIps]) -> None:
+        """Replace the IPs of these services. A removed service has none."""
+        touched: set[IPAddress] = set()
+        for service in services:
+            before = self._ips_by_service.pop(service.owner_id, frozenset())
+            if service.addresses:
+                self._ips_by_service[service.owner_id] = service.addresses
+            for address in before - service.addresses:
+                del self.services_by_ip[address][service.owner_id]
+            for address in service.addresses:
+                self.services_by_ip.setdefault(address, {})[service.owner_id] = service
+            touched |= before ^ service.addresses
+        self._notify_allocator(sorted(touched, key=lambda address: (address.version, address.packed)))
+
+    def find_other_service(self, owner_id: str, address: IPAddress) -> str | None:
+        """Return the owner id of a service that has this IP, other than `owner_id`."""
+        return min(self.services_by_ip.get(address, {}).keys() - {owner_id}, default=None)
 
     def apply_endpoint_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Process changes of the channel `endpoints`. The cost depends only on the number of changes."""
@@ -79,10 +112,19 @@ class GossipedAddressTracker:
             for address in now - before:
                 self._entries_by_address.setdefault(address, set()).add(entry)
             touched |= dict.fromkeys(before ^ now)
-        changed = [(address, frozenset(peer for peer, _ in self._entries_by_address[address])) for address in touched]
-        for address, peers in changed:
+        self._notify_allocator(touched)
+
+    def _notify_allocator(self, touched: Iterable[IPAddress]) -> None:
+        changed: Announced = []
+        for address in touched:
+            peers = {peer for peer, _ in self._entries_by_address.get(address, ())}
             if not peers:
-                del self._entries_by_address[address]
+                self._entries_by_address.pop(address, None)
+            if self.services_by_ip.get(address):
+                peers.add(PSEUDO_PEER)
+            else:
+                self.services_by_ip.pop(address, None)
+            changed.append((address, frozenset(peers)))
         if changed:
             self._on_addresses_changed(changed)
 

@@ -4,7 +4,6 @@ One host of the cluster, the leader, allocates and releases the IPs. If both sid
 the same service, the replicated map selects one IP, and the other IP is released.
 """
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
@@ -16,16 +15,16 @@ from weave.api.address_request import DEFAULT_REQUEST
 from weave.api.errors import NotFound
 from weave.api.exports import MAX_SERVICES
 from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.remote_endpoints import ServiceIps
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
+from weave.defaults import IMPORT_OWNER_PREFIX
 from weave.features.exports.gossip import CLUSTERSET_IPS
-from weave.features.services.registry import PSEUDO_PEER, Reserve
+from weave.features.services.registry import Reserve
 from weave.hooks import Hook
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 
-IDENT = "weave:import/"
-"""The prefix of the IPAM owner id of a ClusterSet IP. The key of the service follows the prefix."""
 ALLOCATES = "imports"
 """The feature of a router that can be the leader."""
 ALLOCATION_TIMEOUT_S = 10.0
@@ -49,7 +48,6 @@ class ClusterSetIpAllocator:
         self._address_manager = address_manager
         self._reserve_address = reserve
         self._reserved_ips_by_service: dict[str, tuple[IPAddress, ...]] = {}
-        self._reservation_refcounts: Counter[IPAddress] = Counter()
         self._unused_since: dict[str, float] = {}
 
     @property
@@ -78,7 +76,7 @@ class ClusterSetIpAllocator:
         for key in missing if is_leader else ():
             with trio.fail_after(ALLOCATION_TIMEOUT_S):
                 addresses = [
-                    (await self._address_manager.allocate(IDENT + key, request)).ip
+                    (await self._address_manager.allocate(IMPORT_OWNER_PREFIX + key, request)).ip
                     for request in self._address_manager.expand_dual_stack_requests([DEFAULT_REQUEST])
                 ]
             if key not in self._reserved_ips_by_service:
@@ -98,8 +96,8 @@ class ClusterSetIpAllocator:
 
     async def _release_unused_ips(self) -> None:
         for ident, addresses in sorted(self._address_manager.allocations_by_owner().items()):
-            for address in addresses if ident.startswith(IDENT) else ():
-                if address.ip not in self._reservation_refcounts:
+            for address in addresses if ident.startswith(IMPORT_OWNER_PREFIX) else ():
+                if address.ip not in self._reserved_ips_by_service.get(ident.removeprefix(IMPORT_OWNER_PREFIX), ()):
                     with suppress(NotFound):
                         await self._address_manager.release(ident, address.ip)
 
@@ -108,20 +106,16 @@ class ClusterSetIpAllocator:
 
         The reservations keep this host from allocating a ClusterSet IP again if it acquires the IP's range.
         """
-        changed: list[IPAddress] = []
         for key in keys:
-            old = self._reserved_ips_by_service.pop(key, ())
-            new = self.gossiped_ips.get(key) or ()
-            if new:
-                self._reserved_ips_by_service[key] = new
-            self._reservation_refcounts.update(new)
-            self._reservation_refcounts.subtract(old)
-            changed += [*old, *new]
-        self._reservation_refcounts = +self._reservation_refcounts
+            self._reserved_ips_by_service.pop(key, None)
+            if addresses := self.gossiped_ips.get(key):
+                self._reserved_ips_by_service[key] = addresses
         self._reserve_address(
-            [
-                (address, frozenset({PSEUDO_PEER} if address in self._reservation_refcounts else ()))
-                for address in changed
-            ]
+            ServiceIps(
+                IMPORT_OWNER_PREFIX + key,
+                frozenset(self._reserved_ips_by_service.get(key, ())),
+                self._local_peer in self.gossiped_ips.entries_by_peer(key),
+            )
+            for key in keys
         )
         self.on_changed(keys)

@@ -32,7 +32,7 @@ def _build_clusterset_ips(core: RouterCore) -> "ClusterSetIpAllocator":
     from weave.features.exports.addresses import ClusterSetIpAllocator
 
     return ClusterSetIpAllocator(
-        core.mesh, core.local_peer, core.state_store, core.address_manager, core.on_remote_addresses_changed
+        core.mesh, core.local_peer, core.state_store, core.address_manager, core.address_claims.set_service_ips
     )
 
 

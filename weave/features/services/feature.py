@@ -43,7 +43,7 @@ def build(
         datapath=core.datapath,
         ipam=core.ipam,
         address_manager=core.address_manager,
-        reserve=core.on_remote_addresses_changed,
+        reserve=core.address_claims.set_service_ips,
         name_registrar=core.name_registrar,
         exposure=core.exposure,
         containers=core.containers,

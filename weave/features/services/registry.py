@@ -5,19 +5,19 @@ space may move to another host, so every host reserves all service IPs in its al
 """
 
 import logging
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
+from weave.addresses import IPInterface, IPNetwork
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import ServiceSpec, check_service_name, service_label_selector
 from weave.api.via import target_ip_version
 from weave.controllers.containers.addresses import AddressManager, matches_address_request
+from weave.controllers.containers.remote_endpoints import ServiceIps
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
@@ -32,15 +32,13 @@ from weave.names import PeerName
 
 log = logging.getLogger("weave.services")
 
-PSEUDO_PEER = PeerName("services")
-"""The pseudo peer name under which service IPs are reported as in use, so that the allocator skips them."""
 MAX_SERVICES = 1000
 """The maximum number of services. Each service costs a few kilobytes of kernel memory in every container."""
 VERSIONS_PER_COMMAND = 2 * MAX_ADDRESSES
 """A command advances the version to the next such block. An automatic change adds 1, and so loses against a command."""
 
-Reserve = Callable[[list[tuple[IPAddress, frozenset[PeerName]]]], None]
-"""Reports to the allocator which peers use these addresses."""
+Reserve = Callable[[Iterable[ServiceIps]], None]
+"""Reserves the IPs of these services in the allocator."""
 
 
 class ServiceRegistry:
@@ -63,11 +61,7 @@ class ServiceRegistry:
         self._address_manager = address_manager
         self._reserve_address = reserve
         self._external_ip_controller = external_ips
-        self._reserved_ips_by_service: dict[str, frozenset[IPAddress]] = {}
-        self._service_count_by_ip: Counter[IPAddress] = Counter()
-        """The number of services that use each address."""
         self._lock = trio.Lock()
-        address_manager.find_address_conflict.subscribe(self._find_conflicting_owner)
 
     async def add(
         self, spec: ServiceSpec, requests: Sequence[AddressRequest], *, from_label: bool = False
@@ -79,7 +73,7 @@ class ServiceRegistry:
         """
         async with self._lock:
             present = self._state.definitions.get(spec.name)
-            if present is None and len(self._reserved_ips_by_service) >= MAX_SERVICES:
+            if present is None and len(self._state.definitions.live_values()) >= MAX_SERVICES:
                 raise LocalError(f"limit of {MAX_SERVICES} services reached; remove one with `weave service rm`")
             if from_label and present is not None and present.spec.needs_operator:
                 raise Conflict(
@@ -205,36 +199,14 @@ class ServiceRegistry:
 
     def reserve_addresses(self, names: Iterable[str]) -> None:
         """Update the reservations of these services' IPs in the local allocator."""
-        changed: set[IPAddress] = set()
-        for name in names:
-            old = self._reserved_ips_by_service.pop(name, frozenset())
-            new = self._state.service_ips([name])
-            if new:
-                self._reserved_ips_by_service[name] = new
-            self._service_count_by_ip.update(new)
-            self._service_count_by_ip.subtract(old)
-            changed |= old ^ new
-        if changed:
-            self._reserve_address(
-                [
-                    (address, frozenset({PSEUDO_PEER} if self._service_count_by_ip[address] else ()))
-                    for address in sorted(changed, key=lambda address: (address.version, address.packed))
-                ]
+        self._reserve_address(
+            ServiceIps(
+                SERVICE_OWNER_PREFIX + name,
+                self._state.service_ips([name]),
+                self._local_peer in self._state.definitions.entries_by_peer(name),
             )
-        for address in changed:
-            if not self._service_count_by_ip[address]:
-                del self._service_count_by_ip[address]
-
-    def _find_conflicting_owner(self, owner_id: str, address: IPAddress) -> str | None:
-        """Return the allocation owner of the service that has this IP, unless that service claims the IP itself."""
-        if address not in self._service_count_by_ip:
-            return None
-        owners = [
-            SERVICE_OWNER_PREFIX + name
-            for name, addresses in self._reserved_ips_by_service.items()
-            if address in addresses
-        ]
-        return None if owner_id in owners else min(owners)
+            for name in names
+        )
 
     async def _put(self, name: str, service: Service | None, *, is_command: bool) -> None:
         version = self._state.definitions.next_version(name) - 1
@@ -256,9 +228,8 @@ class ServiceRegistry:
         owner_id = SERVICE_OWNER_PREFIX + service.spec.name
         expanded = self._address_manager.expand_dual_stack_requests(requests)
         _check_address_limit(service.spec.name, len(expanded))
-        used = self._service_count_by_ip
         for request in expanded:
-            if isinstance(request, StaticIpRequest) and request.cidr.ip in used:
+            if isinstance(request, StaticIpRequest) and request.cidr.ip in self._state.service_ips():
                 raise Conflict(f"{request.cidr.ip} is the address of another service; choose another --address")
         try:
             addresses = [await self._address_manager.allocate(owner_id, request) for request in expanded]
@@ -270,10 +241,9 @@ class ServiceRegistry:
             raise
 
     async def _release_unused_ips(self) -> None:
-        used = self._state.service_ips()
         for owner_id, addresses in sorted(self._address_manager.allocations_by_owner().items()):
             for address in addresses if owner_id.startswith(SERVICE_OWNER_PREFIX) else ():
-                if address.ip not in used:
+                if address.ip not in self._state.service_ips([owner_id.removeprefix(SERVICE_OWNER_PREFIX)]):
                     with suppress(NotFound):
                         await self._address_manager.release(owner_id, address.ip)
 

@@ -16,7 +16,7 @@ from tests.unit.features.exports.api_server import ApiServer
 from tests.unit.kube.server import asking
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.controllers.containers.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker
 from weave.dns.labels import labels_of
 from weave.features.exports.addresses import ClusterSetIpAllocator
 from weave.features.exports.controller import ExportDependencies, ServiceExportController
@@ -56,7 +56,7 @@ class Router(Host):
             self.me,
             self.store,
             AddressManager(self.ipam, None, [subnet], RemoteConflictChecker(list)),
-            self.ipam.set_remotely_used_addresses,
+            GossipedAddressTracker(self.ipam.set_remotely_used_addresses).set_service_ips,
         )
         self.exports = ServiceExportController(
             ExportDependencies(

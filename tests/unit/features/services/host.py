@@ -19,6 +19,7 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network, parse
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.remote_endpoints import GossipedAddressTracker
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
@@ -51,7 +52,6 @@ class Addresses:
 
     def __init__(self) -> None:
         self.allocated: dict[str, list[IPInterface]] = {}
-        self.find_address_conflict = QueryHook()
         self.default_subnets = (COMMON_SUBNET,)
         self._count = 0
 
@@ -83,6 +83,7 @@ class Host:
         self.unhealthy: set[str] = set()
         self.addresses = Addresses()
         self.reserved: dict[IPAddress, frozenset[PeerName]] = {}
+        self.gossiped = GossipedAddressTracker(self.reserved.update)
         self.loads = 0
         self.load_error = ""
         self.flushed: set[str] = set()
@@ -173,7 +174,7 @@ class Host:
             datapath=SimpleNamespace(bridge_addresses=list),
             ipam=None,
             address_manager=self.addresses,
-            reserve=self.reserved.update,
+            reserve=self.gossiped.set_service_ips,
             name_registrar=self.name_registrar,
             exposure=exposure,
             containers=SimpleNamespace(attachments=lambda: self.attachments),

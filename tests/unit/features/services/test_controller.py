@@ -206,8 +206,8 @@ async def test_a_changed_service_keeps_its_ip(host: Host, autojump_clock: MockCl
 
 async def test_only_its_own_service_may_claim_a_service_ip(host: Host, autojump_clock: MockClock) -> None:
     [owner_id] = host.addresses.allocated
-    assert host.addresses.find_address_conflict.first_result("container", SERVICE_IP) == owner_id
-    assert host.addresses.find_address_conflict.first_result(owner_id, SERVICE_IP) is None
+    assert host.gossiped.find_other_service("container", SERVICE_IP) == owner_id
+    assert host.gossiped.find_other_service(owner_id, SERVICE_IP) is None
 
 
 async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, autojump_clock: MockClock) -> None:
