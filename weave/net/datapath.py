@@ -51,6 +51,7 @@ from weave.net.model import (
     Mac,
     NextHop,
     Remote,
+    UnderlayRoute,
 )
 from weave.net.overlay import Overlay
 from weave.net.plan import LocalMacsAndIps
@@ -255,6 +256,14 @@ class Datapath:
         creates the sleeve's TAP device even if every peer has a VTEP.
         """
         await self._overlay.set_remote_peers(remotes, accepted, needs_sleeve=needs_sleeve)
+
+    def set_proved_interfaces(self, interfaces: Mapping[IPAddress, frozenset[str]]) -> None:
+        """Limit the VXLAN of these underlay addresses to their interfaces, from the next `set_remotes` on."""
+        self._overlay.set_proved_interfaces(interfaces)
+
+    def find_underlay_route(self, address: IPAddress, source: IPAddress | None = None) -> UnderlayRoute | None:
+        """Return the route to a peer's address, or None."""
+        return inspection.find_underlay_route(self._netlink, address, source)
 
     async def remove_sleeve(self) -> None:
         """Remove the sleeve's TAP device, once no peer is reached through the sleeve."""

@@ -103,6 +103,15 @@ class Remote:
 
 
 @dataclass(frozen=True, slots=True)
+class UnderlayRoute:
+    """The route to a peer's underlay address."""
+
+    interfaces: frozenset[str]
+    """The output interface; an ECMP route can have several."""
+    is_default: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Endpoint:
     """An interface in the overlay network, and the host that it is on."""
 

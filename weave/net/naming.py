@@ -104,3 +104,8 @@ def _locally_administered_mac(data: bytes) -> str:
 
 def _hash_strings(*parts: str) -> bytes:
     return blake2s("\0".join(parts).encode()).digest()
+
+
+def is_literal_in_rules(interface: str) -> bool:
+    """Return whether an interface's name has no character that nft or iptables treats as syntax or as a wildcard."""
+    return interface.isascii() and all(character.isalnum() or character in "_.@-" for character in interface)

@@ -118,6 +118,7 @@ class Overlay:
         self._netns_fd = namespace
         self._repair_log = repairs
         self._remote_peers: tuple[Remote, ...] | None = None
+        self._proved_interfaces: Mapping[IPAddress, frozenset[str]] = {}
         self._desired_forwarding = DesiredForwarding()
         self._multicast_receivers: Receivers = {}
         self._underlay_ip_versions = {4}
@@ -141,6 +142,7 @@ class Overlay:
             if devices.find_device(self._netlink, name) is not None
         }
         self.firewall.adopt_existing_tables()
+        self._pin_addresses(self.firewall.proved_interfaces)
         self._remove_devices(stale_devices.stale_tunnels(inspection.list_links(self._netlink), self._config))
         self._reconcile_devices()
         if self._config.vxlan in self._device_errors:
@@ -257,8 +259,24 @@ class Overlay:
             if self._device_errors or needed - self._tunnel_ifindex_by_ip_version.keys():
                 self._reconcile_devices()
             self.firewall.allowed_vteps = vteps | frozenset(accepted)
+            # An address stays pinned until no FDB entry points to it.
+            self._pin_addresses({**self.firewall.proved_interfaces, **self._proved_interfaces})
             await self.firewall.table.apply()
             await self._program_forwarding_entries()
+            if self.firewall.proved_interfaces != self._proved_interfaces:
+                self._pin_addresses(self._proved_interfaces)
+                await self.firewall.table.apply()
+
+    def _pin_addresses(self, interfaces: Mapping[IPAddress, frozenset[str]]) -> None:
+        links = (devices.find_device(self._netlink, name) for name in frozenset[str]().union(*interfaces.values()))
+        self.firewall.lan_interfaces = frozenset(
+            link.name for link in links if link and link.has_arp and link.kind != devices.TAP_KIND
+        )
+        self.firewall.proved_interfaces = interfaces
+
+    def set_proved_interfaces(self, interfaces: Mapping[IPAddress, frozenset[str]]) -> None:
+        """Set the interfaces to which the next `set_remote_peers` limits the VXLAN of these addresses."""
+        self._proved_interfaces = interfaces
 
     async def remove_sleeve(self) -> None:
         """Remove the sleeve's TAP device. `set_remote_peers` creates the device again when a peer needs it."""

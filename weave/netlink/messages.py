@@ -259,16 +259,22 @@ def dump_routes(version: int) -> Message:
 
 
 def get_route(
-    destination: IPAddress, source: IPAddress | None = None, ingress_index: int = 0, port: tuple[int, int] | None = None
+    destination: IPAddress,
+    source: IPAddress | None = None,
+    ingress_index: int = 0,
+    port: tuple[int, int] | None = None,
+    *,
+    fib_match: bool = False,
 ) -> Message:
     """Request a route lookup for an address. `ingress_index` is an ifindex, or 0 for locally generated traffic.
 
     `port` is the pair (IP protocol number, destination port), which ip rules can match. The reply names the routing
     table that matched; for IPv4, it does so only with the flag RTM_F_LOOKUP_TABLE. IPv6 does not need the flag, and a
-    kernel with strict checking rejects it for IPv6.
+    kernel with strict checking rejects it for IPv6. With `fib_match`, the reply is the whole matching route.
     """
     bits = destination.max_prefixlen
     flags = nl.RTM_F_LOOKUP_TABLE if destination.version == 4 else 0
+    flags |= nl.RTM_F_FIB_MATCH if fib_match else 0
     body = ROUTE.pack(
         _FAMILY[destination.version], bits, bits if source else 0, 0, 0, 0, 0, 0, flags
     ) + codec.attribute(nl.RTA_DST, destination.packed)

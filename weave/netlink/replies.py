@@ -58,6 +58,7 @@ from weave.netlink.constants import (
     RTA_DST,
     RTA_GATEWAY,
     RTA_METRICS,
+    RTA_MULTIPATH,
     RTA_OIF,
     RTA_PREFSRC,
     RTA_TABLE,
@@ -292,6 +293,13 @@ def read_route(body: bytes) -> KernelRoute | None:
         read_u32(_read_nested(attributes.get(RTA_METRICS)).get(RTAX_MTU)),
         _read_ip(family, attributes.get(RTA_PREFSRC)),
     )
+
+
+def read_next_hop_ifindexes(body: bytes) -> list[int]:
+    """Return the output interfaces of an RTM_NEWROUTE. A `struct rtnexthop` is framed like an attribute."""
+    attributes = read_attributes(body, ROUTE.size)
+    hops = [attributes[RTA_OIF]] if RTA_OIF in attributes else read_attribute_list(attributes.get(RTA_MULTIPATH, b""))
+    return [read_fixed_header(_U32, hop)[0] for hop in hops]
 
 
 def read_multicast_groups(body: bytes) -> BridgeMulticastState:

@@ -195,6 +195,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(DNS, "output", -100, "nat"),
         BaseChain(SERVICES, "dnat_output", -100, "nat"),
         BaseChain(GUARD, "redirects", -10),
+        BaseChain(GUARD, "pin_output", -10),
         BaseChain(LINKS, "output", -10),
         BaseChain(POLICY, "stage-proxied", -10),
         BaseChain(SERVICES, "filter_output", 0),  # a packet that was not DNATed has no backend

@@ -83,7 +83,14 @@ UDP_PORTS = frozenset({("udp", 53, 53), ("udp", 10000, 20000)})
 SNAT = {FIRST: ip_address("192.0.2.1"), SIX: ip_address("2001:db8::1")}
 SOURCE_ROUTES = [SourceRoute(vip.version, 102, 0x100000, {vip: Nic(3, "eth1", MAC, vip + 1)}) for vip in SNAT.values()]
 TABLES = [
-    vxlan_filter_table([FIRST, SIX], [V4, V6, ip_network("10.2.0.0/16")], bridge="weave", mac=MAC, port=6784),
+    vxlan_filter_table(
+        [FIRST, SIX],
+        [V4, V6, ip_network("10.2.0.0/16")],
+        bridge="weave",
+        mac=MAC,
+        port=6784,
+        proved_interfaces=dict.fromkeys([FIRST, SIX], frozenset({"tailscale0"})),
+    ),
     nat_table([V4, V6], bridge="weave", local=frozenset([FIRST, SIX])),
     encryption_filter_table([FIRST], [SIX], port=6784, probe_port=6786),
     dns_forwarding_table([FIRST, SECOND], [FIRST, SECOND]),

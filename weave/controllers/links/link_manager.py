@@ -23,9 +23,10 @@ from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, key_to_mac
 from weave.controllers.links.adopted_entries import AdoptedFdbEntries
+from weave.controllers.links.interface_proof import POLL_INTERVAL_S
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import MulticastController
-from weave.controllers.links.proof_store import VerifiedAddressStore
+from weave.controllers.links.proof_store import ProvedInterfaceStore, VerifiedAddressStore
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.relays import StandbyRelaySessions, peers_needing_relay
 from weave.controllers.links.underlay import (
@@ -169,6 +170,7 @@ class LinkManager:
         self._reflexive_addresses: frozenset[IPAddress] = frozenset()
         """Addresses of this host at which another host has seen it."""
         self._verified_addresses = VerifiedAddressStore(settings.socket)
+        self._proved_interfaces = ProvedInterfaceStore(settings.socket, datapath.find_underlay_route)
         self._last_connected_peer_addresses: dict[PeerName, str] = {}
         """The addresses of the connected peers at the last decision."""
 
@@ -228,6 +230,7 @@ class LinkManager:
         """Program the kernel after each change of peers, links or remote endpoints, until cancelled."""
         await self._adopt_fdb_entries()
         self._verified_addresses.load_stored_addresses(self._settings.trusted_subnets)
+        self._proved_interfaces.load(self._pinned_subnets)
         self._choose_link_modes()
         task_status.started()
         await self._reconciler.run()
@@ -274,12 +277,45 @@ class LinkManager:
         self._has_datapath_drifted = False
         if self.direct_routing is not None:
             self.direct_routing.direct_links.check()
+        if self._prove_interfaces(only_if_new=False):
+            self._reconciler.trigger()
         if (self._last_underlay_addresses, self._last_connected_peer_addresses, self._wan_links) != (
             self._underlay_addresses(),
             self._read_connected_addresses(),
             self._mesh.find_wan_links(),
         ):
             self._reconciler.trigger()
+
+    @property
+    def _pinned_subnets(self) -> Sequence[IPNetwork]:
+        """Return the subnets whose addresses get plain VXLAN only on a proved interface."""
+        return self._settings.trusted_subnets if self._settings.passwords else ()
+
+    def _prove_interfaces(self, *, only_if_new: bool) -> bool:
+        """Update the interfaces on which the trusted addresses are proved; return whether they have changed."""
+        if not self._pinned_subnets:
+            return False
+        connections = {
+            address: _parse_reflexive_address(view.features.get(OBSERVED_ADDRESS))
+            for view in self._mesh.connections()
+            if view.established
+            and (address := parse_host_ip(view.address))
+            and is_in_subnets(address, self._pinned_subnets)
+        }
+        witnessed = self._verified_addresses.addresses
+        proofs = self._proved_interfaces.proofs
+        if only_if_new and witnessed.union(connections) <= proofs.interfaces_by_address.keys():
+            return False
+        now = trio.current_time()
+        has_changed = self._proved_interfaces.update(connections, witnessed, self._plain_vteps(), now)
+        if proofs.is_polling:
+            self._drift_reconciler.trigger_at(now + POLL_INTERVAL_S)
+        return has_changed
+
+    def _plain_vteps(self) -> set[IPAddress]:
+        """Return the addresses to which plain VXLAN or its probes may be sent."""
+        decided = (link.vtep for link in self.links if link.mode == MODE_VXLAN and link.vtep is not None)
+        return {*decided, *self._vxlan_unreachable_peers.values(), *self._adopted_fdb_entries.vteps()}
 
     async def _adopt_fdb_entries(self) -> None:
         """Load the previous router process's forwarding entries from the kernel's FDB and from the sleeve process."""
@@ -318,6 +354,8 @@ class LinkManager:
                 )
             )
             standby = self._choose_standby_peers()
+            proved = self._proved_interfaces.proofs.interfaces_by_address
+            self._datapath.set_proved_interfaces({vtep: proved[vtep] for vtep in self._plain_vteps() & proved.keys()})
             # A peer moves its traffic to a standby session without notice, so the TAP device must be in the bridge.
             await self._datapath.set_remotes(remotes, accepted, needs_sleeve=bool(standby))
             await self._datapath.set_endpoints(endpoints)
@@ -499,6 +537,8 @@ class LinkManager:
         self._advertise_addresses()
         if self._settings.trusted_subnets:
             self._verified_addresses.update(self._mesh.peers_of_both_meshes(), self._settings.trusted_subnets)
+        self._prove_interfaces(only_if_new=True)
+        pinned = self._proved_interfaces.proofs.interfaces_by_address if self._pinned_subnets else None
         peers = self._collect_peer_underlays()
         links = self._upgrade_to_tunnels(
             peers,
@@ -509,6 +549,7 @@ class LinkManager:
                     own_addresses=self._last_underlay_addresses,
                     trusted_subnets=self._settings.trusted_subnets,
                     capabilities=self._capabilities,
+                    pinned_addresses=pinned,
                 )
                 for peer in peers
             ],

@@ -79,10 +79,12 @@ def choose_link_mode(
     trusted_subnets: Sequence[IPNetwork],
     own_addresses: Sequence[IPAddress],
     capabilities: LocalLinkCapabilities,
+    pinned_addresses: Collection[IPAddress] | None = None,
 ) -> LinkDecision:
     """Choose the link mode for `peer`: VXLAN, the sleeve or none.
 
-    The choice depends on the passwords, trusted subnets and capabilities of both hosts.
+    The choice depends on the passwords, trusted subnets and capabilities of both hosts. `pinned_addresses` have a
+    proved interface (`interface_proof`); None if this host requires no such proof.
     """
     address = (
         peer.control_connection_address
@@ -95,6 +97,8 @@ def choose_link_mode(
     reason = _vxlan_unavailable_reason(peer, address, capabilities) or (
         _untrusted_reason(peer, address, trusted_subnets, own_addresses) if encrypts or peer.has_password else None
     )
+    if reason is None and pinned_addresses is not None and address not in pinned_addresses:
+        reason = f"a password is set and no control connection has proved the route to {address}"
     if reason is None:
         return LinkDecision(peer.name, peer.nickname, MODE_VXLAN, address, plain, address)
     if capabilities.supports_sleeve and peer.supports_sleeve:

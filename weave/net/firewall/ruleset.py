@@ -2,6 +2,8 @@
 
     table inet weave        set vteps4, vteps6: underlay addresses of the peers that send plain VXLAN
       chain guard           (input) VXLAN from the bridge: drop · from a VTEP: accept · from any other address: drop
+      chain pin_output      (output) VXLAN to an address in pinned4, pinned6, unless that address and the interface
+                            are in proved4, proved6: drop. `guard` does the same for input from vpn4, vpn6
       chain untracked       (prerouting) VXLAN from neither the bridge nor a VTEP: notrack, so no NAT
       chain forward         VXLAN from the bridge to another device: drop
                             packets that the host routes from one container subnet to another: drop,
@@ -18,7 +20,7 @@ With br_netfilter, every packet of a container also passes `untracked` and `forw
 chains handle the most frequent packets.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network
@@ -26,9 +28,22 @@ from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT, VIA_PUBLISHED_PORT
 from weave.nft.host_snat import host_snat
 from weave.nft.snat_marker import mark_forwarded_rule, marker_chain
-from weave.nft.table import IP, MASQUERADE, Chain, Table, address_sets, anonymous_set, base_chain, commented_rule
+from weave.nft.table import (
+    IP,
+    MASQUERADE,
+    Chain,
+    NftSet,
+    Table,
+    address_sets,
+    anonymous_set,
+    base_chain,
+    commented_rule,
+)
 
 VTEPS = "vteps"
+PINNED = "pinned"
+PROVED = "proved"
+VPN = "vpn"
 LOCAL = "local"
 MASQUERADE_COMMENT = "masquerade"
 """The first word in the comment of a masquerading rule. The next router process reads the subnet from the comment."""
@@ -37,12 +52,21 @@ SOURCE_CHAIN = "source_nat"
 
 
 def vxlan_filter_table(
-    vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None = None, *, bridge: str, mac: str, port: int
+    vteps: Iterable[IPAddress],
+    subnets: Iterable[IPNetwork] | None = None,
+    *,
+    bridge: str,
+    mac: str,
+    port: int,
+    proved_interfaces: Mapping[IPAddress, frozenset[str]] | None = None,
+    lan_interfaces: Collection[str] = (),
 ) -> Table:
     """Return the table that drops VXLAN from all addresses except `vteps`.
 
     `subnets` are the subnets of the bridge's IPs. The table also stops the host from routing from one of these subnets
-    to another, unless `subnets` is None. `mac` is the MAC of the bridge.
+    to another, unless `subnets` is None. `mac` is the MAC of the bridge. The VXLAN of an address in
+    `proved_interfaces` passes only on those interfaces. A peer on one of the `lan_interfaces` may send to any
+    interface, because Linux answers ARP on every NIC, and routing may be asymmetric.
 
     Peers trust unencrypted VXLAN based on its source IP, so this host must never SNAT forwarded VXLAN to its own IP.
     The table therefore drops VXLAN from weave's containers, and exempts VXLAN from other unknown sources from NAT.
@@ -51,15 +75,19 @@ def vxlan_filter_table(
     not_vxlan = commented_rule(f"th dport != {port} accept", "not VXLAN")  # faster than also comparing the protocol
     isolated = None if subnets is None else _sort_subnets(subnets)
     vxlan = f"th dport {port} meta l4proto 17"
+    pin_output = base_chain(
+        GUARD, "pin_output", [not_vxlan, *_unproved_interface_rules(vxlan, PINNED, "daddr", "oifname")]
+    )
     return Table(
         GUARD,
-        address_sets(VTEPS, vteps),
+        [*address_sets(VTEPS, vteps), *(_proof_sets(proved_interfaces, lan_interfaces) if proved_interfaces else ())],
         [
             base_chain(
                 GUARD,
                 "guard",
                 [
                     not_vxlan,
+                    *(_unproved_interface_rules(vxlan, VPN, "saddr", "iifname") if proved_interfaces else ()),
                     *(
                         commented_rule(
                             f'{ip} saddr @{VTEPS}{version} iifname != "{bridge}" accept',
@@ -95,8 +123,30 @@ def vxlan_filter_table(
                 ],
             ),
             *([_drop_redirects_chain(bridge)] if isolated else ()),
+            *([pin_output] if proved_interfaces else ()),
         ],
     )
+
+
+def _proof_sets(
+    proved_interfaces: Mapping[IPAddress, frozenset[str]], lan_interfaces: Collection[str]
+) -> Iterator[NftSet]:
+    yield from address_sets(VPN, (ip for ip, names in proved_interfaces.items() if names.isdisjoint(lan_interfaces)))
+    yield from address_sets(PINNED, proved_interfaces)
+    for version in IP:
+        pairs = (
+            f'{ip} . "{name}"' for ip, names in proved_interfaces.items() if ip.version == version for name in names
+        )
+        yield NftSet(f"{PROVED}{version}", f"type ipv{version}_addr . ifname;", frozenset(pairs))
+
+
+def _unproved_interface_rules(vxlan: str, peers: str, side: str, interface: str) -> Iterator[str]:
+    """Match interfaces by name, because a VPN recreates its interface with a new index."""
+    for version, ip in IP.items():
+        yield commented_rule(
+            f"{ip} {side} . {interface} != @{PROVED}{version} {ip} {side} @{peers}{version} {vxlan} counter drop",
+            f"VXLAN of IPv{version} peers on an unproved interface",
+        )
 
 
 def _drop_redirects_chain(bridge: str) -> Chain:

@@ -1,5 +1,6 @@
 """Load the nftables tables that drop VXLAN from unknown hosts and masquerade the subnets of `weave expose`."""
 
+from collections.abc import Mapping
 from functools import partial
 from math import inf
 
@@ -9,6 +10,7 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_address
 from weave.net import naming
 from weave.net.firewall.ruleset import (
     LOCAL,
+    PROVED,
     VTEPS,
     is_stale_masquerade,
     nat_table,
@@ -17,11 +19,14 @@ from weave.net.firewall.ruleset import (
 )
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
+from weave.netlink.codec import read_text
 from weave.nft.conntrack import RETRY_WINDOW_S, ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import GUARD, NAT, TableName
 from weave.nft.kernel import Nftables, host_nftables
 from weave.nft.managed import ManagedTable
 from weave.nft.table import IP, Table
+
+IFNAMSIZ = 16
 
 
 def nftables_for_netns(namespace: int | None) -> Nftables:
@@ -34,6 +39,8 @@ class WeaveFirewallTables:
 
     def __init__(self, config: DatapathConfig, kernel: Nftables) -> None:
         self.allowed_vteps: frozenset[IPAddress] = frozenset()
+        self.proved_interfaces: Mapping[IPAddress, frozenset[str]] = {}
+        self.lan_interfaces: frozenset[str] = frozenset()
         self.subnets_to_masquerade: frozenset[IPNetwork] = frozenset()
         self.bridge_addresses: frozenset[IPInterface] = frozenset()
         self.snat_exempt_container_ips: frozenset[IPAddress] | None = None
@@ -58,6 +65,7 @@ class WeaveFirewallTables:
         """Read the allowed VTEPs and the SNAT settings from the existing tables, so a restart interrupts no traffic."""
         kernel = self.table.nft_client
         self.allowed_vteps = self._read_address_set(GUARD, VTEPS)
+        self.proved_interfaces = self._read_proved_interfaces()
         self.subnets_to_masquerade = parse_masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
         self._loaded_masqueraded_subnets = self.subnets_to_masquerade
         nat = kernel.table_schema(NAT)
@@ -89,6 +97,14 @@ class WeaveFirewallTables:
             ip_address(key) for version in IP for key in self.table.nft_client.element_keys(table, f"{name}{version}")
         )
 
+    def _read_proved_interfaces(self) -> dict[IPAddress, frozenset[str]]:
+        proved: dict[IPAddress, frozenset[str]] = {}
+        for version in IP:
+            for key in self.table.nft_client.element_keys(GUARD, f"{PROVED}{version}"):
+                address = ip_address(key[:-IFNAMSIZ])
+                proved[address] = proved.get(address, frozenset()) | {read_text(key[-IFNAMSIZ:])}
+        return proved
+
     def _desired_tables(self) -> list[Table]:
         if self._is_wiped:
             return []
@@ -103,6 +119,8 @@ class WeaveFirewallTables:
             bridge=config.bridge,
             mac=naming.bridge_mac(config.peer),
             port=config.port,
+            proved_interfaces=self.proved_interfaces,
+            lan_interfaces=self.lan_interfaces,
         )
         nat = nat_table(
             self.subnets_to_masquerade,

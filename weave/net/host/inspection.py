@@ -4,6 +4,7 @@ import errno
 import os
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork
@@ -12,7 +13,7 @@ from weave.net import limits, naming
 from weave.net.host import uplink
 from weave.net.host.namespace import namespace
 from weave.net.host.sysctl import enabled_ip_versions
-from weave.net.model import Attachment, DatapathConfig, ForeignRoute, in_order
+from weave.net.model import Attachment, DatapathConfig, ForeignRoute, UnderlayRoute, in_order
 from weave.netlink import messages, policy_routing, vips
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import (
@@ -31,6 +32,7 @@ from weave.netlink.replies import (
     read_link,
     read_namespace_id,
     read_neighbour,
+    read_next_hop_ifindexes,
     read_route,
 )
 from weave.system.procfs import list_pids
@@ -125,6 +127,22 @@ def underlay_addresses(
     return uplink.underlay_addresses(
         list_links(netlink), list_addresses(netlink), _read_routes(netlink), config.devices, confirmed
     )
+
+
+def find_underlay_route(netlink: Netlink, address: IPAddress, source: IPAddress | None) -> UnderlayRoute | None:
+    """Return the route to a peer; None if there is none, or if no rule can name its interface."""
+    look_up = partial(messages.get_route, address, source)
+    try:
+        body = netlink.query(look_up(fib_match=True), "look up a route")
+        # With `nexthop_compat_mode=0`, a route lists only the ID of its next hops.
+        indexes = read_next_hop_ifindexes(body) or read_next_hop_ifindexes(netlink.query(look_up(), "look up a route"))
+        names = frozenset(link_by_index(netlink, index).name for index in indexes)
+    except NetlinkFailure:
+        return None
+    route = read_route(body)
+    if route is None or not names or not all(map(naming.is_literal_in_rules, names)):
+        return None
+    return UnderlayRoute(names, is_default=route.destination.prefixlen == 0)
 
 
 def default_gateways(netlink: Netlink) -> frozenset[IPAddress]:

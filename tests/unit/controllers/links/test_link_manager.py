@@ -17,7 +17,7 @@ from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S
 from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, SLEEVE_UNUSED_S, STARTING_S, LinkManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import MulticastController
-from weave.controllers.links.proof_store import VerifiedAddressStore
+from weave.controllers.links.proof_store import ProvedInterfaceStore, VerifiedAddressStore
 from weave.controllers.links.underlay import LocalLinkCapabilities
 from weave.errors import EnvironmentFailure
 from weave.mesh.gossip.entries import ChannelChange
@@ -43,6 +43,10 @@ def private_runtime_directory(tmp_path, monkeypatch):
     """Keep the address proofs out of this machine's /run/weave."""
     store = VerifiedAddressStore(tmp_path / "weave.sock")
     monkeypatch.setattr("weave.controllers.links.link_manager.VerifiedAddressStore", lambda _socket: store)
+    monkeypatch.setattr(
+        "weave.controllers.links.link_manager.ProvedInterfaceStore",
+        lambda _socket, find_route: ProvedInterfaceStore(tmp_path / "weave.sock", find_route),
+    )
 
 
 class FakeMesh:
@@ -100,6 +104,12 @@ class FakeDatapath:
 
     def adopted(self) -> dict[object, list[Endpoint]]:
         return self.inherited
+
+    def find_underlay_route(self, address: object, source: object) -> None:
+        pass
+
+    def set_proved_interfaces(self, interfaces: object) -> None:
+        pass
 
     async def remove_sleeve(self) -> None:
         self.sleeve_removals += 1
