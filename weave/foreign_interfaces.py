@@ -14,6 +14,8 @@ from typing import Any
 
 from weave.addresses import IPAddress, IPInterface, ip_address
 
+DOCKER_GATEWAY = "docker_gwbridge"
+"""The Docker bridge that provides external connectivity for containers in plugin networks."""
 PORT_PREFIX = "veth"
 """The name prefix of the bridge ports of Docker, Podman and the CNI plugins."""
 PROXY_PORT_PREFIX = "weave-hrx"

@@ -194,6 +194,11 @@ class Datapath:
         await self._bridge_addresses.ip_forwarding_turned_on.wait()
 
     @property
+    def host_firewall(self) -> HostFirewall:
+        """Return the owner of weave's rules in the host's own firewall."""
+        return self._host_firewall
+
+    @property
     def bridge_mac(self) -> str:
         """Return the MAC of the bridge, which is the host's MAC in the overlay network."""
         return naming.bridge_mac(self._config.peer)

@@ -74,6 +74,12 @@ def dump_links(master: int | None = None) -> Message:
     return Message(nl.RTM_GETLINK, 0, LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + chosen + _SKIP_STATISTICS)
 
 
+def dump_bridges() -> Message:
+    """Request all bridges. Without the bridge module, the kernel ignores the filter."""
+    kind = codec.nested(nl.IFLA_LINKINFO, codec.string_attribute(nl.IFLA_INFO_KIND, "bridge"))
+    return Message(nl.RTM_GETLINK, 0, LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + kind + _SKIP_STATISTICS)
+
+
 def create_link(name: str, kind: str, mac: str, data: Mapping[int, bytes]) -> Message:
     """Create a device. It is down at first."""
     info = codec.nested(

@@ -33,6 +33,8 @@ from weave.features.exports import feature as exports
 from weave.features.external_ips import feature as external_ips
 from weave.features.flow_cache import feature as flow_cache
 from weave.features.flows import feature as flows
+from weave.features.guest_bridges import feature as guest_bridges
+from weave.features.guest_bridges.controller import bridges_filtered_by_weave
 from weave.features.hosts import feature as hosts
 from weave.features.load_balancers import feature as load_balancers
 from weave.features.networks import feature as networks
@@ -75,6 +77,7 @@ class RouterComponents:
         self.is_ready = False
         self._dns_record_rows = DnsRecordRowCache()
         self._features = (
+            guest_bridges.build(core),
             guard := policy_guard.build(core),
             vips := vip.build(core),
             directory := hosts.build(core, vips.controller.protect_addresses),
@@ -171,7 +174,10 @@ class RouterComponents:
             await self.core.spool.run(self.cni, task_status=task_status)
 
         async def remove_docker_networks(force: bool) -> list[str]:
-            return [] if self.docker is None else await self.docker.remove_networks(force=force)
+            if self.docker is None:
+                return []
+            harms_guests = bool(bridges_filtered_by_weave(self.core.settings))
+            return await self.docker.remove_networks(force=force, including_gateway=harms_guests)
 
         return Component(
             name="container runtimes",

@@ -37,6 +37,7 @@ from weave.features.clusters.name_controller import read_assignment
 from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.external_ips.reply_routes import remove_reply_routes
 from weave.features.flows.collector import flow_snapshot_path
+from weave.features.guest_bridges.controller import keep_needed_rules
 from weave.features.policy_set.feature import remove_started_npc
 from weave.features.revocation.feature import build_gate
 from weave.features.services.cleanup import remove_container_tables
@@ -103,6 +104,7 @@ async def _remove_kernel_state(
 ) -> None:
     await end_sleeve(settings.sleeve_socket)
     await remove_container_tables(containers)
+    await keep_needed_rules(settings, datapath.host_firewall)
     try:
         await datapath.wipe()
     except FirewallNotCleaned as exc:  # not raised: systemd would restart a router that has left its network

@@ -132,7 +132,7 @@ FAULTS = [
     Fault("interface-lost", "web", "ip link del ethwe", checks_path=False),
 ]
 
-TESTED_SEPARATELY = {"ipam-owners-unreachable"}
+TESTED_SEPARATELY = {"guest-bridge-filtered", "ipam-owners-unreachable"}
 """Codes whose test removes a host from the lab."""
 
 NOT_RUNNABLE = {

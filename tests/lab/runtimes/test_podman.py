@@ -23,7 +23,7 @@ from tests.lab.busybox import BUSYBOX, rootfs
 from tests.lab.releases import release
 from tests.lab.world import LAB, World, world
 from tests.scripts import read_script
-from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
+from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.lab import kernel
 from weave.lab.names import namespace
 

@@ -46,6 +46,7 @@ from weave.features.diagnosis.results import HopPacketCounts
 from weave.features.diagnosis.service import DiagnosisService
 from weave.features.services import findings as services
 from weave.net import ContainerLinkState, NextHop
+from weave.net.host.bridges import HostBridges
 from weave.networks import NetworkMap
 from weave.wire import pack, unpack
 
@@ -361,6 +362,7 @@ COLLECTORS: Mapping[str, Any] = {
     "read_disk_facts": None,
     "read_forwarded_packet_count": 0,
     "read_host_addresses": lambda: [ip_interface(f"{_current.get().host.underlay_ip}/24")],
+    "read_host_bridges": HostBridges(),
     "read_host_netns_facts": _read_host_netns_facts,
     "read_interface_state": _read_interface_state,
     "read_links_by_container": {},

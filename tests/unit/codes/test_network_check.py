@@ -28,7 +28,7 @@ from tests.unit.codes.simulated_hosts import (
     service,
 )
 from tests.unit.features.diagnosis import test_mesh
-from tests.unit.features.diagnosis.test_host import conntrack
+from tests.unit.features.diagnosis.test_host import conntrack, dropping
 from weave.addresses import ip_address
 from weave.api.report import LinkCondition, Report
 from weave.api.severity import BROKEN, OK, WARNING, Severity
@@ -41,6 +41,7 @@ from weave.features.diagnosis.facts import ArpReplies, DiskFacts, ProcessFacts, 
 from weave.features.diagnosis.gather.process import CommandTimeout
 from weave.features.diagnosis.vip_check import MAX_ADDRESSES
 from weave.mesh.handshake.reasons import RefusalReason
+from weave.net.host.bridges import HostBridges
 from weave.netlink.replies import NetworkDevice
 from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 
@@ -243,6 +244,14 @@ MACVLAN = NetworkDevice(3, "eth1", "macvlan", True, False, 1500, MAC, 0, 0, 0, "
 UNMATCHED = [{"selector": f"app={name}", "policy": "default/db"} for name in "abcd"]
 POLICY = [
     case("npc-timed-out", WARNING, npc(status=None)),
+    case(
+        "guest-bridge-filtered",
+        WARNING,
+        h1(
+            read_host_bridges=HostBridges({"vmbr0": 2}, filtered_versions=frozenset({4}), weave_needs_filtering=True),
+            read_ruleset=dropping("forward").host_netns.firewall_ruleset,
+        ),
+    ),
     case("npc-not-enforcing", BROKEN, npc_status(ready=False, trouble="br_netfilter is not loaded")),
     case("policy-rules-missing", BROKEN, h1(options=("--expect-npc",))),
     case("more-selectors-unmatched", WARNING, npc(unmatched={"unmatched": UNMATCHED})),

@@ -132,3 +132,12 @@ FIREWALL_MATCHES_CLIENT = FindingType(
     remedy="test with the real client",
     basis=Basis.INFERRED,
 )
+GUEST_BRIDGE_FILTERED = FindingType(
+    "guest-bridge-filtered",
+    "firewall",
+    "{cause}, because br_netfilter is on, as docker_gwbridge and weave-npc require",
+    remedy="unless the drop is intended, add this rule to your firewall's permanent configuration",
+    fix_command="{command}",
+    basis=Basis.INFERRED,
+    meaning="br_netfilter makes the host's firewall drop the frames within a bridge of virtual machines",
+)

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPNetwork, is_subnet_of
+from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.naming import HOST_PREFIX
 from weave.networks import outermost_subnets
 from weave.nft.hooks import (
@@ -27,8 +28,6 @@ from weave.nft.hooks import (
 )
 from weave.nft.table import IP, Chain, Table, anonymous_set, base_chain, commented_rule
 
-DOCKER_GATEWAY = "docker_gwbridge"
-"""The Docker bridge that provides external connectivity for containers in plugin networks."""
 DOCKER_BRIDGES = ("docker0", DOCKER_GATEWAY)
 """The bridges that indicate that Docker runs on a host."""
 _MULTICAST = {4: "{ 224.0.0.0/4, 255.255.255.255 }", 6: "{ ff00::/8 }"}

@@ -29,6 +29,7 @@ from weave.features.diagnosis.address_check import AddressChecker, Flows
 from weave.features.diagnosis.bundles import BundleCollector
 from weave.features.diagnosis.capture import CaptureServer
 from weave.features.diagnosis.connection_check import ConnectionChecker
+from weave.features.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.judge.verdict import build_report
 from weave.features.diagnosis.lan_check import LanPathChecker
@@ -107,6 +108,7 @@ class DiagnosisService:
                 names.check_local_resolvers,
                 paths.traffic_checker.check_local_containers,
                 RuntimeBridgeChecker(reader, components).check,
+                check_guest_bridges,
             ),
             addresses=addresses,
             flows=flows,

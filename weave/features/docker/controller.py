@@ -39,7 +39,7 @@ from weave.features.docker.inventory import list_docker_containers
 from weave.features.docker.late_start import start_failed_containers
 from weave.features.docker.names import DockerDnsController
 from weave.features.docker.reattach import ContainerReattacher
-from weave.features.docker.removal import remove_networks
+from weave.features.docker.removal import remove_gateway_network, remove_networks
 from weave.features.docker.service_labels import ServiceLabelController
 from weave.features.networks.controller import SecondaryInterfaceController
 from weave.logs import fields
@@ -93,11 +93,13 @@ class DockerIntegration:
         networks = self.network_controller.registry.docker_network_names()
         return await list_docker_containers(DockerApiClient(self.api_socket), networks)
 
-    async def remove_networks(self, *, force: bool) -> list[str]:
+    async def remove_networks(self, *, force: bool, including_gateway: bool = False) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
         lines = await remove_networks(self.daemon, self.network_controller.registry, force=force)
         if self.event_watcher.is_connected:
             await self.hairpin_rule.remove()
+            if including_gateway:
+                lines += await remove_gateway_network(self.daemon)
         return lines
 
     async def _start_failed_containers(self) -> None:

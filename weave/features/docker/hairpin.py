@@ -9,8 +9,8 @@ import logging
 
 import trio
 
-from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.errors import EnvironmentFailure
+from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.logs import fields
 from weave.system.commands import first_line, run_program
 

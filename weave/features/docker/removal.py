@@ -7,7 +7,8 @@ from weave.api.errors import Conflict
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure
 from weave.features.docker.daemon import DockerDaemon
-from weave.features.docker.engine import START_DEADLINE_S
+from weave.features.docker.engine import START_DEADLINE_S, NoSuchObject
+from weave.foreign_interfaces import DOCKER_GATEWAY
 
 
 async def remove_networks(daemon: DockerDaemon, networks: NetworkRegistry, *, force: bool) -> list[str]:
@@ -35,6 +36,20 @@ async def remove_networks(daemon: DockerDaemon, networks: NetworkRegistry, *, fo
             "`docker compose down` or `docker rm`, or disconnect them with `weave reset --force`"
         )
     return [await _remove_network(daemon, network.network_id, network.name, users[network.name]) for network in listed]
+
+
+async def remove_gateway_network(daemon: DockerDaemon) -> list[str]:
+    """Remove `docker_gwbridge`, for which Docker turns on br_netfilter at each start. It stays if it is in use."""
+    try:
+        await daemon.engine.call("DELETE", "networks", DOCKER_GATEWAY, deadline_s=START_DEADLINE_S)
+    except NoSuchObject:
+        return []
+    except EnvironmentFailure as exc:
+        return [
+            f"cannot remove the Docker network {DOCKER_GATEWAY}: {exc}; remove it before the next boot, or the host's "
+            "firewall will filter bridged virtual machines"
+        ]
+    return [f"removed the Docker network {DOCKER_GATEWAY}"]
 
 
 async def _remove_network(daemon: DockerDaemon, network_id: str, name: str, containers: list[str]) -> str:

@@ -32,9 +32,9 @@ from dataclasses import dataclass, field
 from ipaddress import collapse_addresses
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
-from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.features.egress.gossip import VIA_KEYS
 from weave.features.egress.state import SourceRoute
+from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement

@@ -24,9 +24,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork
-from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pools
 from weave.features.balancing.ruleset import SEED, SET_HANDOVER_ZONE
+from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
 from weave.nft.hooks import (

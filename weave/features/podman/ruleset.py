@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.cni.netavark import PROTOCOLS, PortMapping
-from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
+from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.netlink.conntrack import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP, NatEntry
 from weave.nft.hooks import PUBLISHED, VIA_PUBLISHED_PORT
 from weave.nft.host_snat import host_snat

@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 _NET = Path("/proc/sys/net")
-_NF_CALL = _NET / "bridge/bridge-nf-call-iptables"
+_NF_CALL = {4: _NET / "bridge/bridge-nf-call-iptables", 6: _NET / "bridge/bridge-nf-call-ip6tables"}
 
 
 @cache
@@ -104,10 +104,10 @@ def answers_arp_for_other_interfaces(interface: str) -> bool:
         return False
 
 
-def is_bridge_netfilter_enabled() -> bool | None:
+def is_bridge_netfilter_enabled(version: int = 4) -> bool | None:
     """Return whether bridged frames traverse the host's IP firewall; None if the kernel lacks `br_netfilter`."""
     try:
-        return _NF_CALL.read_text().strip() != "0"
+        return _NF_CALL[version].read_text().strip() != "0"
     except OSError:
         return None
 

@@ -20,6 +20,7 @@ from weave.net.host_firewall.rules import (
     RemoveChain,
     RemoveJump,
     ReplaceChainRules,
+    is_docker_chain,
 )
 
 TABLE = "filter"
@@ -27,6 +28,7 @@ _TARGET = re.compile(
     r'(?P<for_all>^(?:-m comment --comment (?:\S+|".*?") )?)?'
     r"-[jg] (?P<target>\S+)(?: --reject-with \S+)?$"
 )
+_INTERFACE = re.compile(r"(?:^| )-[io] (\S+)")
 _DROPPING = frozenset({"DROP", "REJECT"})
 _PORT_TWICE = ("--dport", "-m multiport --dports")
 """Each rule names its port twice, because a rule that loses its port when it is saved and restored opens the host.
@@ -53,7 +55,13 @@ def parse_filter_table(saved: str) -> FilterTable:
         for hook in NetfilterHook
         if hook.value in policies
     }
-    return FilterTable(bases, tuple(steps), {chain: tuple(rules[chain]) for chain in WEAVE_CHAINS & policies.keys()})
+    docker_rules = " ".join(rule for chain in filter(is_docker_chain, rules) for rule in rules[chain])
+    return FilterTable(
+        bases,
+        tuple(steps),
+        {chain: tuple(rules[chain]) for chain in WEAVE_CHAINS & policies.keys()},
+        frozenset(_INTERFACE.findall(docker_rules)),
+    )
 
 
 def build_restore_input(edits: Sequence[Edit]) -> str:

@@ -26,6 +26,7 @@ from weave.net.host_firewall.rules import (
     RemoveChain,
     RemoveJump,
     ReplaceChainRules,
+    is_docker_chain,
 )
 from weave.nft.hooks import TableName
 from weave.nft.table import IP
@@ -118,7 +119,15 @@ def parse_filter_table(listing: Json) -> FilterTable:
             for chain in chains
             if chain["name"] in WEAVE_CHAINS
         },
+        frozenset(name for rule in rules if is_docker_chain(rule["chain"]) for name in _interfaces_of(rule["expr"])),
     )
+
+
+def _interfaces_of(expression: Sequence[Json]) -> Iterator[str]:
+    for part in expression:
+        match part:
+            case {"match": {"left": {"meta": {"key": "iifname" | "oifname"}}, "right": str(name)}}:
+                yield name
 
 
 def _third_party_chains(listing: Json) -> list[Mapping[str, Any]]:

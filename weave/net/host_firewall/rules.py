@@ -18,12 +18,16 @@ jump to weave's chain is then in that chain.
 weave's rules come last, so they never override a rule for specific packets, such as kube-proxy's reject for a service
 without endpoints. A jump is never moved: a drop that an operator inserts before the jump also applies to weave's
 traffic.
+
+The chain WEAVE-GUESTS accepts the frames within the bridges of virtual machines (`weave.features.guest_bridges`). Its
+jump is moved behind every later rule, because a firewall for guests, such as Proxmox's, appends its rules.
 """
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
+from itertools import takewhile
 
 from weave.addresses import IPNetwork
 from weave.net.model import RequiredInboundPort
@@ -41,7 +45,8 @@ class NetfilterHook(Enum):
         return f"WEAVE-{self.value}"
 
 
-WEAVE_CHAINS = frozenset(hook.weave_chain for hook in NetfilterHook)
+GUEST_CHAIN = "WEAVE-GUESTS"
+WEAVE_CHAINS = frozenset({GUEST_CHAIN, *(hook.weave_chain for hook in NetfilterHook)})
 DROP = "DROP"
 """The target of every rule that drops or rejects packets."""
 
@@ -93,6 +98,8 @@ class FilterTable:
     """The drops and jumps, in their order within each chain."""
     weave_chains: Mapping[str, tuple[str, ...]]
     """weave's chains in the table, each with the texts or the handles of its rules."""
+    docker_bridges: frozenset[str] = frozenset()
+    """The interfaces that the rules in Docker's own chains name."""
 
     def jumps_to_weave(self, hook: NetfilterHook) -> tuple[DropOrJumpRule, ...]:
         """Return the rules that jump to weave's chain."""
@@ -162,6 +169,49 @@ def forwarding_rules(bridge: str, exposed: Iterable[IPNetwork], segments: Iterab
             )
         ),
     )
+
+
+def is_docker_chain(chain: str) -> bool:
+    """Return whether Docker writes the rules of a chain."""
+    return chain.startswith("DOCKER") and chain != "DOCKER-USER"
+
+
+def guest_bridge_rules(
+    unfiltered: Collection[tuple[str, int]], versions: Collection[int], docker_bridges: Collection[str]
+) -> tuple[HostRule, ...]:
+    """Return the rules that accept the frames within the bridges that are `unfiltered` for all of a table's `versions`.
+
+    The rules do not use the match `physdev`, because that match loads br_netfilter, and nftables lacks it.
+    """
+    return tuple(
+        HostRule("accept", in_device=bridge, out_device=bridge)
+        for bridge in sorted({bridge for bridge, _ in unfiltered}.difference(docker_bridges))
+        if all((bridge, version) in unfiltered for version in versions)
+    )
+
+
+def plan_guest_edits(table: FilterTable, desired: tuple[HostRule, ...], written: LastWrittenRules | None) -> list[Edit]:
+    """Return the edits that make `GUEST_CHAIN` the last step before each default drop; see `plan_edits`."""
+    drops = default_drop_chains(table, NetfilterHook.FORWARD) if desired else {}
+    listed = table.weave_chains.get(GUEST_CHAIN)
+    edits: list[Edit] = []
+    if drops and (listed is None or written != LastWrittenRules(desired, listed)):
+        edits.append(ReplaceChainRules(GUEST_CHAIN, desired))
+    stale = [step for step in table.drops_and_jumps if step.target == GUEST_CHAIN and step.chain not in drops]
+    for chain, position in sorted(drops.items()):
+        steps = _steps_before(table, chain, position)
+        if not steps or steps[-1].target != GUEST_CHAIN:
+            edits.append(AddJump(chain, position, GUEST_CHAIN))
+            stale += [step for step in steps if step.target == GUEST_CHAIN]
+    edits += [RemoveJump(jump) for jump in sorted(stale, key=lambda jump: -jump.rule_id)]
+    if not drops and listed is not None:
+        edits.append(RemoveChain(GUEST_CHAIN))
+    return edits
+
+
+def _steps_before(table: FilterTable, chain: str, rule_id: int) -> list[DropOrJumpRule]:
+    steps = (step for step in table.drops_and_jumps if step.chain == chain)
+    return list(takewhile(lambda step: step.rule_id != rule_id, steps))
 
 
 def input_rules(bridge: str, ports: Iterable[RequiredInboundPort]) -> tuple[HostRule, ...]:

@@ -23,13 +23,17 @@ from weave.net.host_firewall.filters import (
 )
 from weave.net.host_firewall.firewalld_files import FirewalldConfigManager
 from weave.net.host_firewall.rules import (
+    GUEST_CHAIN,
+    FilterTable,
     HostRule,
     LastWrittenRules,
     NetfilterHook,
     always_traversed_chains,
     forwarding_rules,
+    guest_bridge_rules,
     input_rules,
     plan_edits,
+    plan_guest_edits,
     rules_for_versions,
 )
 from weave.net.model import DatapathConfig
@@ -63,6 +67,10 @@ class HostFirewall:
         """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
         self._vip_subnets = frozenset[IPNetwork]()
         """After a restart, the caller must restore these subnets before the first `set_exposed_subnets`."""
+        self._guest_bridges: frozenset[tuple[str, int]] | None = None
+        """None leaves the rules of an earlier installation unchanged."""
+        self._last_guest_rules: dict[str, LastWrittenRules] = {}
+        self._docker_bridges_by_table: dict[str, frozenset[str]] = {}
         self._last_written_rules: dict[tuple[str, NetfilterHook], LastWrittenRules] = {}
         """The router's last write to each table."""
         self._errors_by_table: dict[str, str] = {}
@@ -82,6 +90,17 @@ class HostFirewall:
         if subnets != self._vip_subnets:
             self._vip_subnets = subnets
             await self.reconcile()
+
+    async def set_guest_bridges(self, bridges: frozenset[tuple[str, int]]) -> None:
+        """Accept the frames within these bridges, each for an IP version. Their rules outlast `wipe`."""
+        if bridges != self._guest_bridges:
+            self._guest_bridges = bridges
+            await self.reconcile()
+
+    @property
+    def docker_bridges(self) -> frozenset[str]:
+        """Return the bridges that Docker's rules named at the last update, including those with a custom name."""
+        return frozenset[str]().union(*self._docker_bridges_by_table.values())
 
     @property
     def _forwarded_subnets(self) -> frozenset[IPNetwork]:
@@ -207,7 +226,20 @@ class HostFirewall:
             (str(table), hook): LastWrittenRules(desired[hook], actual.weave_chains.get(hook.weave_chain))
             for hook in NetfilterHook
         }
+        await self._reconcile_guest_chain(table, actual)
         return always_traversed_chains(actual)
+
+    async def _reconcile_guest_chain(self, table: HostFilterBackend, actual: FilterTable) -> None:
+        self._docker_bridges_by_table[str(table)] = actual.docker_bridges
+        bridges = self._guest_bridges if self._config.host_firewall else frozenset()
+        if bridges is None:
+            return
+        desired = guest_bridge_rules(bridges, table.ip_versions, self.docker_bridges)
+        if edits := plan_guest_edits(actual, desired, self._last_guest_rules.get(str(table))):
+            await table.apply_edits(edits)
+            log.info("updated the rules for bridged virtual machines", extra=fields(table=table, bridges=len(desired)))
+            actual = await table.read()
+        self._last_guest_rules[str(table)] = LastWrittenRules(desired, actual.weave_chains.get(GUEST_CHAIN))
 
     @contextmanager
     def _catch_and_log_failure(self, subject: str) -> Iterator[None]:
