@@ -15,6 +15,7 @@ import json
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import islice
 from pathlib import Path
 
 import trio
@@ -34,6 +35,7 @@ from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
+from weave.npc.explain.bypasses import find_bypassed_denials, find_project_escapes
 from weave.npc.explain.closed_ports import find_closed_ports
 from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.label_matches import list_policies_matching_labels
@@ -258,6 +260,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             and (key := NamespacedName(pod.namespace, pod.name)) in placed.local_pods.addresses_by_pod
             for problem in policy.problems
         ],
+        "project_escapes": list(find_project_escapes(cluster, placed.local_pods.addresses_by_pod)) if placed else [],
         "kernel": {
             "stands": None not in controller.netlink.table_fingerprints(),
             "intact": controller.enforcer.are_tables_intact(),
@@ -513,13 +516,17 @@ def _get_matching_policies(controller: PolicyController, request: Request) -> ob
 
 
 def _get_closed_ports(controller: PolicyController, request: Request) -> object:
-    """Return those of `?ports=` that are closed to unknown clients, at the pod whose IP is `?address=`."""
+    """Return the `?ports=` of the pod at `?address=` that are closed to unknown clients, or bypass a deny rule."""
     policies = PolicyIndex(
         ClusterSnapshot() if controller.compiler_input is None else controller.compiler_input.cluster
     )
     server = policies.endpoint_at(ip_address(request.query_params.get("address", "")))
-    ports = map(parse_port, request.query_params.get("ports", "").split(","))
-    return {"closed": find_closed_ports(policies, server, [(protocol, port) for protocol, port in ports if protocol])}
+    parsed = map(parse_port, request.query_params.get("ports", "").split(","))
+    ports = [(protocol, port) for protocol, port in parsed if protocol]
+    return {
+        "closed": find_closed_ports(policies, server, ports),
+        "bypassed": list(islice(find_bypassed_denials(policies, server, ports), 1)),
+    }
 
 
 def _trace_loaded_rules(controller: PolicyController, request: Request) -> object:

@@ -252,6 +252,17 @@ POLICY = [
             read_ruleset=dropping("forward").host_netns.firewall_ruleset,
         ),
     ),
+    case(
+        "policy-bypassed-by-port",
+        WARNING,
+        npc(closed={"closed": [], "bypassed": [{"client": "shop/job", "port": "tcp/80", "policy": "no-job"}]}),
+        PUBLISHING,
+    ),
+    case(
+        "policy-misses-namespace",
+        WARNING,
+        npc_status(project_escapes=[{"container": "shop/db", "namespace": "other", "policy": "shop/db"}]),
+    ),
     case("npc-not-enforcing", BROKEN, npc_status(ready=False, trouble="br_netfilter is not loaded")),
     case("policy-rules-missing", BROKEN, h1(options=("--expect-npc",))),
     case("more-selectors-unmatched", WARNING, npc(unmatched={"unmatched": UNMATCHED})),

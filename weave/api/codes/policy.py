@@ -120,6 +120,22 @@ POLICY_BYPASSED_BY_INTERFACE = FindingType(
     remedy="disconnect the container from the network of {interface}, or use a network of the `bridge` driver",
     basis=Basis.INFERRED,
 )
+POLICY_BYPASSED_BY_PORT = FindingType(
+    "policy-bypassed-by-port",
+    "policy",
+    "{policy} denies {client} access to {port} of {container}, but that port is published, and no selector matches a "
+    "client behind docker-proxy or SNAT",
+    remedy="list the allowed clients of {container} instead, or restrict the egress of {client}",
+    basis=Basis.INFERRED,
+)
+POLICY_MISSES_NAMESPACE = FindingType(
+    "policy-misses-namespace",
+    "policy",
+    "{policy} does not apply to {container}, because a label of the container or its image puts it in the namespace "
+    "{namespace}",
+    remedy="if that is not intended, override the label weave.local/namespace with an empty value",
+    basis=Basis.INFERRED,
+)
 POLICY_NOT_ENFORCED = FindingType(
     "policy-not-enforced",
     "policy",

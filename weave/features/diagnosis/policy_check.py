@@ -117,5 +117,13 @@ class PolicyCoverageChecker:
         if not ports or not addresses:
             return []
         address = min(addresses, key=lambda address: address.version)
-        groups = await self._npc_client.list_closed_ports(address, ports[:MAX_PORTS])
-        return [closed_port_finding(host, container, closed) for closed in groups]
+        verdicts = await self._npc_client.evaluate_published_ports(address, ports[:MAX_PORTS])
+        return [
+            *(closed_port_finding(host, container, closed) for closed in verdicts["closed"]),
+            *(
+                codes.POLICY_BYPASSED_BY_PORT.finding(
+                    host, container=container.name, client=row["client"], port=row["port"], policy=row["policy"]
+                )
+                for row in verdicts.get("bypassed", ())
+            ),
+        ]

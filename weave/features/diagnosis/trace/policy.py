@@ -160,16 +160,19 @@ class NpcClient:
         """Return the policies with a non-empty selector that would select a container with these labels."""
         return await self._query_list("matching", "policies", labels=json.dumps(labels))
 
-    async def list_closed_ports(self, address: IPAddress, ports: Sequence[tuple[str, int]]) -> list[Mapping[str, Any]]:
-        """Return those of a container's ports that are closed to unknown clients (`weave.npc.explain.closed_ports`)."""
+    async def evaluate_published_ports(self, address: IPAddress, ports: Sequence[tuple[str, int]]) -> Mapping[str, Any]:
+        """Return a container's ports that are `closed` to unknown clients, and the deny rules that are `bypassed`."""
         listed = ",".join(f"{protocol}/{port}" for protocol, port in ports)
-        return await self._query_list("closed", "closed", address=str(address), ports=listed)
+        return await self._query_with_list("closed", "closed", address=str(address), ports=listed)
 
     async def _query_list(self, arg: str, key: str, **query: str) -> list[Any]:
-        rows = (await self._query(arg, **query) or {}).get(key)
-        if not isinstance(rows, list):
+        return list((await self._query_with_list(arg, key, **query))[key])
+
+    async def _query_with_list(self, arg: str, key: str, **query: str) -> Mapping[str, Any]:
+        response = await self._query(arg, **query) or {}
+        if not isinstance(response.get(key), list):
             raise EnvironmentFailure("weave-npc is stopped, busy, or an older version; run `weave policy status`")
-        return rows
+        return response
 
     async def _query_verdict(
         self, source: IPAddress, destination: IPAddress, protocol: str, port: int
@@ -195,6 +198,11 @@ def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
     invalid_labels = status.get("invalid_labels")
     for row in invalid_labels[:MAX_LISTED] if isinstance(invalid_labels, list) else ():
         yield codes.POLICY_LABEL_INVALID.finding(container=row["container"], error=row["problem"].removesuffix("."))
+    escapes = status.get("project_escapes")
+    for row in escapes[:MAX_LISTED] if isinstance(escapes, list) else ():
+        yield codes.POLICY_MISSES_NAMESPACE.finding(
+            container=row["container"], namespace=row["namespace"], policy=row["policy"]
+        )
     source = status.get("source")
     if not isinstance(source, dict):
         return
