@@ -37,16 +37,24 @@ class PolicyChange:
     """The change is rolled back unless it is confirmed within this time."""
     kube_api_config: Mapping[str, str] | None = field(default=None, repr=False)
     """The API server and the user's credentials, as fields of `weave.kube.config.ApiConfig`; None for files."""
-    set_objects: Mapping[str, str] = field(default_factory=dict)
-    """The new objects of the network's policy set, by name."""
+    set_objects: Mapping[str, str | None] = field(default_factory=dict)
+    """The new objects of the network's policy set, by name; None removes an object."""
     replaced_files: Sequence[str] = ()
     """The policy files of this host that are removed once `set_objects` are in force."""
+
+    @property
+    def removed_objects(self) -> list[str]:
+        """Return the names of the objects that the change removes."""
+        return [name for name, text in self.set_objects.items() if text is None]
 
 
 def encode_policy_change(change: PolicyChange) -> bytes:
     """Encode a policy change as a request body."""
     contents = {place: b64encode(content).decode() for place, content in change.manifests.items()}
-    network = [change.set_objects, change.replaced_files] if change.set_objects else []
+    written = {name: text for name, text in change.set_objects.items() if text is not None}
+    network: list[object] = [written, change.replaced_files] if change.set_objects else []
+    if removed := change.removed_objects:
+        network.append(removed)  # a separate field, so that an older router refuses the change
     return zlib.compress(json.dumps([contents, change.confirm_timeout_s, change.kube_api_config, *network]).encode())
 
 
@@ -54,12 +62,13 @@ def decode_policy_change(data: bytes) -> PolicyChange:
     """Decode the policy change in a request body; raise `LocalError` if it is invalid."""
     try:
         contents, watch_s, access, *network = json.loads(zlib.decompressobj().decompress(data, MAX_CHANGE_BYTES))
-        set_objects, replaced_files = network or ({}, [])
+        set_objects, replaced_files, *removals = network or ({}, [])
+        (removed,) = removals or ([],)
         change = PolicyChange(
             {str(place): b64decode(content, validate=True) for place, content in contents.items()},
             int(watch_s),
             None if access is None else {str(key): str(access[key]) for key in access},
-            {str(name): str(text) for name, text in set_objects.items()},
+            {str(name): str(text) for name, text in set_objects.items()} | dict.fromkeys(map(str, removed)),
             tuple(map(str, replaced_files)),
         )
     except (zlib.error, ValueError, TypeError, AttributeError, RecursionError) as exc:

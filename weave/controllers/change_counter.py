@@ -13,6 +13,11 @@ class GenerationCounter:
         self._generation = first
         self._change_event = trio.Event()
 
+    @property
+    def generation(self) -> int:
+        """Return the current generation."""
+        return self._generation
+
     def increment(self) -> None:
         """Increment the generation."""
         self._generation += 1

@@ -156,7 +156,7 @@ class PolicyController:
             self._trigger_reconcile,
             on_disconnected=self._port_releaser.trigger,
         )
-        self.set_watcher = NetworkSetWatcher(self.router_socket, self._trigger_reconcile)
+        self.set_watcher = NetworkSetWatcher(self.router_socket, self._trigger_reconcile, self.starter)
         if self.pod_source is PodSource.KUBERNETES:
             self.set_watcher.assume_no_set()
         addresses = LearnedAddressCache(self.domain_min_lifetime_s)
@@ -207,8 +207,10 @@ class PolicyController:
 
     @property
     def policies(self) -> ClusterSnapshot:
-        """Return the objects of the policy source, with those of the network's set."""
-        return self._origin_merger.merge(self.policy_store.snapshot, self.set_watcher.store.snapshot)
+        """Return the objects of the policy source, with those of the network's set and the local policies."""
+        return self._origin_merger.merge(
+            self.policy_store.snapshot, self.set_watcher.store.snapshot, self.set_watcher.local_store.snapshot
+        )
 
     @property
     def stores(self) -> tuple[PolicyStore, PolicyStore]:
@@ -312,6 +314,7 @@ class PolicyController:
                 self._compiler.compile(placed.cluster, placed.local_pods)
             )
             self._has_restored_domain_ips = True
+        self.set_watcher.keep_replaced_policies(lambda: self._place_pods(endpoints))
         set_version = self.set_watcher.version
         placed, rules = await self._compile(endpoints)
         foreign_bridges = (interface.bridge for _, interface in placed.local_pods.foreign_interfaces)
@@ -354,8 +357,7 @@ class PolicyController:
     def _has_container_policies(self, cluster: ClusterSnapshot) -> bool:
         return self.pod_source is PodSource.CONTAINERS and bool(cluster.policies or cluster.cluster_policies)
 
-    def _build_compiler_input(self, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
-        """Combine the policies with the router's endpoints and the learned IPs of domain names."""
+    def _place_pods(self, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
         hosts = self.endpoint_store.mesh_hosts
         known = self._fail_closed_rewriter.apply(
             self.policies,
@@ -363,7 +365,11 @@ class PolicyController:
             can_list_services=self.policy_store.source_health.can_list_services,
             subnets=subnets_of(endpoints) if self.pod_source is PodSource.CONTAINERS else (),
         )
-        placed = self._input_builder.build(known, endpoints, hosts.hosts, self.endpoint_store.host_network)
+        return self._input_builder.build(known, endpoints, hosts.hosts, self.endpoint_store.host_network)
+
+    def _build_compiler_input(self, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
+        """Combine the policies with the router's endpoints and the learned IPs of domain names."""
+        placed = self._place_pods(endpoints)
         self.domain_learner.set_policies(placed.cluster)
         return replace(
             placed,

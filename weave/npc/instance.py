@@ -16,7 +16,9 @@ from pathlib import Path
 import trio
 
 from weave.api.client import Client
+from weave.defaults import NPC_UNIT
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.system.commands import run_program
 from weave.system.sockets import is_socket_listening
 
 TAKEOVER_TIMEOUT_S = 30.0
@@ -40,6 +42,13 @@ class AlreadyRunningError(LocalError):
             f"another weave-npc runs on this host (it listens on {status_socket}). To restart it, run "
             "`systemctl restart weave-npc`, or stop that process first"
         )
+
+
+async def is_enabled_by_operator(starter: Starter | None) -> bool:
+    """Return whether the operator has started a `weave-npc` process, or has enabled its systemd unit."""
+    if starter is Starter.SYSTEMD:
+        return not (await run_program(["systemctl", "is-enabled", NPC_UNIT], b"", None, "check the PATH")).returncode
+    return starter is Starter.OPERATOR
 
 
 async def find_starter(status_socket: Path) -> Starter | None:

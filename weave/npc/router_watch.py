@@ -135,10 +135,11 @@ async def set_router_flag(socket: Path, flag: Literal["required", "wiped"], *, i
         raise EnvironmentFailure(f"the router cannot apply the setting: {response.text.strip()}")
 
 
-async def request_router_api(socket: Path, method: str, path: str) -> HttpResponse:
+async def request_router_api(socket: Path, method: str, path: str, body: bytes = b"") -> HttpResponse:
     """Send a request on a unix socket; raise `EnvironmentFailure` if there is no response."""
     reader = ResponseReader()
-    request = encode_request(method, path, accept="application/json", content_type=None, body=b"")
+    content_type = "application/json" if body else None
+    request = encode_request(method, path, accept="application/json", content_type=content_type, body=body)
     try:
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             async with await trio.open_unix_socket(str(socket)) as stream:

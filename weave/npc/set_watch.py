@@ -5,7 +5,7 @@ While the router is down, the last version stays in force. A router of an earlie
 
 import json
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
@@ -13,10 +13,14 @@ from pathlib import Path
 import trio
 
 from weave.api.http1 import request_path
+from weave.api.policy_set import ReplacementDecision
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
+from weave.npc.instance import Starter, is_enabled_by_operator
+from weave.npc.placement import CompilerInput
 from weave.npc.router_watch import RETRY_S, request_router_api
-from weave.npc.source.network_set import NOT_RECEIVED, NetworkSetReader
+from weave.npc.source.network_set import NOT_RECEIVED, NetworkSetReader, parse_if_valid
+from weave.npc.source.replacements import decide_replacements
 from weave.npc.source.store import PolicyStore, SourceHealth, SourceSynced
 from weave.system.reconciler import Reconciler
 
@@ -32,8 +36,15 @@ class NetworkSetWatcher:
 
     router_socket: Path
     on_changed: Callable[[], None]
+    starter: Starter = Starter.ROUTER
     store: PolicyStore = field(default_factory=lambda: PolicyStore(source_health=NOT_RECEIVED))
+    local_store: PolicyStore = field(default_factory=PolicyStore)
+    """The host's local policies."""
     enforced_version: int | None = None
+    _local_manifests: Mapping[str, str] = field(default_factory=dict)
+    _keeps_replaced_policies: bool = False
+    _decision: ReplacementDecision = field(default_factory=ReplacementDecision)
+    _unreported_decision: bytes = b""
     _reader: NetworkSetReader = field(default_factory=NetworkSetReader)
     _generation: int | None = None
     _reported_version: int | None = None
@@ -52,6 +63,26 @@ class NetworkSetWatcher:
     def assume_no_set(self) -> bool:
         """Stop waiting for a set, but keep the objects of an earlier set; return whether the rules may change."""
         return self.store.apply([SourceSynced(), SourceHealth(is_healthy=True, message="the router has no set")])
+
+    def keep_replaced_policies(self, place_pods: Callable[[], CompilerInput]) -> None:
+        """Add the replaced policies that local containers need to `local_store`. Call this before each compilation."""
+        replaced = self._reader.replaced
+        if not replaced or self._decision.kept:  # the router reports the set again when it has stored the decision
+            return
+        if self._keeps_replaced_policies:
+            placed = place_pods()
+            self._decision = decide_replacements(
+                replaced, self.store, placed.cluster, placed.local_pods.addresses_by_pod
+            )
+        kept = {replaced[index]["Name"]: replaced[index]["Manifest"] for index in sorted(self._decision.kept)}
+        self._set_local_policies({**kept, **self._reader.local_policies})
+        if len(self._decision.deferred) < len(replaced):
+            self._unreported_decision = self._decision.encode(self._reader.generation)
+
+    def _set_local_policies(self, manifests: Mapping[str, str]) -> None:
+        if manifests != self._local_manifests:
+            self._local_manifests, self.local_store = manifests, PolicyStore()
+            self.local_store.apply([parsed for entry in manifests.items() if (parsed := parse_if_valid(*entry))])
 
     def record_enforced(self, version: int | None) -> None:
         """Record that the kernel has the rules for this version of the set."""
@@ -75,8 +106,12 @@ class NetworkSetWatcher:
         response = await request_router_api(self.router_socket, "GET", request_path("policy", "set", query=query))
         if response.status == HTTPStatus.OK:
             report = json.loads(response.body)
+            if report.get("Replaced"):
+                self._keeps_replaced_policies = await is_enabled_by_operator(self.starter)
             self._generation, self._reported_version = report["Generation"], None  # the router may have restarted
             self.store.apply(self._reader.read(report))
+            self._decision, self._unreported_decision = ReplacementDecision(), b""
+            self._set_local_policies(self._reader.local_policies)
             self.on_changed()
         elif response.status == HTTPStatus.NOT_FOUND:
             self._generation = self._reported_version = None
@@ -88,10 +123,15 @@ class NetworkSetWatcher:
 
     async def _report_version(self) -> None:
         version = self.enforced_version
-        if self._generation is None or version in (None, self._reported_version):
+        if self._generation is None:
             return
-        path = request_path("policy", "enforcement", query={"version": str(version)})
-        response = await request_router_api(self.router_socket, "PUT", path)
+        if decision := self._unreported_decision:  # first, so that `weave policy apply` can list the local policies
+            await self._put(request_path("policy", "replaced"), decision)
+        if version not in (None, self._reported_version):
+            await self._put(request_path("policy", "enforcement", query={"version": str(version)}))
+            self._reported_version = version
+
+    async def _put(self, path: str, body: bytes = b"") -> None:
+        response = await request_router_api(self.router_socket, "PUT", path, body)
         if response.status != HTTPStatus.NO_CONTENT:
             raise EnvironmentFailure(f"the router answered {response.status}: {response.text.strip()}")
-        self._reported_version = version

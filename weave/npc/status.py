@@ -338,6 +338,7 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
         "synced": controller.policy_store.is_synced,
         "manifests": [*_snapshot_to_manifests(cluster), *controller.policy_store.raw_manifests.values()],
         "network_manifests": list(controller.set_watcher.store.raw_manifests.values()),
+        "local_manifests": list(controller.set_watcher.local_store.raw_manifests.values()),
         "services": list(_service_manifests(cluster)),
         "containers": {
             str(key): {"id": pod.container_id, "also_in_default": pod.is_also_in_default}

@@ -8,7 +8,7 @@ from weave.nft.hooks import OWN, STEERING, UNSTEERED
 from weave.nft.runner import remove
 from weave.npc.http.foreign_bridges import connect_foreign_bridges
 from weave.npc.http.host import delete_proxy_bridge_port
-from weave.npc.instance import Starter, exclusive_instance, find_starter
+from weave.npc.instance import Starter, exclusive_instance, find_starter, is_enabled_by_operator
 from weave.npc.kernel import nft
 from weave.npc.kernel.bridge_netfilter import restore_bridge_options
 from weave.npc.options import ControllerSettings
@@ -47,11 +47,9 @@ async def wipe(settings: ControllerSettings) -> None:
 async def remove_unused_controller(settings: ControllerSettings) -> None:
     """Stop the controller and remove its rules for the router, unless the operator has started or enabled it."""
     starter = await find_starter(settings.status_socket)
-    if starter is Starter.OPERATOR:
+    if await is_enabled_by_operator(starter):
         return
     if starter is Starter.SYSTEMD:
-        if not (await run_program(["systemctl", "is-enabled", NPC_UNIT], b"", None, "check the PATH")).returncode:
-            return
         await _stop_unit()
     async with exclusive_instance(settings.status_socket, may_take_over=True):
         await _remove_rules_and_files(settings)

@@ -327,6 +327,7 @@ class FakePolicySet:
     def __init__(self, *, is_enabled: bool = False) -> None:
         self.is_enabled = is_enabled
         self.objects: dict[str, str] = {}
+        self.local_policies: dict[str, str] = {}
         self.wiped_hosts: list[str] = []
         self.hosts = [{"Name": "h1", "Local": True, "State": "enforced", "Reason": ""}]
 
@@ -336,16 +337,20 @@ class FakePolicySet:
         edit = {"Host": "h2", "Time": 1_700_000_000, "LostEdits": []}
         rows = [{"Name": name, "Manifest": text, **edit} for name, text in self.objects.items()]
         state = {"Complete": True, "NpcRequired": False, "WipedHosts": self.wiped_hosts}
-        return {"Generation": 1, "Version": 3, **state, "Objects": rows}
+        return {"Generation": 1, "Version": 3, **state, "Objects": rows, "LocalPolicies": self.local_policies}
 
     def manifests(self) -> Mapping[str, str]:
         return self.objects
 
     async def remove(self, names: Sequence[str]) -> None:
         self.objects = {name: text for name, text in self.objects.items() if name not in names}
+        self.local_policies = {name: text for name, text in self.local_policies.items() if f"local:{name}" not in names}
 
     async def report_enforcement(self) -> object:
         return {"Version": 3, "Hosts": self.hosts}
+
+    def resolve_replaced(self, generation: int, decision: object) -> None:
+        self.decision = generation, decision
 
     def record_enforced_version(self, version: int) -> None:
         self.enforced_version = version

@@ -36,6 +36,8 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("GET", "/policy/set", None, 404, "from Kubernetes"),
     ("DELETE", "/policy/set", {"all": True}, 204, ""),
     ("DELETE", "/policy/set", None, 400, "specify either the objects to remove, or all"),
+    ("PUT", "/policy/replaced", {"generation": 1, "kept": [0], "deferred": []}, 204, ""),
+    ("PUT", "/policy/replaced", {"kept": 7}, 400, "expected a JSON object"),
     ("GET", "/policy/enforcement", None, 200, '"State": "enforced"'),
     ("PUT", "/policy/enforcement", {"version": 3}, 204, ""),
     ("PUT", "/policy/wiped", None, 204, ""),

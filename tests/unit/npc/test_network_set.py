@@ -18,7 +18,7 @@ from weave.npc.source.store import PolicyStore
 
 def report(version: int, *, is_complete: bool = True, **manifests: object) -> Any:
     rows = [{"Name": f"NetworkPolicy default/{name}", "Manifest": json.dumps(text)} for name, text in manifests.items()]
-    return {"Version": version, "Complete": is_complete, "Objects": rows}
+    return {"Generation": 1, "Version": version, "Complete": is_complete, "Objects": rows}
 
 
 def names(store: PolicyStore) -> list[str] | None:

@@ -213,6 +213,14 @@ POLICY_EDIT_LOST = FindingType(
     "{policy} was changed on two hosts at once: the edit on {winner} is in force, and the {edit} on {loser} is not",
     remedy="`weave policy get` shows both; apply the correct version, or remove the policy",
 )
+POLICY_KEPT_LOCALLY = FindingType(
+    "policy-kept-locally",
+    "policy",
+    "this host keeps {policies} for its containers, from before it joined or before another host's edit; a connection "
+    "must also pass the network's policies",
+    remedy="on this host, `weave policy get local:NAME` prints a local policy; apply it under a name of its own if you "
+    "need it, and then run `weave policy rm local:NAME`",
+)
 POLICY_WIPED = FindingType(
     "policy-wiped",
     "policy",

@@ -3,8 +3,8 @@
 This command polls for denied connections. If the command is killed or hangs, the router rolls the policies back.
 """
 
+import dataclasses
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -22,6 +22,7 @@ from weave.cli.policy.manifests import (
     parse_manifest_file,
     preview_change_from_snapshot,
     read_manifest_bytes,
+    require_complete_input,
     warn,
 )
 from weave.cli.policy.network_set import (
@@ -34,6 +35,7 @@ from weave.cli.policy.network_set import (
     find_policy_directory,
     plan_set_change,
     print_enforcement,
+    refuse_oversized_files,
     remove_file_policies,
     require_enforcement,
     warn_of_unenforced_denials,
@@ -73,6 +75,9 @@ RECORDED = "1h"
     help="Require that the policies deny this client or server, and do not roll back because of that. Repeatable.",
 )
 @click.option(
+    "--replace", is_flag=True, help="Treat FILEs as the complete set of policies, and remove the network's others."
+)
+@click.option(
     "--policy-dir",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="DIR",
@@ -90,6 +95,7 @@ def apply(
     files: Sequence[Path],
     watch: str,
     deny: Sequence[str],
+    replace: bool,
     policy_dir: Path | None,
     kubeconfig: Path | None,
     namespace: str,
@@ -109,27 +115,34 @@ def apply(
 
     watch_s = parse_duration(watch)
     data = read_manifest_bytes(files)
+    if policy_dir is None:
+        refuse_oversized_files(data.values())
     changes = {path: parse_manifest_file(path, content, namespace) for path, content in data.items()}
     desired = manifests_to_snapshot(changes)
     if not desired.policies and not desired.cluster_policies:
-        raise LocalError(f"there is no policy in {', '.join(map(str, files))}")
+        advice = "; to remove all policies, run `weave policy rm --all`" if replace else ""
+        raise LocalError(f"there is no policy in {', '.join(map(str, files))}{advice}")
+    if replace:
+        require_complete_input(files, changes)
     before = fetch_running_snapshot(npc_socket_path())
-    request, set_change = _plan_change(policy_dir, kubeconfig, data, changes, before, watch_s)
+    request, set_change = _plan_change(policy_dir, kubeconfig, data, changes, before, watch_s, replace=replace)
     record = read_flow_history(RECORDED)
     for gap in record.missing_flow_warnings:
         warn(gap)
     if not record.flows:
         warn("no connections were recorded in the last hour, so broken traffic will not trigger a rollback")
-    current, after = _preview_change(before, desired, set_change)
+    current, after = _preview_change(before, desired, set_change, replace=replace)
     verify_deny_assertions(deny, after, desired, record, namespace)
     opened = newly_allowed_traffic(current, after)
     denied = expand_services_to_backends(deny)
-    record = replace(record, flows=[flow for flow in record.flows if not matches_client_or_server(flow, denied)])
+    record = dataclasses.replace(
+        record, flows=[flow for flow in record.flows if not matches_client_or_server(flow, denied)]
+    )
     change = start_policy_change(router_client(), request)
     try:
         hosts = None if set_change is None else EnforcementQuery()
         if not as_json:
-            _print_applied(watch, request.replaced_files, opened)
+            _print_applied(watch, request, opened)
         is_enforced = (
             partial(_is_policy_change_loaded, before, desired)
             if hosts is None
@@ -150,7 +163,9 @@ def apply(
             print_enforcement(enforcement)
     elif enforcement is not None:
         warn_of_unenforced_denials(enforcement, deny)
-    _print_policy_change_result(report, denied_flows, opened, enforcement, age_s, watch, as_json=as_json)
+    _print_policy_change_result(
+        report, denied_flows, request.removed_objects, opened, enforcement, age_s, watch, as_json=as_json
+    )
 
 
 def _plan_change(
@@ -160,6 +175,8 @@ def _plan_change(
     changes: "Mapping[Path, FileContents]",
     before: "ClusterSnapshot",
     watch_s: int,
+    *,
+    replace: bool,
 ) -> "tuple[PolicyChange, SetChange | None]":
     """Return the request that writes the policies: to Kubernetes, to the network's set, or to this host's files."""
     from weave.api.policy_change import PolicyChange
@@ -177,6 +194,11 @@ def _plan_change(
             f"cannot check whether the new policies break traffic, because denied connections are "
             f"not being reported: {status['reports']}"
         )
+    if replace and (policy_dir or status.get("mode") == "kubernetes" or fetch_policy_set_if_supported() is None):
+        raise LocalError(
+            "nothing was applied: --replace changes only the network's policy set; delete the files of a policy "
+            "directory, or use `kubectl apply --prune` on Kubernetes"
+        )
     if status.get("mode") == "kubernetes":
         if policy_dir is not None:
             raise LocalError("weave-npc on this host reads policies from Kubernetes; omit --policy-dir")
@@ -184,7 +206,7 @@ def _plan_change(
         return PolicyChange(objects, timeout_s, load_kubernetes_credentials(kubeconfig, data)), None
     directory = policy_dir or find_policy_directory(status)
     if policy_dir is None and (current := fetch_policy_set_if_supported()) is not None:
-        planned = plan_set_change(changes, current, directory, before)
+        planned = plan_set_change(changes, current, directory, before, replaces_all=replace)
         if planned is not None:
             return PolicyChange({}, timeout_s, None, planned.objects, [*map(str, planned.replaced_files)]), planned
     if directory is None:
@@ -193,7 +215,7 @@ def _plan_change(
 
 
 def _preview_change(
-    before: "ClusterSnapshot", desired: "ClusterSnapshot", set_change: SetChange | None
+    before: "ClusterSnapshot", desired: "ClusterSnapshot", set_change: SetChange | None, *, replace: bool
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after the change. Warn about each policy that selects nothing."""
     from weave.npc.explain.unmatched import list_policies_without_subjects
@@ -201,17 +223,19 @@ def _preview_change(
     from weave.npc.policy.model import PolicyOrigin
 
     origin = PolicyOrigin.HOST if set_change is None else PolicyOrigin.NETWORK
-    current, after = preview_change_from_snapshot(before, desired, origin=origin)
+    current, after = preview_change_from_snapshot(before, desired, replace=replace, origin=origin)
     for name in list_policies_without_subjects(replace_policies(after, desired)):
         warn(f"{name} selects no container; if that is not intended, correct its namespace or its labels")
     return current, after if set_change is None else remove_file_policies(after, set_change.replaced_files)
 
 
-def _print_applied(watch: str, replaced_files: Sequence[str], opened: Sequence[dict[str, str]]) -> None:
+def _print_applied(watch: str, request: "PolicyChange", opened: Sequence[dict[str, str]]) -> None:
     from weave.npc.explain.change_effects import format_newly_allowed_traffic
 
     click.echo(f"applied; watching for {watch}, ctrl-c rolls back")
-    for path in replaced_files:
+    for name in request.removed_objects:
+        click.echo(f"removed {name}")
+    for path in request.replaced_files:
         click.echo(f"removed {path}, because the network's policies replace it")
     if opened:
         click.echo(format_newly_allowed_traffic(opened, is_applied=True))
@@ -292,6 +316,7 @@ def _fetch_denied_flows(since_s: float) -> "list[FlowReport]":
 def _print_policy_change_result(
     report: "PolicyChangeReport",
     denied_flows: "Sequence[FlowReport]",
+    removed: Sequence[str],
     opened: Sequence[Mapping[str, str]],
     enforcement: "EnforcementReport | None",
     age_s: float,
@@ -313,6 +338,7 @@ def _print_policy_change_result(
             {
                 "state": report["State"],
                 "reason": reason,
+                "removed": list(removed),
                 "allows": list(opened),
                 **({} if enforcement is None else enforcement_json(enforcement)),
                 "denied": [

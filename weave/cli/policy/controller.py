@@ -42,7 +42,7 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     """Return the pods, namespaces and policies that the running controller has loaded."""
     from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
     from weave.npc.policy.manifests import build_snapshot, parse_manifest
-    from weave.npc.policy.model import HostDns
+    from weave.npc.policy.model import HostDns, PolicyOrigin
     from weave.npc.policy.origins import add_network_policies
     from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 
@@ -58,9 +58,10 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     dns = state.get("host_dns")  # earlier releases omit it
     servers = [tuple(map(ip_address, dns[key])) for key in ("addresses", "resolvers")] if isinstance(dns, dict) else []
     cluster = build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
-    network, containers = state.get("network_manifests"), state.get("containers")  # earlier releases omit them
-    if isinstance(network, list):
-        cluster = add_network_policies(cluster, build_snapshot(list(map(parse_manifest, network))))
+    for key, origin in (("network_manifests", PolicyOrigin.NETWORK), ("local_manifests", PolicyOrigin.LOCAL)):
+        if isinstance(added := state.get(key), list):  # earlier releases omit these keys, and `containers`
+            cluster = add_network_policies(cluster, build_snapshot(list(map(parse_manifest, added))), origin)
+    containers = state.get("containers")
     if isinstance(containers, dict) and containers:
         cluster = restore_containers(cluster, containers)
     foreign = state.get("foreign_addresses")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from weave.api.policy_set import LOCAL_PREFIX
 from weave.cli.common import detect_terminal, print_json, router_client, with_output_options
 from weave.cli.policy.controller import query_npc
 from weave.cli.policy.manifests import warn
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from weave.api.policy_set import PolicyEditReport
 
 NETWORK = "network"
+LOCAL = "local"
 FILE = "file"
 LABEL = "label"
 
@@ -49,6 +51,11 @@ class ListedPolicy:
     """The manifest, or the labels of a container."""
     path: str = ""
     lost_edits: "Sequence[PolicyEditReport]" = ()
+
+    @property
+    def prefix(self) -> str:
+        """Return the prefix that distinguishes a local policy from the network's policy of the same name."""
+        return LOCAL_PREFIX if self.source == LOCAL else ""
 
 
 @click.command("ls", epilog="Example: weave policy ls")
@@ -75,12 +82,14 @@ def list_policies(as_json: bool) -> None:
 def get_policies(names: Sequence[str], namespace: str, as_json: bool) -> None:
     """Print policies as YAML. Without POLICY, print all policies of the network, as a file that can be applied.
 
-    A POLICY is NAME, NAMESPACE/NAME or KIND/NAMESPACE/NAME.
+    A POLICY is NAME, NAMESPACE/NAME or KIND/NAMESPACE/NAME. The prefix local: names a local policy of this host.
     """
     policies = _list_network_policies()
     if names:
         candidates = [*policies, *_list_other_policies()]
         policies = [policy for name in names for policy in _find_policies(candidates, name, namespace)]
+    else:
+        policies = [policy for policy in policies if policy.source == NETWORK]
     if as_json:
         print_json({"apiVersion": "v1", "kind": "List", "items": [policy.definition for policy in policies]})
     else:
@@ -89,31 +98,38 @@ def get_policies(names: Sequence[str], namespace: str, as_json: bool) -> None:
 
 @click.command("rm", epilog="Example: weave policy rm shop/db")
 @click.argument("names", nargs=-1, metavar="[POLICY]...")
-@click.option("--all", "removes_all", is_flag=True, help="Remove all policies of the network.")
+@click.option(
+    "--all", "removes_all", is_flag=True, help="Remove all policies of the network, and this host's local policies."
+)
 @namespace_option
 @with_output_options
 def remove_policies(names: Sequence[str], removes_all: bool, namespace: str, as_json: bool) -> None:
     """Remove policies of the network, on all hosts. The removal is not watched, and is not rolled back.
 
-    A POLICY is NAME, NAMESPACE/NAME or KIND/NAMESPACE/NAME.
+    A POLICY is NAME, NAMESPACE/NAME or KIND/NAMESPACE/NAME. The prefix local: names a local policy of this host.
     """
     if bool(names) == removes_all:
         raise click.UsageError("specify either the policies to remove, or --all")
     network = _list_network_policies()
     removed = network if removes_all else [_find_removable(network, name, namespace) for name in names]
-    request = {"all": True} if removes_all else {"name": [f"{policy.kind} {policy.name}" for policy in removed]}
+    request = (
+        {"all": True}
+        if removes_all
+        else {"name": [f"{policy.prefix}{policy.kind} {policy.name}" for policy in removed]}
+    )
     router_client().request_or_raise("DELETE", "policy", "set", body=request)
     enforcement = fetch_enforcement(router_client())
     if as_json:
-        print_json({"removed": [policy.name for policy in removed], **enforcement_json(enforcement)})
+        print_json({"removed": [policy.prefix + policy.name for policy in removed], **enforcement_json(enforcement)})
     else:
         for policy in removed:
-            click.echo(f"removed {policy.kind} {policy.name}")
+            click.echo(f"removed {policy.kind} {policy.prefix}{policy.name}")
         print_enforcement(enforcement)
     require_enforcement(enforcement)
 
 
 def _list_network_policies() -> list[ListedPolicy]:
+    """Return the objects of the set, and this host's local policies."""
     report = fetch_policy_set()
     if not report["Complete"]:
         raise LocalError("this host has not received the network's policies yet; run the command on another host")
@@ -122,6 +138,11 @@ def _list_network_policies() -> list[ListedPolicy]:
         kind, _, name = row["Name"].partition(" ")
         manifest = _decode_manifest(row["Manifest"] or "")
         policies.append(ListedPolicy(kind, name, NETWORK, row["Host"], row["Time"], manifest, "", row["LostEdits"]))
+    local = report.get("LocalPolicies", {})
+    host = router_client().report()["Router"]["NickName"] if local else ""
+    for key, text in sorted(local.items()):
+        kind, _, name = key.partition(" ")
+        policies.append(ListedPolicy(kind, name, LOCAL, host, None, _decode_manifest(text)))
     return policies
 
 
@@ -167,8 +188,10 @@ def _list_file_policies() -> Iterator[ListedPolicy]:
 
 def _find_policies(policies: Sequence[ListedPolicy], argument: str, namespace: str) -> list[ListedPolicy]:
     """Return the policies that an argument names; raise `LocalError` if there is none."""
-    names = (argument, f"{namespace}/{argument}")
-    matches = [policy for policy in policies if policy.name in names or f"{policy.kind}/{policy.name}" == argument]
+    name = argument.removeprefix(LOCAL_PREFIX)
+    names = (name, f"{namespace}/{name}")
+    named = [policy for policy in policies if policy.name in names or f"{policy.kind}/{policy.name}" == name]
+    matches = [policy for policy in named if policy.prefix + name == argument]
     if not matches:
         raise LocalError(f"there is no policy {argument}; `weave policy ls` lists the policies")
     return matches
@@ -183,7 +206,7 @@ def _find_removable(network: Sequence[ListedPolicy], argument: str, namespace: s
         advice = "recreate the container without the label" if other.source == LABEL else f"edit {other.path or 'it'}"
         raise LocalError(f"nothing was removed: {other.name} comes from a {other.source}; {advice}") from None
     if len(matches) > 1:
-        choices = " or ".join(f"{policy.kind}/{policy.name}" for policy in matches)
+        choices = " or ".join(f"{policy.prefix}{policy.kind}/{policy.name}" for policy in matches)
         raise LocalError(f"nothing was removed: {argument} is ambiguous; write {choices}")
     return matches[0]
 
@@ -194,7 +217,14 @@ def _format_time(unix_time: int | None) -> str:
 
 def _row(policy: ListedPolicy) -> tuple[str, ...]:
     lost = ", ".join(edit["Host"] for edit in policy.lost_edits)
-    return policy.name, policy.kind, policy.path or policy.source, policy.host, _format_time(policy.time), lost
+    return (
+        policy.prefix + policy.name,
+        policy.kind,
+        policy.path or policy.source,
+        policy.host,
+        _format_time(policy.time),
+        lost,
+    )
 
 
 def _policy_json(policy: ListedPolicy) -> Mapping[str, object]:

@@ -122,7 +122,7 @@ def _merge_policy_change(
         else remove_translated_policies(before, names, origin)
     )
     if origin is PolicyOrigin.NETWORK:
-        return before, add_network_policies(kept, change)
+        return before, add_network_policies(remove_translated_policies(kept, names, PolicyOrigin.LOCAL), change)
     return before, dataclasses.replace(
         kept,
         policies={**kept.policies, **change.policies},
@@ -202,6 +202,19 @@ def _list_manifest_files(paths: Iterable[Path]) -> Iterable[Path]:
             yield from (path / name for name in listing.manifests)
         else:
             yield path
+
+
+def require_complete_input(paths: Sequence[Path], files: "Mapping[Path, FileContents]") -> None:
+    """Raise `LocalError` if policies may be missing from the input, which `--replace` would take for deleted."""
+    from weave.npc.source.tree import list_directory
+
+    unusable = [path / name for path in paths if path.is_dir() for name in list_directory(path).unreadable_directories]
+    unusable += [path for path, contents in files.items() if contents.is_empty]
+    if unusable:
+        raise LocalError(
+            f"nothing was applied: {unusable[0]} is empty or unreadable, so --replace would remove its policies; "
+            "repair or delete it"
+        )
 
 
 def read_manifest_bytes(paths: Sequence[Path]) -> dict[Path, bytes]:

@@ -1,7 +1,8 @@
 """Read the network's policy set from the router, plan a change of the set, and report which hosts enforce it."""
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -11,7 +12,14 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.api.client import Client, NotRunning, Refused, Unreachable
-from weave.api.policy_set import EnforcementReport, EnforcementState, PolicySetReport
+from weave.api.policy_set import (
+    LOCAL_PREFIX,
+    MAX_OBJECTS,
+    EnforcementReport,
+    EnforcementState,
+    PolicySetReport,
+    check_set_size,
+)
 from weave.cli.common import router_client
 from weave.cli.policy.controller import fetch_cluster_snapshot, query_npc
 from weave.cli.policy.manifests import parse_manifest_file, place_containers, read_manifest_bytes, warn
@@ -23,6 +31,9 @@ if TYPE_CHECKING:
     from weave.npc.source.files import FileContents
 
 MAX_LISTED_HOSTS = 10
+MAX_DEFINITIONS = 2 * MAX_OBJECTS
+"""The limit on the policies in unparsed files. It leaves room for duplicates, such as those in kubectl's annotation."""
+_POLICY_KIND = re.compile(rb"""^[ \t]*#.*|(\bkind["']?[ \t]*:[ \t]*["']?\w*NetworkPolicy\b)""", re.MULTILINE)
 _NOT_ENFORCED = {
     EnforcementState.UNREACHABLE: "unreachable, and keeping the previous policies until they reconnect: {hosts}",
     EnforcementState.TOO_OLD: "too old to enforce the network's policies: {hosts}",
@@ -114,16 +125,33 @@ def read_policy_files(directory: Path | None) -> "Iterator[tuple[Path, FileConte
 class SetChange:
     """What `weave policy apply` changes without `--policy-dir`."""
 
-    objects: Mapping[str, str]
-    """The new objects of the set, by name."""
+    objects: Mapping[str, str | None]
+    """The new objects of the set, by name; None removes an object or a local policy."""
     replaced_files: "Mapping[Path, FileContents]"
     """The files of this host that define nothing but these objects. They would keep restricting the traffic."""
 
 
+def refuse_oversized_files(files: Iterable[bytes]) -> None:
+    """Raise `LocalError` if files have far too many policies for the set. Parsing takes 100 times their size."""
+    count = sum(bool(match[1]) for data in files for match in _POLICY_KIND.finditer(data))
+    if count > MAX_DEFINITIONS and fetch_policy_set_if_supported() is not None:
+        raise LocalError(
+            f"nothing was applied: the files have {count} policies, but the limit is {MAX_OBJECTS} objects; "
+            "combine policies, or apply them on one host with --policy-dir"
+        )
+
+
 def plan_set_change(
-    changes: "Mapping[Path, FileContents]", current: PolicySetReport, directory: Path | None, cluster: "ClusterSnapshot"
+    changes: "Mapping[Path, FileContents]",
+    current: PolicySetReport,
+    directory: Path | None,
+    cluster: "ClusterSnapshot",
+    *,
+    replaces_all: bool = False,
 ) -> SetChange | None:
-    """Return the change that applies these files; raise `LocalError` if a name collides with a name in the set.
+    """Return the change that applies these files; raise `LocalError` if the set cannot take their objects.
+
+    With `replaces_all`, the change removes all other policies of the set.
 
     Return None if the change edits a file whose allow rules add up with those of other files. Moving only that file to
     the set would deny the traffic that either of them allows.
@@ -135,7 +163,13 @@ def plan_set_change(
     if skipped := sorted({key.kind for key in objects} - SET_KINDS):
         warn(f"the network stores only policies and namespaces, so these kinds are skipped: {', '.join(skipped)}")
     applied = {key: parsed for key, parsed in objects.items() if key.kind in SET_KINDS}
-    _refuse_name_collisions(changes, current)
+    texts = {str(key): encode_object(parsed.raw_manifest) for key, parsed in applied.items()}
+    others = {row["Name"]: row["Manifest"] or "" for row in current["Objects"] if row["Name"] not in texts}
+    kept = {name: text for name, text in others.items() if not replaces_all or name.startswith("Namespace ")}
+    check_set_size(kept | texts)
+    _refuse_name_collisions(changes, kept)
+    removed = sorted(others.keys() - kept.keys())
+    removed += [LOCAL_PREFIX + name for name in current.get("LocalPolicies", ()) if name in texts]
     replaced = {}
     for path, contents in read_policy_files(directory):
         if not any(key in applied and key.kind != "Namespace" for key in contents.objects):
@@ -144,16 +178,15 @@ def plan_set_change(
             replaced[path] = contents
         else:
             warn(f"{path} defines a policy of the same name among other objects, and still applies on this host")
-    texts = {str(key): encode_object(parsed.raw_manifest) for key, parsed in applied.items()}
     if sharing := ", ".join(_list_file_policies_on_same_pods(remove_file_policies(cluster, replaced), changes)):
-        if replaced and not any(row["Name"] in texts for row in current["Objects"]):
+        if replaced and not replaces_all and not any(row["Name"] in texts for row in current["Objects"]):
             warn(
                 f"applied on this host only, because {sharing} in its files selects the same containers; to move "
                 f"all files to the network, run `weave policy apply {directory}`"
             )
             return None
         warn(f"{sharing} in this host's files selects the same containers, so a connection must pass both")
-    return SetChange(texts, replaced)
+    return SetChange(texts | dict.fromkeys(removed), replaced)
 
 
 def remove_file_policies(cluster: "ClusterSnapshot", files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
@@ -191,14 +224,13 @@ def _build_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
     return build_snapshot([parsed.value for contents in files.values() for parsed in contents.objects.values()])
 
 
-def _refuse_name_collisions(changes: "Mapping[Path, FileContents]", current: PolicySetReport) -> None:
+def _refuse_name_collisions(changes: "Mapping[Path, FileContents]", others: Mapping[str, str]) -> None:
     """Raise `LocalError` if objects of different kinds are translated to policies with the same name."""
     from weave.npc.source.dependencies import find_duplicates
     from weave.npc.source.files import FileContents, ParsedManifest
     from weave.npc.source.network_set import parse_object
 
-    names = {str(key) for contents in changes.values() for key in contents.objects}
-    kept = [parse_object(row["Name"], row["Manifest"] or "") for row in current["Objects"] if row["Name"] not in names]
+    kept = [parse_object(name, text) for name, text in others.items()]
     network = FileContents({old.key: ParsedManifest(old.raw_manifest, old.value) for old in kept if old.value})
     if conflicts := find_duplicates(
         {"the network": network, **{str(path): changes[path] for path in changes}}
@@ -223,6 +255,11 @@ def print_enforcement(report: EnforcementReport) -> None:
     for host in report["Hosts"]:
         if host["State"] == EnforcementState.FAILED:
             warn(f"not enforced on {host['Name']}: {host['Reason']}")
+        if local := host.get("LocalPolicies"):
+            warn(
+                f"{host['Name']} keeps an earlier policy as a local policy, which still restricts its containers: "
+                f"{local}; to remove a local policy, run `weave policy rm` on {host['Name']}"
+            )
 
 
 def warn_of_unenforced_denials(report: EnforcementReport, deny: Sequence[str]) -> None:
@@ -237,7 +274,15 @@ def warn_of_unenforced_denials(report: EnforcementReport, deny: Sequence[str]) -
 
 def enforcement_json(report: EnforcementReport) -> dict[str, object]:
     """Return the keys that describe the enforcement in the JSON output of a command."""
-    hosts = [{"name": host["Name"], "state": host["State"], "reason": host["Reason"]} for host in report["Hosts"]]
+    hosts = [
+        {
+            "name": host["Name"],
+            "state": host["State"],
+            "reason": host["Reason"],
+            "local_policies": host.get("LocalPolicies", ""),
+        }
+        for host in report["Hosts"]
+    ]
     return {"version": report["Version"], "hosts": hosts}
 
 

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from weave.api.policy_set import LOCAL_PREFIX
+
 FORMAT = 1
 RENEW_S = 5.0
 """The time within which the client must poll again, even across a restart of the router."""
@@ -87,9 +89,11 @@ def choose_rollback_action(written: PolicyUndoRecord, current: bytes | None) -> 
     return RollbackAction.REMOVE if written.previous_content is None else RollbackAction.WRITE
 
 
-def build_set_records(current: Mapping[str, str], objects: Mapping[str, str]) -> list[PolicyUndoRecord]:
-    """Return the undo records for writing `objects` to the policy set."""
-    return [PolicyUndoRecord(name, _encode_text(current.get(name)), text.encode()) for name, text in objects.items()]
+def build_set_records(current: Mapping[str, str], objects: Mapping[str, str | None]) -> list[PolicyUndoRecord]:
+    """Return the undo records for writing `objects` to the policy set. A removal writes empty content."""
+    return [
+        PolicyUndoRecord(name, _encode_text(current.get(name)), (text or "").encode()) for name, text in objects.items()
+    ]
 
 
 def plan_set_rollback(
@@ -99,7 +103,8 @@ def plan_set_rollback(
     change: dict[str, str | None] = {}
     skipped = []
     for record in records:
-        action = choose_rollback_action(record, _encode_text(current.get(record.path)))
+        missing = None if record.previous_content is None else b""
+        action = choose_rollback_action(record, _encode_text(current.get(record.path)) or missing)
         if action is RollbackAction.LEAVE:
             skipped.append(record.path)
         elif action is not RollbackAction.NOTHING:
@@ -132,14 +137,17 @@ class RollbackJournal:
 
 
 def encode_journal(journal: RollbackJournal) -> str:
-    """Return a journal as JSON."""
+    """Return a journal as JSON. Local policies have their own key, or an older router would restore them to the set."""
+    local = [record for record in journal.set_records if record.path.startswith(LOCAL_PREFIX)]
+    shared = [record for record in journal.set_records if not record.path.startswith(LOCAL_PREFIX)]
     return json.dumps(
         {
             "format": FORMAT,
             "name": journal.change_id,
             "deadline": journal.confirmation_deadline,
             "written": _encode_records(journal.undo_records),
-            "set": _encode_records(journal.set_records),
+            "set": _encode_records(shared),
+            "local": _encode_records(local),
             "removed": _encode_records(journal.removed_files),
             "access": journal.kubernetes_credentials,
         }
@@ -157,7 +165,7 @@ def decode_journal(text: str) -> RollbackJournal:
             float(document["deadline"]),
             _decode_records(document["written"]),
             document["access"],
-            _decode_records(document.get("set", ())) or (),
+            _decode_records([*document.get("set", ()), *document.get("local", ())]) or (),
             _decode_records(document.get("removed", ())) or (),
         )
     except (KeyError, TypeError, AttributeError, RecursionError) as exc:

@@ -14,19 +14,27 @@ import trio
 from weave.api import codes
 from weave.api.errors import Conflict, FeatureDisabled, RouterNotReady
 from weave.api.findings import Finding
+from weave.api.policy_set import LOCAL_PREFIX, ReplacementDecision
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.component import Component, Stage
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.replicated import GossipTable
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import LocalError
-from weave.features.policy_set import gossip
+from weave.features.policy_set import gossip, local_policies
 from weave.features.policy_set.gossip import CHUNKS, FEATURE, Chunk, ReplicaSummary
-from weave.features.policy_set.state import Author, PolicySet, apply_change, merge
-from weave.features.policy_set.storage import Replica, ReplicaStorage
-from weave.features.policy_set.sync import JoinState, Summaries, knows_latest_version, should_publish
+from weave.features.policy_set.state import Author, PolicySet, apply_change, increment_version, merge
+from weave.features.policy_set.storage import Replica, ReplicaStorage, encode_local_policies
+from weave.features.policy_set.sync import (
+    JoinState,
+    Summaries,
+    has_nothing_to_adopt,
+    knows_latest_version,
+    should_publish,
+)
 from weave.hooks import Hook
 from weave.logs import fields
+from weave.mesh.effects import LocalEvent, NetworkJoined
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.names import PeerName
@@ -77,6 +85,8 @@ class PolicySetController:
         self._table = GossipTable(mesh, local_peer, CHUNKS, self._chunks, self._on_chunks_changed)
         self._merged_digests: dict[PeerName, bytes] = {}
         self._published_digest = b""
+        self._earlier_manifests: dict[str, str] = {}
+        """The manifests before the last edits of other hosts, by which a rollback is recognised."""
         self._invalid_set_count = 0
         self._highest_advertised_version = 0
         self._is_wiped = False
@@ -88,6 +98,7 @@ class PolicySetController:
         self._advertiser = Reconciler(
             "policy-summary", self._advertise, impact="the policy set is not advertised", debounce_s=ADVERTISE_DELAY_S
         )
+        mesh.on_local_event.subscribe(self._on_mesh_event)
 
     @property
     def component(self) -> Component:
@@ -115,9 +126,28 @@ class PolicySetController:
         """Return whether this host has received the set since it joined, or since it lost its state."""
         return self._replica.is_complete
 
+    @property
+    def local(self) -> local_policies.LocalPolicies:
+        """Return the policies that only this host has."""
+        return self._replica.local
+
+    @property
+    def is_empty(self) -> bool:
+        """Return whether this host has neither an object of the set nor a local policy."""
+        return self.policies.is_empty and not self.local.manifests
+
     def manifests(self) -> Mapping[str, str]:
-        """Return the objects that are in force, by name."""
-        return self.policies.manifests()
+        """Return the objects that are in force, by name. The names of local policies have `LOCAL_PREFIX`."""
+        return self.policies.manifests() | {LOCAL_PREFIX + name: text for name, text in self.local.manifests.items()}
+
+    def describe_local_policies(self) -> str:
+        """Return the names of the local policies as commands accept them; empty if there is none."""
+        names = sorted(LOCAL_PREFIX + name.partition(" ")[2] for name in self.local.manifests)
+        return abbreviate_list(names, MAX_LISTED)
+
+    def resolve_replaced(self, decision: ReplacementDecision) -> None:
+        """Keep or drop the policies that other hosts have replaced."""
+        self._set_local(local_policies.resolve_replaced(self.local, decision.kept, decision.deferred))
 
     def advertise_wipe(self, *, is_wiped: bool) -> None:
         """Report to the other hosts whether `weave-npc --wipe` keeps this host from enforcing its policies."""
@@ -149,12 +179,21 @@ class PolicySetController:
         """Change objects on all hosts; None removes an object. Return once the change is stored locally."""
         self.require_enabled()
         await self.wait_until_complete()
+        shared = {name: text for name, text in manifests.items() if not name.startswith(LOCAL_PREFIX)}
+        own = {name.removeprefix(LOCAL_PREFIX): text for name, text in manifests.items() if name not in shared}
         async with self._storage_lock:
-            changed = apply_change(self.policies, manifests, self._author, max(0, int(time.time())))
-            _check_publishable(changed, is_removal=not any(manifests.values()))
+            changed = apply_change(self.policies, shared, self._author, max(0, int(time.time())))
+            if own and changed is self.policies:
+                changed = increment_version(changed, self._author)
+            _check_publishable(changed, is_removal=not any(shared.values()))
+
+            def changed_replica() -> Replica:  # gossip may change the replica during the write
+                local = local_policies.record_local_change(self.local, shared, own)
+                return replace(self._replica, policies=merge(self.policies, changed), local=local)
+
             with trio.CancelScope(shield=True):  # a stored change would take effect at the next start
-                await self._storage.save(Replica(changed, is_complete=True))
-                self._merge(changed)
+                await self._storage.save(changed_replica())
+                self._accept(changed_replica())
 
     async def save(self) -> None:
         """Store the replica; raise `CannotStore` if the disk does not accept it."""
@@ -190,7 +229,13 @@ class PolicySetController:
 
     @property
     def _summary(self) -> ReplicaSummary:
-        return ReplicaSummary(self.policies.version, self.policies.digest, self.is_complete, self._is_wiped)
+        policies = PolicySet() if self.local.is_joining else self.policies  # so that the network sends its set
+        return ReplicaSummary(policies.version, policies.digest, self.is_complete, self._is_wiped)
+
+    def _on_mesh_event(self, event: LocalEvent) -> None:
+        if isinstance(event, NetworkJoined) and self.policies.version:
+            self._set_local(replace(self.local, is_joining=True))
+            self._advertiser.trigger_at(trio.current_time())
 
     def _reachable_peers(self) -> list[PeerView]:
         """Return the other reachable hosts whose peer records have arrived."""
@@ -210,7 +255,9 @@ class PolicySetController:
                 self._merge_peer_set(peer)
         if not self._complete_if_synced():
             self._gossiper.trigger_at(next_tick(trio.current_time()))  # the address space has no event
-        if self.policies.version:
+        if self.local.is_joining and has_nothing_to_adopt(self.policies.digest, self._peer_summaries()):
+            self._set_local(replace(self.local, is_joining=False))
+        if self.policies.version and not self.local.is_joining:
             self._publish_or_withdraw()
 
     def _merge_peer_set(self, peer: PeerName) -> None:
@@ -225,12 +272,30 @@ class PolicySetController:
             log.warning("ignoring an invalid policy set", extra=fields(peer=peer, reason=exc))
 
     def _merge(self, other: PolicySet) -> None:
-        merged = merge(self.policies, other)
-        if merged != self.policies:
-            if len(gossip.encode_set(merged)) > gossip.MAX_ENCODED_BYTES:
-                raise WireError(f"the merged set has more than {gossip.MAX_ENCODED_BYTES} bytes; remove policies")
-            log.info("the policy set has changed", extra=fields(version=merged.version))
-            self._set_replica(replace(self._replica, policies=merged))
+        before = self.policies
+        if self.local.is_joining:
+            merged, local = local_policies.adopt_network_set(before, other, self.local)
+        else:
+            merged = merge(before, other)
+            rollbacks = local_policies.find_rollbacks(before, merged, self._earlier_manifests)
+            local = local_policies.record_remote_change(self.local, before, merged, self._author.host, rollbacks)
+        self._accept(replace(self._replica, policies=merged, local=local))
+        earlier = self._earlier_manifests | local_policies.list_replacements(before, merged)
+        self._earlier_manifests = {name: earlier[name] for name in earlier.keys() & merged.manifests().keys()}
+
+    def _accept(self, replica: Replica) -> None:
+        """Switch to a changed set; raise `WireError` if it could not be stored."""
+        if replica == self._replica:
+            return
+        if len(gossip.encode_set(replica.policies)) > gossip.MAX_ENCODED_BYTES:
+            raise WireError(f"the merged set has more than {gossip.MAX_ENCODED_BYTES} bytes; remove policies")
+        encode_local_policies(replica.local)
+        log.info("the policy set has changed", extra=fields(version=replica.policies.version))
+        self._set_replica(replica)
+
+    def _set_local(self, local: local_policies.LocalPolicies) -> None:
+        if local != self.local:
+            self._set_replica(replace(self._replica, local=local))
 
     def _complete_if_synced(self) -> bool:
         """Mark the replica as complete if it has all changes that other hosts have advertised; return the mark."""
@@ -284,6 +349,8 @@ class PolicySetController:
     def _warnings(self) -> Iterator[Finding]:
         if self._has_refused_container and not self.is_complete:
             yield codes.POLICY_SET_UNKNOWN.finding()
+        if self.local.manifests:
+            yield codes.POLICY_KEPT_LOCALLY.finding(policies=self.describe_local_policies())
         if self.policies.is_empty:
             return
         if hosts := sorted(peer.nickname for peer in self._reachable_peers() if is_too_old(peer)):

@@ -9,9 +9,10 @@ import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from weave.api.policy_set import MAX_MANIFEST_BYTES
 from weave.controllers.gossip_rules import POLICY_CHANNEL
 from weave.controllers.lww import ChannelCodec
-from weave.features.policy_set.state import DIGEST_BYTES, MAX_MANIFEST_BYTES, Author, Edit, PolicySet, rank_edit
+from weave.features.policy_set.state import DIGEST_BYTES, Author, Edit, PolicySet, rank_edit
 from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, expect_str, pack, unpack
 
 FEATURE = "policy"
@@ -43,7 +44,7 @@ def encode_set(policies: PolicySet) -> bytes:
 
 def decode_set(data: bytes) -> PolicySet:
     """Decode a policy set; raise `WireError` if it is invalid."""
-    value = unpack(_decompress(data), max_bytes=MAX_DECODED_BYTES, max_items=MAX_ROWS)
+    value = unpack_compressed(data)
     vector, rows = expect_list(value, "a policy set", size=2)
     serials = dict(map(_decode_serial, expect_list(vector, "the writers", max_len=MAX_ROWS)))
     edits: dict[str, set[Edit]] = {}
@@ -54,7 +55,8 @@ def decode_set(data: bytes) -> PolicySet:
     return PolicySet(serials, {name: tuple(sorted(edits[name], key=rank_edit)) for name in sorted(edits)})
 
 
-def _decompress(data: bytes) -> bytes:
+def unpack_compressed(data: bytes) -> object:
+    """Decode a compressed value within the limits of a set; raise `WireError` if it is invalid."""
     decompressor = zlib.decompressobj()
     try:
         plain = decompressor.decompress(data, MAX_DECODED_BYTES)
@@ -62,7 +64,7 @@ def _decompress(data: bytes) -> bytes:
         raise WireError(f"cannot decompress the policy set: {exc}") from exc
     if not decompressor.eof:
         raise WireError(f"the policy set is truncated, or has more than {MAX_DECODED_BYTES} bytes")
-    return plain
+    return unpack(plain, max_bytes=MAX_DECODED_BYTES, max_items=MAX_ROWS)
 
 
 def _decode_serial(row: object) -> tuple[int, int]:

@@ -1,7 +1,7 @@
 """Ask the other hosts whether they enforce the policy set, and which containers they leave open.
 
 request    {"version": n, "writer": w, "serial": s}    wait until a set with these changes is stored and enforced
-response   {"error": text}                             empty if the set is enforced
+response   {"error": text, "local": text}              no error if the set is enforced; the names of the local policies
 request    {"subjects": [[address, direction]...]}
 response   {"open": [index...]}                        the subjects that are local containers without any policy
 """
@@ -78,15 +78,20 @@ class PolicyHostsClient:
         if newest := max((edits[0] for edits in policies.edits.values()), key=lambda edit: edit.version, default=None):
             request |= {"writer": newest.author.writer, "serial": newest.serial}
         peers = {peer.name: peer for peer in self._mesh.core.peers() if peer.uid}
+        local: dict[PeerName, str] = {}
 
         async def ask(peer: PeerName, _name: str) -> str:
             response = await (self._handle_request(request) if peers[peer].is_self else self._rpc.call(peer, request))
+            local[peer] = expect_str(response.get("local", ""), "local policies", max_len=MAX_ERROR_CHARACTERS)
             return expect_str(response.get("error"), "an error", max_len=MAX_ERROR_CHARACTERS)
 
         asked: dict[str, PeerName] = {name: name for name, peer in peers.items() if _has_reachable_replica(peer)}
         errors, _ = await call_all_hosts(asked, ask, RESPONSE_TIMEOUT_S)
         members = {**self._list_members(), **{name: peers[name].nickname for name in peers if peers[name].reachable}}
-        hosts = [_describe_host(nickname, peers.get(name), errors.get(name)) for name, nickname in members.items()]
+        hosts = [
+            _describe_host(nickname, peers.get(name), errors.get(name), local.get(name, ""))
+            for name, nickname in members.items()
+        ]
         return {"Version": policies.version, "Hosts": sorted(hosts, key=lambda host: host["Name"])}
 
     async def _handle_request(self, request: Body) -> Mapping[str, Plain]:
@@ -94,7 +99,10 @@ class PolicyHostsClient:
             return {"open": await self._select_open_subjects(request["subjects"])}
         version, writer, serial = (expect_int(request.get(key), key) for key in ("version", "writer", "serial"))
         error = await self._wait_until_enforced(version, writer, serial)
-        return {"error": " ".join(error.split())[:MAX_ERROR_CHARACTERS]}
+        return {
+            "error": " ".join(error.split())[:MAX_ERROR_CHARACTERS],
+            "local": self._policy_set.describe_local_policies()[:MAX_ERROR_CHARACTERS],
+        }
 
     async def _wait_until_enforced(self, version: int, writer: int, serial: int) -> str:
         with trio.move_on_after(ENFORCE_TIMEOUT_S) as receiving:
@@ -158,7 +166,9 @@ def _has_reachable_replica(peer: PeerView) -> bool:
     return peer.reachable and decode_summary(peer.features.get(FEATURE)) is not None
 
 
-def _describe_host(nickname: str, peer: PeerView | None, error: str | None) -> HostEnforcementReport:
+def _describe_host(
+    nickname: str, peer: PeerView | None, error: str | None, local_policies: str
+) -> HostEnforcementReport:
     """Return a host's state. `error` is its response; None if the host was not asked, or did not respond."""
     if error is not None:
         state = EnforcementState.FAILED if error else EnforcementState.ENFORCED
@@ -166,4 +176,10 @@ def _describe_host(nickname: str, peer: PeerView | None, error: str | None) -> H
         state = EnforcementState.UNREACHABLE
     else:
         state = EnforcementState.TOO_OLD if is_too_old(peer) else EnforcementState.KUBERNETES
-    return {"Name": nickname, "Local": peer is not None and peer.is_self, "State": state, "Reason": error or ""}
+    return {
+        "Name": nickname,
+        "Local": peer is not None and peer.is_self,
+        "State": state,
+        "Reason": error or "",
+        "LocalPolicies": local_policies,
+    }

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from weave.api.policy_set import decode_decision
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
@@ -34,6 +35,11 @@ async def _get_enforcement(policies: PolicySetService, _call: ApiCall) -> ApiRep
 
 async def _record_enforced_version(policies: PolicySetService, call: ApiCall) -> ApiReply:
     policies.record_enforced_version(call.int_argument("version") or 0)
+    return DONE
+
+
+async def _resolve_replaced(policies: PolicySetService, call: ApiCall) -> ApiReply:
+    policies.resolve_replaced(*decode_decision(call.body))
     return DONE
 
 
@@ -77,6 +83,14 @@ def api_operations(policies: PolicySetService) -> tuple[Operation, ...]:
             partial(_record_enforced_version, policies),
             "nothing",
             (_VERSION,),
+        ),
+        operation(
+            "PUT",
+            "/policy/replaced",
+            "Keep or drop the policies that other hosts have replaced",
+            partial(_resolve_replaced, policies),
+            "nothing",
+            takes_raw_body=True,
         ),
         operation(
             "PUT", "/policy/wiped", "Stop enforcing policy on this host", partial(_set_wiped, policies, True), "nothing"

@@ -5,7 +5,13 @@ from collections.abc import Collection, Mapping
 import trio
 
 from weave.api.errors import NotFound
-from weave.api.policy_set import EnforcementReport, PolicyEditReport, PolicyObjectReport, PolicySetReport
+from weave.api.policy_set import (
+    EnforcementReport,
+    PolicyEditReport,
+    PolicyObjectReport,
+    PolicySetReport,
+    ReplacementDecision,
+)
 from weave.controllers.change_counter import GenerationCounter
 from weave.features.policy_set.controller import PolicySetController
 from weave.features.policy_set.hosts import PolicyHostsClient
@@ -40,6 +46,11 @@ class PolicySetService:
                     "NpcRequired": self._supervisor.is_npc_required,
                     "WipedHosts": self._replica.list_wiped_hosts(),
                     "Objects": _report_objects(self._replica.policies),
+                    "LocalPolicies": dict(self._replica.local.manifests),
+                    "Replaced": [
+                        {"Name": policy.name, "Manifest": policy.manifest, "AppliedHere": policy.was_applied_here}
+                        for policy in self._replica.local.replaced
+                    ],
                 }
         except trio.Cancelled:
             self._supervisor.check_npc()
@@ -77,6 +88,11 @@ class PolicySetService:
     def record_enforced_version(self, version: int) -> None:
         """Record the version of the set whose rules `weave-npc` has loaded."""
         self._supervisor.record_enforced_version(version)
+
+    def resolve_replaced(self, generation: int, decision: ReplacementDecision) -> None:
+        """Keep or drop the replaced policies. If the set has changed since `generation`, `weave-npc` decides again."""
+        if generation == self._generations.generation:
+            self._replica.resolve_replaced(decision)
 
     async def set_wiped(self, *, is_wiped: bool) -> None:
         """Stop or resume the enforcement of policy on this host."""

@@ -15,11 +15,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 
-from weave.errors import LocalError
+from weave.api.policy_set import check_set_size
 
-MAX_OBJECTS = 4096
-MAX_MANIFEST_BYTES = 4 << 20
-"""The limit on the JSON text of all objects, which every router keeps in memory."""
 MAX_TOMBSTONES = 1024
 """How many removals are kept. A tombstone only serves to report a removal that has lost against an edit."""
 DIGEST_BYTES = 8
@@ -128,20 +125,16 @@ def apply_change(current: PolicySet, manifests: Mapping[str, str | None], author
         return current
     result = PolicySet({**current.serials, author.writer: serial}, _drop_old_tombstones({**current.edits, **changed}))
     if any(manifest is not None for manifest in manifests.values()):
-        _check_size(result.manifests())
+        check_set_size(result.manifests())
     return result
+
+
+def increment_version(current: PolicySet, author: Author) -> PolicySet:
+    """Return the set after a change without edits, whose version shows when a local policy is in force."""
+    return PolicySet({**current.serials, author.writer: current.serials.get(author.writer, 0) + 1}, current.edits)
 
 
 def _drop_old_tombstones(edits: Mapping[str, tuple[Edit, ...]]) -> dict[str, tuple[Edit, ...]]:
     tombstones = sorted((edit.version, name) for name, (edit, *_) in edits.items() if edit.manifest is None)
     dropped = {name for _, name in tombstones[:-MAX_TOMBSTONES]}
     return {name: edits[name] for name in sorted(edits.keys() - dropped)}
-
-
-def _check_size(manifests: Mapping[str, str]) -> None:
-    size = sum(map(len, manifests.values()))
-    if len(manifests) > MAX_OBJECTS or size > MAX_MANIFEST_BYTES:
-        raise LocalError(
-            f"the policy set would have {len(manifests)} objects with {size} bytes, but the limit is {MAX_OBJECTS} "
-            f"objects with {MAX_MANIFEST_BYTES} bytes; remove some with `weave policy rm`"
-        )

@@ -155,11 +155,11 @@ class NpcSupervisor:
     def _is_enforced(self, version: int) -> bool:
         if self._enforced_version >= version:
             return True
-        return self._policy_set.policies.is_empty and not has_policy_admission_table()
+        return self._policy_set.is_empty and not has_policy_admission_table()
 
     def _has_policy(self) -> bool:
         return (
-            not self._policy_set.policies.is_empty
+            not self._policy_set.is_empty
             or self._has_labelled_container()
             or (self._directory is not None and may_contain_policies(self._directory))
             or (self._started_marker.text is not None and self._npc_has_policies())
@@ -245,5 +245,5 @@ class NpcSupervisor:
             return
         is_late = trio.current_time() > self._set_changed_at + ENFORCE_TIMEOUT_S
         policies = self._policy_set.policies
-        if is_late and not policies.is_empty and not self._is_enforced(policies.version):
+        if is_late and not self._policy_set.is_empty and not self._is_enforced(policies.version):
             yield codes.POLICY_SET_NOT_ENFORCED.finding(version=policies.version)

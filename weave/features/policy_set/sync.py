@@ -26,6 +26,14 @@ def should_publish(local_peer: PeerName, local: ReplicaSummary, peers: Summaries
     return local_peer == min(candidates)
 
 
+def has_nothing_to_adopt(local_digest: bytes, peers: Summaries) -> bool:
+    """Return whether the network that this host joins has the same set, or has never had a policy."""
+    replicas = [summary for summary in peers.values() if summary is not None]
+    if any(summary.digest == local_digest for summary in replicas):
+        return True
+    return any(summary.is_complete for summary in replicas) and not any(summary.version for summary in replicas)
+
+
 @dataclass(frozen=True, slots=True)
 class JoinState:
     """What a host with an incomplete replica knows about its network."""

@@ -62,6 +62,7 @@ CLUSTER_STAGES = (EvaluationStage.ADMIN, EvaluationStage.BASELINE)
 PREPOSITIONS = {Direction.EGRESS: "to", Direction.INGRESS: "from"}
 ORIGIN_HEADINGS = {
     PolicyOrigin.HOST: "the host's policy files",
+    PolicyOrigin.LOCAL: "the host's local policies",
     PolicyOrigin.NETWORK: "the network's policy set",
     PolicyOrigin.LABEL: "the container's labels",
 }

@@ -158,7 +158,7 @@ def suggest_policies(
         address: name for name, addresses in sorted(cluster.addresses_by_domain.items()) for address in addresses
     }
     # No policy can lift a label's restrictions.
-    access = CurrentPolicyChecker(PolicyIndex(select_origins(cluster, (PolicyOrigin.HOST, PolicyOrigin.NETWORK))))
+    access = CurrentPolicyChecker(PolicyIndex(select_origins(cluster, set(PolicyOrigin) - {PolicyOrigin.LABEL})))
     suggested = []
     restricted: list[FlowReport] = []
     for workload in sorted(subjects, key=_workload_sort_key):

@@ -46,7 +46,7 @@ def list_trusted_dns_servers(policies: Sequence[NetworkPolicy | ClusterPolicy]) 
     a label's servers only if every label with domain names lists them.
     """
     servers: set[IPAddress] = set()
-    for origin in (PolicyOrigin.HOST, PolicyOrigin.NETWORK):
+    for origin in (PolicyOrigin.HOST, PolicyOrigin.LOCAL, PolicyOrigin.NETWORK):
         own = [policy for policy in policies if policy.origin is origin]
         servers.update(_list_named_dns_servers(own))
         if any(map(has_domain_rule, own)):

@@ -15,6 +15,7 @@ from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespac
 from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
+    LOCAL_LABEL_PREFIX,
     NETWORK_LABEL_PREFIX,
     SERVICE_ACCOUNT_LABEL,
     ClusterIdentity,
@@ -127,7 +128,7 @@ def _match_requirements(peer: MultiClusterPeer, endpoint: RemoteClusterEndpoint)
         if requirement.key == NAMESPACE_NAME:
             yield matches_namespace_labels(Selector((requirement,)), names)
         else:
-            key = requirement.key.removeprefix(NETWORK_LABEL_PREFIX)
+            key = requirement.key.removeprefix(NETWORK_LABEL_PREFIX).removeprefix(LOCAL_LABEL_PREFIX)
             yield _match_if_known(replace(requirement, key=key), known.namespace_labels)
     for requirement in peer.pod_peer.pod_selector.requirements:
         is_spoofable = requirement.key == SERVICE_ACCOUNT_LABEL  # a pod can set this label on itself

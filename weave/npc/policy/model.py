@@ -22,6 +22,8 @@ CLUSTER_LABEL = "io.cilium.k8s.policy.cluster"
 """The selector key for a cluster's name, as in Cilium. The value comes from the router, never from a pod's labels."""
 NETWORK_LABEL_PREFIX = "network:"
 """Marks a namespace label that only the network's policy set sees. No selector in a manifest can have such a key."""
+LOCAL_LABEL_PREFIX = "local:"
+"""Marks a namespace label that only the host's local policies see."""
 ICMP_TYPES = {4: (1, 127), 6: (128, 255)}
 """The range of ICMP types that can start a connection, by IP family. The ranges are disjoint."""
 ECHO_REQUEST = {4: 8, 6: 128}
@@ -48,6 +50,8 @@ class PolicyOrigin(Enum):
 
     HOST = "host"
     """The host's policy files, or the Kubernetes API."""
+    LOCAL = "local"
+    """The policies that the host has kept from an earlier policy set."""
     NETWORK = "network"
     """The network's replicated policy set."""
     LABEL = "label"

@@ -5,10 +5,10 @@ force, because omitting a policy would allow traffic that it denies.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.api.policy_set import PolicySetReport
+from weave.api.policy_set import PolicySetReport, ReplacedPolicyReport
 from weave.npc.policy.fields import ManifestError, expect_object
 from weave.npc.policy.manifests import POLICIES, parse_manifest
 from weave.npc.source.store import (
@@ -44,12 +44,24 @@ def parse_object(name: str, text: str) -> ObjectChanged:
     return ObjectChanged(key, manifest, value)
 
 
+def parse_if_valid(name: str, text: str) -> ObjectChanged | None:
+    """Parse an earlier version of an object; None if it is invalid, and so has never been in force."""
+    try:
+        return parse_object(name, text)
+    except ManifestError:
+        return None
+
+
 @dataclass(slots=True)
 class NetworkSetReader:
     """Parses each version of the set. Unchanged objects are not parsed again."""
 
     version: int | None = None
     """The last version that has been accepted."""
+    generation: int = 0
+    local_policies: Mapping[str, str] = field(default_factory=dict)
+    replaced: Sequence[ReplacedPolicyReport] = ()
+    """These three fields are from the report of `version`."""
     _objects: dict[tuple[str, str], ObjectChanged] = field(default_factory=dict)
 
     def read(self, report: PolicySetReport) -> list[SourceChange]:
@@ -65,4 +77,6 @@ class NetworkSetReader:
         changes: list[SourceChange] = [ObjectRemoved(old.key) for old in self._objects.values() if old.key not in keys]
         changes += [change for text, change in objects.items() if text not in self._objects]
         self._objects, self.version = objects, report["Version"]
+        self.generation = report["Generation"]
+        self.local_policies, self.replaced = report.get("LocalPolicies", {}), report.get("Replaced", ())
         return [*changes, SourceSynced(), SourceHealth(True, f"{len(objects)} objects in version {self.version}")]

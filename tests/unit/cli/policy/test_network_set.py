@@ -88,3 +88,48 @@ def test_rm_needs_exactly_one_match(router: FakeControl, run: Run) -> None:
     assert "there is no policy shut" in run("policy", "rm", "shut").stderr
     assert "version 3 is enforced on h1" in run("policy", "rm", "CiliumNetworkPolicy/shop/shut").stdout
     assert list(router.policy_set.objects) == [NAME]
+
+
+@pytest.mark.slow
+def test_replace_removes_the_other_policies_in_the_same_change(router: FakeControl, run: Run, tmp_path: Path) -> None:
+    router.policy_set.local_policies = {"NetworkPolicy shop/new": "{}", "NetworkPolicy shop/mine": "{}"}
+    router.policy_set.hosts[0]["LocalPolicies"] = "local:shop/mine"
+    (tmp_path / "new.yaml").write_text(SHUT.replace("name: shut", "name: new"))
+    done = run("policy", "apply", "--replace", str(tmp_path / "new.yaml"), "--watch=1")
+    assert router.policy_changes.begun[0].removed_objects == [NAME, "local:NetworkPolicy shop/new"]
+    assert (f"removed {NAME}" in done.stdout, "h1 keeps an earlier policy" in done.stderr) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("texts", "options", "message"),
+    [
+        ([], ["--replace"], "weave policy rm --all"),
+        ([SHUT, ""], ["--replace"], "1.yaml is empty or unreadable"),
+        ([SHUT], ["--replace", "--policy-dir=/"], "only the network's policy set"),
+        ([f"{SHUT}---" * 9000 + "]"], [], "the files have 9000 policies"),
+        ([SHUT.replace("name: shut", "name: new")], [], "would have 2 objects"),
+    ],
+)
+def test_incomplete_or_oversized_input_is_refused(
+    router: FakeControl,
+    run: Run,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    texts: list[str],
+    options: list[str],
+    message: str,
+) -> None:
+    monkeypatch.setattr("weave.api.policy_set.MAX_OBJECTS", 1)
+    (directory := tmp_path / "git").mkdir()
+    for number, text in enumerate(texts):
+        (directory / f"{number}.yaml").write_text(text)
+    assert message in run("policy", "apply", str(directory), *options).stderr
+    assert not router.policy_changes.begun
+
+
+def test_a_local_policy_has_a_name_of_its_own(router: FakeControl, run: Run) -> None:
+    router.policy_set.local_policies = {NAME: '{"earlier": 1}'}
+    assert "local:shop/shut" in run("policy", "ls").stdout
+    assert ["earlier" in run("policy", "get", *names).stdout for names in ((), ("local:shop/shut",))] == [False, True]
+    run("policy", "rm", "local:shop/shut")
+    assert (list(router.policy_set.objects), router.policy_set.local_policies) == ([NAME], {})

@@ -59,7 +59,7 @@ def test_a_removed_object_does_not_return_after_its_tombstone_is_dropped(monkeyp
 
 def test_the_set_is_limited_but_can_always_shrink(monkeypatch: pytest.MonkeyPatch) -> None:
     full = edit(PolicySet(), 0, a="x", b="x", c="x")
-    monkeypatch.setattr(state, "MAX_OBJECTS", 1)
+    monkeypatch.setattr("weave.api.policy_set.MAX_OBJECTS", 1)
     with pytest.raises(LocalError, match="the limit is 1 objects"):
         edit(full, 0, d="x")
     assert list(edit(full, 0, a=None).manifests()) == ["b", "c"]
