@@ -201,6 +201,7 @@ FAILURES: Final = {
     "peer-unroutable",
     "pods-not-attached",
     "policy-bypassed-by-interface",
+    "policy-change-missed",
     "policy-denies",
     "policy-denies-connection",
     "policy-files-conflict",

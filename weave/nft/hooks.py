@@ -51,6 +51,7 @@ EGRESS_REROUTE = TableName("ip", "weave_reroute", TableOwner.CONTAINER)
 BRIDGED_ISOLATION = TableName("bridge", "weave_walls")
 ROUTED_ISOLATION = TableName("inet", "weave_walls")
 POLICY = TableName("inet", "weave-npc", TableOwner.POLICY)
+POLICY_HOLD = TableName("inet", "weave_policy_hold")
 ADMISSION = TableName("bridge", "weave-npc", TableOwner.POLICY)
 STEERING = TableName("netdev", "weave-npc", TableOwner.POLICY)
 UNSTEERED = TableName("bridge", "weave_http", TableOwner.POLICY)
@@ -134,6 +135,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(VIP_SNAT, "set_zone", -290),  # before connection tracking
         BaseChain(INBOUND, "set_zone", -285),
         BaseChain(DNS_PORT_REWRITE, "before_dnat_prerouting", -190, "nat"),
+        BaseChain(POLICY_HOLD, "hold_clients", -160),  # after connection tracking
         BaseChain(OWN, "proxied", -150),  # after connection tracking, before NAT
         BaseChain(VIP_DNAT, "dnat_prerouting", -110, "nat"),  # before kube-proxy
         BaseChain(FORWARDER, "dnat_clients", -110, "nat"),
@@ -205,6 +207,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(OWN, "own", 300),  # after NAT
     ),
     "inet postrouting": (
+        BaseChain(POLICY_HOLD, "hold_servers", 0),  # bridged, routed and local packets, after DNAT
         BaseChain(FORWARDER, "snat_clients", 50, "nat"),
         BaseChain(SERVICES, "snat_postrouting", 60, "nat"),
         BaseChain(VIP_SNAT, "snat_postrouting", 70, "nat"),  # before weave's masquerading

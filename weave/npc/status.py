@@ -3,7 +3,7 @@
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
                               /policy/matching?labels= · /policy/closed?address=&ports= · /policy/subjects ·
-                              /metrics · POST /policy/reload?files=
+                              /metrics · POST /policy/reload?files= · POST /policy/missed
     TCP, read-only            GET /metrics · /ready · /live
 
 `/policy/state` lets a client evaluate policies itself: the key `manifests` lists the original policies, and the pods
@@ -30,7 +30,7 @@ from weave.api.server.connection import SharedServerState, WriteTimeoutStream, s
 from weave.api.server.rebinding import DnsRebindingGuard
 from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, remove_unix_socket
 from weave.defaults import MAX_PORT
-from weave.errors import EnvironmentFailure, LocalError
+from weave.errors import EnvironmentFailure, LocalError, RemoteError
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
@@ -57,6 +57,8 @@ from weave.npc.policy.model import (
 from weave.npc.policy.objects import MESH_ADDRESS
 from weave.npc.policy.workloads import SERVICE_NAME_LABEL
 from weave.npc.ruleset.interpreter import NewConnectionPacket, SimulatedVerdict, simulate_packet
+from weave.npc.source.missed_changes import select_affected_containers
+from weave.wire import expect_map
 
 log = logging.getLogger("weave.npc")
 
@@ -132,6 +134,9 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
         counts = await controller.http_proxy.read_request_counts()
         return _json_response(partial(_get_denials, controller, counts), request)
 
+    async def missed(request: Request) -> Response:
+        return _json_response(partial(_get_affected_containers, controller, await request.body()), request)
+
     return Starlette(
         routes=[
             Route("/policy/status", _json_handler(partial(_get_status, controller))),
@@ -143,6 +148,7 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
             Route("/policy/matching", _json_handler(partial(_get_matching_policies, controller))),
             Route("/policy/closed", _json_handler(partial(_get_closed_ports, controller))),
             Route("/policy/subjects", _json_handler(partial(_get_subjects, controller))),
+            Route("/policy/missed", missed, methods=["POST"]),
             Route("/policy/reload", _json_handler(partial(_reload_files, controller)), methods=["POST"]),
             *_build_metrics_app(controller).routes,
         ]
@@ -179,7 +185,7 @@ def _json_handler(compose: Callable[[Request], object]) -> Callable[[Request], o
 def _json_response(compose: Callable[[Request], object], request: Request) -> Response:
     try:
         return JSONResponse(compose(request))
-    except (ValueError, LocalError) as exc:
+    except (ValueError, LocalError, RemoteError) as exc:
         return JSONResponse({"error": str(exc), "reason": "usage"}, 400)
 
 
@@ -330,6 +336,22 @@ def _get_subjects(controller: PolicyController, _: Request) -> object:
             for address in pod.addresses
         ]
     }
+
+
+def _get_affected_containers(controller: PolicyController, body: bytes, _: Request) -> object:
+    """Return the containers of another host that are selected by the policies which that host has missed."""
+    if not controller.set_watcher.store.is_synced:
+        raise LocalError("the network's policies are not loaded yet")
+    query = expect_map(json.loads(body), "the request")
+    earlier, containers = (expect_map(query.get(key), key) for key in ("earlier", "containers"))
+    return select_affected_containers(
+        controller.set_watcher.store,
+        {name: str(text) for name, text in earlier.items()},
+        {
+            container: {key: str(value) for key, value in expect_map(labels, "labels").items()}
+            for container, labels in containers.items()
+        },
+    )
 
 
 def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:

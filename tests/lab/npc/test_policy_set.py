@@ -56,6 +56,10 @@ def has_rules(net: World, host: str) -> bool:
     return "weave-npc" in net.inside(host, "nft", "list", "tables")
 
 
+def has_hold(net: World) -> bool:
+    return "weave_policy_hold" in net.inside("h1", "nft", "list", "tables")
+
+
 def test_a_policy_that_is_applied_on_one_host_is_enforced_on_all(net: World, tmp_path: Path) -> None:
     assert net.weave("h1", "policy", "ls") == "no policies\n"
     assert not has_rules(net, "h2")
@@ -63,6 +67,18 @@ def test_a_policy_that_is_applied_on_one_host_is_enforced_on_all(net: World, tmp
     assert admitted(net) == ["web"]
     [row] = json.loads(net.weave("h2", "policy", "ls", "--json"))
     assert (row["name"], row["source"], row["host"]) == ("default/db", "network", "h1")
+
+
+def test_a_host_that_has_missed_a_change_is_held_until_it_enforces_the_change(net: World, tmp_path: Path) -> None:
+    apply(net, "h1", tmp_path, ONLY_WEB)
+    net.lab.kill("h2")  # its kernel forwards, as after the end of a partition
+    net.wait("h1", lambda report: not probes.connected_peers(report), "is still connected", SILENCE_S)
+    assert apply(net, "h1", tmp_path, ONLY_JOB)["h2"] == "unreachable"
+    net.until(lambda: has_hold(net), bool, "nothing is held")
+    assert (net.reaches("web", address(net, "db")), net.reaches("db", address(net, "web"))) == (False, True)
+    net.lab.start("h2")
+    net.until(lambda: has_hold(net), lambda seen: not seen, "the hold stays", 90)
+    assert admitted(net) == ["job"]
 
 
 @pytest.mark.exhaustive
@@ -90,6 +106,21 @@ def test_apply_replaces_the_file_of_an_earlier_apply(net: World, tmp_path: Path)
     running.until("h2", lambda status: status["ready"] and status["policies"] == 2, "was not restarted with its files")
     apply(net, "h2", tmp_path, policy("db", "db", ingress=[from_app("web"), from_app("job")]))
     assert (admitted(net), list(directory.iterdir())) == (["web", "job"], [])
+
+
+def test_a_replacement_from_another_host_leaves_the_earlier_policy_in_force(net: World, tmp_path: Path) -> None:
+    (directory := tmp_path / "policy").mkdir()
+    running = Controllers(net, directory)
+    try:
+        running.start("h2")
+        apply(net, "h2", tmp_path, ONLY_WEB)
+        change = write(tmp_path, policy("db", "cache", ingress=[]))
+        hosts = json.loads(net.weave("h1", "policy", "apply", change, "--watch=1", "--json", timeout=120))["hosts"]
+        assert ([host["local_policies"] for host in hosts], admitted(net)) == (["", "local:default/db"], ["web"])
+        net.weave("h2", "policy", "rm", "local:db")
+        assert admitted(net) == ["web", "job"]
+    finally:
+        running.stop()
 
 
 @pytest.mark.exhaustive

@@ -213,6 +213,14 @@ POLICY_EDIT_LOST = FindingType(
     "{policy} was changed on two hosts at once: the edit on {winner} is in force, and the {edit} on {loser} is not",
     remedy="`weave policy get` shows both; apply the correct version, or remove the policy",
 )
+POLICY_CHANGE_MISSED = FindingType(
+    "policy-change-missed",
+    "policy",
+    "{remote} has missed a policy change, so new connections with the containers that the change selects are held: "
+    "{addresses}",
+    remedy="reconnect {remote}, and fix what `weave policy status` reports there; if that host is gone, remove it with "
+    "`weave rmpeer`",
+)
 POLICY_KEPT_LOCALLY = FindingType(
     "policy-kept-locally",
     "policy",

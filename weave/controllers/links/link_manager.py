@@ -44,6 +44,7 @@ from weave.controllers.links.underlay import (
 )
 from weave.controllers.links.wan import WanLinks
 from weave.errors import EnvironmentFailure, RemoteError
+from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import static_key_of
@@ -113,6 +114,8 @@ class LinkManager:
         on_links_updated: Callable[[], None],
     ) -> None:
         self.rejected_endpoint_counts: Counter[str] = Counter()
+        self.before_forwarding = AsyncHook[[]]()
+        """Awaited in each pass, after the links and endpoints are chosen, and before they are programmed."""
         self.links: list[LinkDecision] = []
         self._mode_and_start_by_peer: dict[PeerName, tuple[str, float]] = {}
         """The mode of the link to each reachable peer, and since when."""
@@ -139,7 +142,6 @@ class LinkManager:
         self._wan_links = WanLinks()
         self.segment_mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
         self._sleeve_capable_peers: set[PeerName] = set()
-        """Peers to which the sleeve can be used."""
         self._tunnel_support: dict[PeerName, TunnelSupport] = {}
         """The encrypted tunnels that the peers' kernels support."""
         self._sleeve_peer_configs: dict[PeerName, PeerConfig] = {}
@@ -343,6 +345,7 @@ class LinkManager:
                 *endpoints,
                 *self._adopted_fdb_entries.prune_and_list_endpoints(named, self._is_mac_or_ip_announced),
             )
+        await self.before_forwarding()
         try:
             accepted = await self._update_vxlan_source_filter(remotes) | frozenset(
                 self._vxlan_unreachable_peers.values()

@@ -70,6 +70,9 @@ class PolicySetController:
         is_kubernetes_node: bool,
     ) -> None:
         self.on_changed = Hook[[]]()
+        self.on_enforcement_changed = Hook[[]]()
+        self.enforced_version = 0
+        """The version whose rules `weave-npc` has loaded."""
         self._replica = Replica(PolicySet(), is_complete=True)
         self._mesh = mesh
         self._local_peer = local_peer
@@ -89,7 +92,7 @@ class PolicySetController:
         """The manifests before the last edits of other hosts, by which a rollback is recognised."""
         self._invalid_set_count = 0
         self._highest_advertised_version = 0
-        self._is_wiped = False
+        self.is_wiped = False
         self._advertised = self._summary
         self._has_refused_container = False
         self._storage_lock = trio.Lock()
@@ -127,6 +130,16 @@ class PolicySetController:
         return self._replica.is_complete
 
     @property
+    def shared_policies(self) -> PolicySet:
+        """Return the set that other hosts see. It is empty during a join, so that the network sends its set."""
+        return PolicySet() if self.local.is_joining else self.policies
+
+    @property
+    def is_enforced(self) -> bool:
+        """Return whether `weave-npc` has loaded the rules of the replica."""
+        return self.enforced_version >= self.policies.version
+
+    @property
     def local(self) -> local_policies.LocalPolicies:
         """Return the policies that only this host has."""
         return self._replica.local
@@ -151,15 +164,22 @@ class PolicySetController:
 
     def advertise_wipe(self, *, is_wiped: bool) -> None:
         """Report to the other hosts whether `weave-npc --wipe` keeps this host from enforcing its policies."""
-        if is_wiped != self._is_wiped:
-            self._is_wiped = is_wiped
+        if is_wiped != self.is_wiped:
+            self.is_wiped = is_wiped
             self._advertiser.trigger()
+            self.on_enforcement_changed()
+
+    def record_enforced_version(self, version: int) -> None:
+        """Advertise the enforcement at once, or the other hosts would hold connections if this router stopped now."""
+        self.enforced_version = version
+        self._advertiser.trigger_at(trio.current_time())
+        self.on_enforcement_changed()
 
     def list_wiped_hosts(self) -> list[str]:
         """Return the nicknames of the reachable hosts, including this host, that advertise a wipe."""
         wiped = {peer for peer, summary in self._peer_summaries().items() if summary and summary.is_wiped}
         remote = [peer.nickname for peer in self._reachable_peers() if peer.name in wiped]
-        return sorted([*remote, self._author.host] if self._is_wiped else remote)
+        return sorted([*remote, self._author.host] if self.is_wiped else remote)
 
     def require_enabled(self) -> None:
         """Raise `FeatureDisabled` on a Kubernetes node."""
@@ -229,8 +249,8 @@ class PolicySetController:
 
     @property
     def _summary(self) -> ReplicaSummary:
-        policies = PolicySet() if self.local.is_joining else self.policies  # so that the network sends its set
-        return ReplicaSummary(policies.version, policies.digest, self.is_complete, self._is_wiped)
+        policies = self.shared_policies
+        return ReplicaSummary(policies.version, policies.digest, self.is_complete, self.is_wiped, self.is_enforced)
 
     def _on_mesh_event(self, event: LocalEvent) -> None:
         if isinstance(event, NetworkJoined) and self.policies.version:
@@ -257,7 +277,7 @@ class PolicySetController:
             self._gossiper.trigger_at(next_tick(trio.current_time()))  # the address space has no event
         if self.local.is_joining and has_nothing_to_adopt(self.policies.digest, self._peer_summaries()):
             self._set_local(replace(self.local, is_joining=False))
-        if self.policies.version and not self.local.is_joining:
+        if self.shared_policies.version:
             self._publish_or_withdraw()
 
     def _merge_peer_set(self, peer: PeerName) -> None:

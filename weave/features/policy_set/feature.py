@@ -12,6 +12,8 @@ from weave.defaults import DEFAULT_POLICY_DIR, DEFAULT_SOCKET
 from weave.features.policy_set import routes
 from weave.features.policy_set.controller import PolicySetController
 from weave.features.policy_set.gossip import CHUNKS
+from weave.features.policy_set.hold.controller import PolicyHoldController
+from weave.features.policy_set.hold.storage import LagStorage
 from weave.features.policy_set.hosts import PolicyHostsClient
 from weave.features.policy_set.npc_process import NpcProcess, started_marker_path
 from weave.features.policy_set.service import PolicySetService
@@ -45,12 +47,29 @@ def build(
         npc_has_policies=npc_has_policies,
     )
     hosts = PolicyHostsClient(core.mesh, replica, supervisor, process, members, core.containers.attachments)
+    hold = PolicyHoldController(
+        core.mesh,
+        replica,
+        process,
+        LagStorage(core.state_store),
+        core.synced,
+        members=members,
+        remote_endpoints=core.link_manager.endpoints,
+        local_addresses=lambda: [
+            address.ip for attachment in core.containers.attachments() for address in attachment.addresses
+        ],
+    )
+    hosts.before_reporting.subscribe(hold.apply)
+    core.link_manager.before_forwarding.subscribe(hold.before_forwarding)
     service = PolicySetService(replica, supervisor, hosts, core.mesh_instance_id >> 16)
     core.mesh.hello_features_hook.subscribe(lambda: {CHUNKS.channel: b""})
     return Feature(
         name="policy",
         controller=service,
-        parts=(replica.component, *(() if is_kubernetes_node else (supervisor.component, hosts.component))),
+        parts=(
+            replica.component,
+            *(() if is_kubernetes_node else (supervisor.component, hosts.component, hold.component)),
+        ),
         api_operations=routes.api_operations(service),
     )
 

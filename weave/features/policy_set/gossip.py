@@ -2,7 +2,7 @@
 
 set       zlib of [[[writer, serial]...], [[name, writer, host, serial, version, time, manifest or nil]...]]
 channel   key: the index of a chunk, 2 bytes; value: [digest of the set, number of chunks, chunk of the set]
-feature   [version, digest, is complete, is wiped], in the peer record; false on a Kubernetes node
+feature   [version, digest, is complete, is wiped, is enforced], in the peer record; false on a Kubernetes node
 """
 
 import zlib
@@ -142,16 +142,19 @@ class ReplicaSummary:
     is_complete: bool
     is_wiped: bool = False
     """The host has policies, but does not enforce them since `weave-npc --wipe`."""
+    is_enforced: bool | None = None
+    """The kernel has the rules of this version; None from an older router."""
 
     def encode(self) -> Plain:
         """Return the value of the feature in the peer record."""
-        return [self.version, self.digest, self.is_complete, self.is_wiped]
+        return [self.version, self.digest, self.is_complete, self.is_wiped, self.is_enforced]
 
 
 def decode_summary(feature: object) -> ReplicaSummary | None:
     """Decode the feature in a peer record; None for a peer without a replica: an older router or a Kubernetes node."""
     match feature:
         case [int(version), bytes(digest), bool(is_complete), *rest]:
-            return ReplicaSummary(version, digest, is_complete, is_wiped=rest[:1] == [True])
+            is_enforced = rest[1] if len(rest) > 1 and isinstance(rest[1], bool) else None
+            return ReplicaSummary(version, digest, is_complete, is_wiped=rest[:1] == [True], is_enforced=is_enforced)
         case _:
             return None

@@ -24,6 +24,7 @@ from weave.features.policy_set.controller import MAX_LISTED, PolicySetController
 from weave.features.policy_set.gossip import FEATURE, decode_summary
 from weave.features.policy_set.npc_process import QUERY_TIMEOUT_S, NpcProcess
 from weave.features.policy_set.supervisor import NpcSupervisor
+from weave.hooks import AsyncHook
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.names import PeerName
@@ -49,6 +50,8 @@ class PolicyHostsClient:
         attachments: Callable[[], Sequence[ContainerAttachment]],
     ) -> None:
         """`members` returns the nicknames of all hosts, including hosts that have been down for a long time."""
+        self.before_reporting = AsyncHook[[]]()
+        """Awaited before this host reports the enforcement of a change."""
         self._mesh = mesh
         self._policy_set = policy_set
         self._supervisor = supervisor
@@ -87,6 +90,7 @@ class PolicyHostsClient:
 
         asked: dict[str, PeerName] = {name: name for name, peer in peers.items() if _has_reachable_replica(peer)}
         errors, _ = await call_all_hosts(asked, ask, RESPONSE_TIMEOUT_S)
+        await self.before_reporting()
         members = {**self._list_members(), **{name: peers[name].nickname for name in peers if peers[name].reachable}}
         hosts = [
             _describe_host(nickname, peers.get(name), errors.get(name), local.get(name, ""))
@@ -112,6 +116,7 @@ class PolicyHostsClient:
         if receiving.cancelled_caught:
             return "the change has not arrived"
         error = await self._supervisor.wait_until_enforced()
+        await self.before_reporting()
         try:
             await self._policy_set.save()
         except WeaveError as exc:

@@ -75,11 +75,14 @@ class NpcProcess:
         if self._child is not None:
             self._child.poll()  # reaps the process
 
-    async def query(self, path: str) -> Mapping[str, object] | None:
-        """Return the response to `GET /policy/PATH`; None if `weave-npc` does not respond."""
+    async def query(self, path: str, body: Mapping[str, object] | None = None) -> Mapping[str, object] | None:
+        """Return the response to `GET /policy/PATH`, or to a POST of `body`; None if `weave-npc` does not respond."""
         from weave.api.client import Client  # most routers never need the client
 
-        request = partial(Client(self._socket).request_json, "GET", "policy", path, timeout_s=QUERY_TIMEOUT_S)
+        method = "GET" if body is None else "POST"
+        request = partial(
+            Client(self._socket).request_json, method, "policy", path, body=body, timeout_s=QUERY_TIMEOUT_S
+        )
         with suppress(WeaveError):
             response = await trio.to_thread.run_sync(request)
             return response if isinstance(response, dict) else None

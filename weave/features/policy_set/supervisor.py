@@ -83,7 +83,6 @@ class NpcSupervisor:
         self._list_attachments = attachments
         self._npc_has_policies = npc_has_policies
         self._required_until = trio.current_time() + LINGER_S if started_marker.text is not None else -inf
-        self._enforced_version = 0
         self._enforcement_reports = GenerationCounter(0)
         self._set_changed_at = trio.current_time()
         self._is_router_stopping = False
@@ -125,14 +124,14 @@ class NpcSupervisor:
                 await self._process.abort_start()
                 self._started_marker.set(None)
                 self._required_until = -inf
-                self._enforced_version = 0
+                self._policy_set.record_enforced_version(0)
         self._on_set_changed()
         if not is_wiped and self._has_policy():
             await self._wait_for_rules()
 
     def record_enforced_version(self, version: int) -> None:
         """Record the version of the set whose rules `weave-npc` has loaded. That report ends a wipe."""
-        self._enforced_version = version
+        self._policy_set.record_enforced_version(version)
         self._enforcement_reports.increment()
         self._wiped_marker.set(None)
         self._policy_set.advertise_wipe(is_wiped=False)
@@ -153,7 +152,7 @@ class NpcSupervisor:
         return str(status.get("trouble") or "weave-npc has not loaded the set; see `weave policy status`")
 
     def _is_enforced(self, version: int) -> bool:
-        if self._enforced_version >= version:
+        if self._policy_set.enforced_version >= version:
             return True
         return self._policy_set.is_empty and not has_policy_admission_table()
 
