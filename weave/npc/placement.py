@@ -34,12 +34,20 @@ from weave.npc.endpoints import HostNetwork, MeshHost, NetworkEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
 from weave.npc.policy.manifests import NAME_LABEL
-from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, HostDns, Namespace, NamespacedName, Node, Pod
+from weave.npc.policy.model import (
+    RUNTIME_ID_CHARACTERS,
+    SERVICE_ACCOUNT_LABEL,
+    ClusterSnapshot,
+    HostDns,
+    Namespace,
+    NamespacedName,
+    Node,
+    Pod,
+)
 from weave.npc.ruleset.compiler import LocalPods
 from weave.policy_labels import has_policy_labels, override_labels
 
 NAMELESS = "nameless"
-RUNTIME_ID_CHARACTERS = 64
 DIGEST_CHARACTERS = 12
 """The length of the hash in a shortened name. Two names collide with a probability of 10^-14."""
 _Home = tuple[NamespacedName, str, str]

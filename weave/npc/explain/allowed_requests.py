@@ -6,7 +6,7 @@ This module complements `reachability`, which treats a port with HTTP rules as o
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from weave.npc.explain.reachability import contains_port
+from weave.npc.explain.reachability import contains_port, group_pair_json
 from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints, port_equivalence_classes
 from weave.npc.policy.matching import PolicyIndex, ports_with_http_rules
 from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes, destination_groups_to_show, replace_policies
@@ -144,7 +144,7 @@ def http_access_changes_text(changes: Sequence[HttpAccessChange]) -> str:
 def allowed_http_requests_json(allowed: Iterable[AllowedHttpRequests]) -> list[object]:
     """Return the allowed requests as JSON: `[{"from", "to", "port", "requests"}]`."""
     return [
-        {"from": str(entry.source), "to": str(entry.destination), "port": entry.port, "requests": list(entry.requests)}
+        {**group_pair_json(entry.source, entry.destination), "port": entry.port, "requests": list(entry.requests)}
         for entry in allowed
     ]
 
@@ -153,8 +153,7 @@ def http_access_changes_json(changes: Iterable[HttpAccessChange]) -> list[object
     """Return request changes as JSON: `[{"from", "to", "port", "opens", "closes", "limits"}]`."""
     return [
         {
-            "from": str(change.source),
-            "to": str(change.destination),
+            **group_pair_json(change.source, change.destination),
             "port": change.port,
             "opens": list(change.newly_allowed),
             "closes": list(change.newly_denied),

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from weave.api.flows import FlowReport, matches_client_or_server
 from weave.npc.explain.allowed_requests import diff_allowed_http_requests
-from weave.npc.explain.reachability import diff_reachability, format_ports, pod_ip_families
+from weave.npc.explain.reachability import diff_reachability, format_ports, group_pair_json, pod_ip_families
 from weave.npc.explain.recorded import Owners, resolve_flows
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.groups import collect_references, port_equivalence_classes
@@ -19,20 +19,17 @@ def newly_allowed_traffic(before: ClusterSnapshot, after: ClusterSnapshot) -> li
     opened = []
     for family in pod_ip_families(before):
         opened += [
-            (str(change.source), str(change.destination), format_ports(change.opened_ports))
+            (change.source, change.destination, format_ports(change.opened_ports))
             for change in diff_reachability(before, after, family)
             if change.opened_ports
         ]
         opened += [
-            (
-                str(change.source),
-                str(change.destination),
-                f"tcp/{change.port} HTTP: {', or '.join(change.newly_allowed)}",
-            )
+            (change.source, change.destination, f"tcp/{change.port} HTTP: {', or '.join(change.newly_allowed)}")
             for change in diff_allowed_http_requests(before, after, family)
             if change.newly_allowed
         ]
-    return [{"from": source, "to": destination, "opens": what} for source, destination, what in dict.fromkeys(opened)]
+    rows = [{**group_pair_json(source, destination), "opens": what} for source, destination, what in opened]
+    return list({(row["from"], row["to"], row["opens"]): row for row in rows}.values())
 
 
 def format_newly_allowed_traffic(opened: Sequence[dict[str, str]], *, is_applied: bool = False) -> str:

@@ -379,8 +379,10 @@ def _endpoint_json(endpoint: ConnectionEndpoint) -> object:
     if endpoint.is_unknown_client:
         return {"pod": None, "address": None, "unknown_client": True}
     domain = {"domain": endpoint.domain_name} if endpoint.domain_name else {}
+    legacy = {"legacy_pod": endpoint.pod.legacy_name} if endpoint.pod and endpoint.pod.container_id else {}
     return {
         **domain,
+        **legacy,
         "pod": None if endpoint.pod is None else f"{endpoint.pod.namespace}/{endpoint.pod.name}",
         "address": None if endpoint.address is None else str(endpoint.address),
     }

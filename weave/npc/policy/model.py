@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels
+from weave.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels, compose_service_of, namespace_and_pod_name
 
 Labels = Mapping[str, str]
 SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"
@@ -28,6 +28,7 @@ ICMP_TYPES = {4: (1, 127), 6: (128, 255)}
 """The range of ICMP types that can start a connection, by IP family. The ranges are disjoint."""
 ECHO_REQUEST = {4: 8, 6: 128}
 DNS_PORT = 53
+RUNTIME_ID_CHARACTERS = 64
 
 
 class Protocol(Enum):
@@ -124,6 +125,13 @@ class Pod:
     def namespaces(self) -> tuple[str, ...]:
         """Return the namespaces that the pod is in."""
         return (self.namespace, DEFAULT_NAMESPACE) if self.is_also_in_default else (self.namespace,)
+
+    @property
+    def legacy_name(self) -> str:
+        """Return the `NAMESPACE/NAME` of earlier releases, which named a container by its full ID."""
+        if len(self.container_id) == RUNTIME_ID_CHARACTERS or (self.container_id and compose_service_of(self.labels)):
+            return "/".join(namespace_and_pod_name(self.labels, self.container_id))
+        return f"{self.namespace}/{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
