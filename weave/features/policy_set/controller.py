@@ -101,7 +101,6 @@ class PolicySetController:
         self._advertiser = Reconciler(
             "policy-summary", self._advertise, impact="the policy set is not advertised", debounce_s=ADVERTISE_DELAY_S
         )
-        mesh.on_local_event.subscribe(self._on_mesh_event)
 
     @property
     def component(self) -> Component:
@@ -252,8 +251,11 @@ class PolicySetController:
         policies = self.shared_policies
         return ReplicaSummary(policies.version, policies.digest, self.is_complete, self.is_wiped, self.is_enforced)
 
-    def _on_mesh_event(self, event: LocalEvent) -> None:
-        if isinstance(event, NetworkJoined) and self.policies.version:
+    def handle_mesh_event(self, event: LocalEvent) -> None:
+        """Withhold this host's set when the host joins a network, until the network's set has arrived."""
+        if not isinstance(event, NetworkJoined) or not self.policies.version:
+            return
+        if not has_nothing_to_adopt(self.policies.digest, self._peer_summaries()):  # the event repeats until IPAM joins
             self._set_local(replace(self.local, is_joining=True))
             self._advertiser.trigger_at(trio.current_time())
 
@@ -293,7 +295,7 @@ class PolicySetController:
 
     def _merge(self, other: PolicySet) -> None:
         before = self.policies
-        if self.local.is_joining:
+        if self.local.is_joining and before.serials.keys().isdisjoint(other.serials):  # else a member has returned
             merged, local = local_policies.adopt_network_set(before, other, self.local)
         else:
             merged = merge(before, other)

@@ -33,6 +33,8 @@ def build(
     settings = core.settings
     is_kubernetes_node = settings.expect_agent or "KUBERNETES_SERVICE_HOST" in os.environ
     replica = _build_replica(core, is_kubernetes_node=is_kubernetes_node)
+    if core.ipam is not None:  # without a ring, every reconnect is reported as a join
+        core.mesh.on_local_event.subscribe(replica.handle_mesh_event)
     process = NpcProcess(settings)
     started_marker = MarkerFile(started_marker_path(settings))
     if os.environ.get("WEAVE_ADOPT_NPC") and has_policy_admission_table():

@@ -38,14 +38,10 @@ class LocalPolicies:
 def adopt_network_set(own: PolicySet, network: PolicySet, local: LocalPolicies) -> tuple[PolicySet, LocalPolicies]:
     """Return the set and the local policies of a host that joins a network.
 
-    The earlier set is kept as a whole, because its allow rules add up. A host that shares changes with the network is a
-    member that returns, so its edits are merged.
+    The earlier set is kept as a whole, because its allow rules add up.
     """
-    merged = merge(own, network)
-    if own.serials.keys() & network.serials.keys():
-        return merged, replace(local, is_joining=False)
     kept = {} if own.manifests().items() <= network.manifests().items() else own.manifests()
-    return replace(merged, edits=network.edits), LocalPolicies({**local.manifests, **kept})
+    return replace(merge(own, network), edits=network.edits), LocalPolicies({**local.manifests, **kept})
 
 
 def list_replacements(before: PolicySet, after: PolicySet) -> dict[str, str]:
@@ -75,8 +71,7 @@ def record_remote_change(
         if name not in rollbacks and name not in local.manifests
     ]
     oldest = {(policy.name, policy.was_applied_here): policy for policy in (*added, *local.replaced)}
-    return replace(
-        local,
+    return LocalPolicies(
         manifests={
             name: text for name, text in local.manifests.items() if name not in rollbacks or text != current[name]
         },

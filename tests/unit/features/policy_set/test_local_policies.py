@@ -13,7 +13,7 @@ from weave.api.severity import WARNING
 from weave.features.policy_rollback.core import build_set_records, plan_set_rollback
 from weave.features.policy_set.controller import PolicySetController
 from weave.features.policy_set.gossip import ReplicaSummary
-from weave.features.policy_set.local_policies import LocalPolicies, ReplacedPolicy, adopt_network_set
+from weave.features.policy_set.local_policies import LocalPolicies, ReplacedPolicy
 from weave.features.policy_set.state import Author, PolicySet, apply_change, merge
 from weave.features.policy_set.storage import Replica, ReplicaStorage
 from weave.features.policy_set.sync import has_nothing_to_adopt
@@ -25,10 +25,10 @@ NETWORK = apply_change(PolicySet(), {DB: "network"}, H2, 0)
 
 
 async def test_a_host_that_joins_changes_nothing_in_the_network(tmp_path: Path) -> None:
-    replica = make_replica(tmp_path, mesh := make_service("h1"))
+    replica = make_replica(tmp_path, make_service("h1"))
     for text in ("first", "own"):  # more changes than the network has
         await replica.change({DB: text, ALL: "open"})
-    mesh.on_local_event(NetworkJoined(frozenset()))
+    replica.handle_mesh_event(NetworkJoined(frozenset()))
     await receive(replica, NETWORK)
     assert merge(NETWORK, replica.policies).edits == NETWORK.edits
     assert replica.local == LocalPolicies({DB: "own", ALL: "open"})
@@ -36,9 +36,14 @@ async def test_a_host_that_joins_changes_nothing_in_the_network(tmp_path: Path) 
 
 
 @pytest.mark.parametrize(("start", "text"), [(NETWORK, "edited"), (PolicySet(), "network")], ids=["member", "equal"])
-def test_a_member_and_a_host_with_equal_policies_keep_nothing(start: PolicySet, text: str) -> None:
-    merged, local = adopt_network_set(apply_change(start, {DB: text}, H3, 0), NETWORK, LocalPolicies(is_joining=True))
-    assert (merged.manifests(), local) == ({DB: text}, LocalPolicies())
+async def test_a_member_and_a_host_with_equal_policies_keep_nothing(
+    tmp_path: Path, start: PolicySet, text: str
+) -> None:
+    replica = make_replica(tmp_path, make_service("h1"))
+    await receive(replica, apply_change(start, {DB: text}, H3, 0))
+    replica.handle_mesh_event(NetworkJoined(frozenset()))
+    await receive(replica, NETWORK)
+    assert (replica.manifests(), replica.local) == ({DB: text}, LocalPolicies())
 
 
 @pytest.mark.parametrize(
