@@ -30,7 +30,7 @@ COMPOSE_PREFIX = "com.docker.compose."
 COMPOSE_IMAGE = "com.docker.compose.image"
 """Docker Compose 2 sets this label to the id of the container's image."""
 TRAEFIK_CONFIG_PREFIXES = ("traefik.http.", "traefik.tcp.", "traefik.udp.", "traefik.tls.")
-"""The labels with Traefik's dynamic configuration. They may have secrets, so endpoints do not carry them."""
+"""The labels with Traefik's dynamic configuration. They may have secrets; see `weave.withheld_labels`."""
 
 HAS_VOLUME = "weave.local/has-volume"
 """Marks a Compose container that stores data on its host. The router sets the label."""

@@ -7,10 +7,9 @@ on. The state file and gossip then carry the policy together with the container'
 Only `weave-npc` interprets the text (`weave.npc.policy.label_policies`).
 """
 
-import re
 from itertools import count, takewhile
 
-from weave.labels import MAX_VALUE_CHARACTERS, Labels, is_label_key, is_label_value
+from weave.labels import MAX_VALUE_CHARACTERS, Labels, is_label_value
 
 ALLOW_LABEL = "weave.allow"
 EGRESS_LABEL = "weave.egress"
@@ -21,21 +20,6 @@ UNDECODABLE = "\N{REPLACEMENT CHARACTER}"
 """Stands for a damaged encoding. No valid policy has this character."""
 _CHUNK_PREFIXES = {ALLOW_LABEL: "weave.local/allow.", EGRESS_LABEL: "weave.local/egress."}
 _FIRST_KEYS = frozenset({*POLICY_LABELS, *(f"{prefix}0" for prefix in _CHUNK_PREFIXES.values())})
-_WEAVE_KEY = re.compile(r"weave[-._/]([-\w]+)", re.ASCII)
-_MIN_SIMILARITY = 0.8
-
-
-def find_misspelled_labels(labels: Labels) -> dict[str, str]:
-    """Return each key that resembles a policy label, with the name of that label."""
-    from difflib import get_close_matches  # weave-npc imports this module, but never calls this function
-
-    names = {name.partition(".")[2]: name for name in POLICY_LABELS}
-    return {
-        key: names[word]
-        for key in labels
-        if key not in POLICY_LABELS and (match := _WEAVE_KEY.fullmatch(key.lower())) and is_label_key(key)
-        for word in get_close_matches(match[1], names, n=1, cutoff=_MIN_SIMILARITY)
-    }
 
 
 def has_policy_labels(labels: Labels) -> bool:

@@ -50,8 +50,8 @@ class RuntimeContainer:
 
     container_id: str
     name: str
-    labels: Labels
-    """The labels that policies can select on."""
+    labels: Labels = field(repr=False)
+    """The labels that policies can select on, including the withheld labels."""
     networking: ContainerNetworking
     is_running: bool = True
     status: str = ""

@@ -24,6 +24,7 @@ from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
 from weave.api.trace import TraceReport
 from weave.foreign_interfaces import ForeignInterface
+from weave.withheld_labels import rejoin_labels
 
 DEFAULT_INTERFACE = "ethwe"
 """The interface name that Weave Net used inside a container. CNI runtimes request `eth0`."""
@@ -102,6 +103,13 @@ class ContainerAttachment:
     """Destinations of the optional routes that were left out; set only in the result of `attach`."""
     network_name: str = ""
     """The name of the Docker or Podman network."""
+    withheld_labels: Mapping[str, str] = field(default_factory=dict, hash=False, repr=False)
+    """The labels that must not leave this host, because they may hold secrets."""
+
+    @property
+    def all_labels(self) -> dict[str, str]:
+        """Return the public and the withheld labels."""
+        return rejoin_labels(self.labels, self.withheld_labels)
 
 
 @dataclass(frozen=True, slots=True)
@@ -398,6 +406,12 @@ class Control(Protocol):
 
     def host_resolvers(self) -> Sequence[IPAddress]:
         """Return the name servers that the host, and so Docker's resolver, uses."""
+
+    def policy_selector_keys(self) -> Sequence[str] | None:
+        """Return the keys of Traefik's labels that this host's policies select on; None if they are unknown."""
+
+    def set_policy_selector_keys(self, keys: Sequence[str]) -> None:
+        """Replace these keys, and add their labels to the endpoints; raise `LocalError` for an invalid key."""
 
     def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' endpoints after start-up.

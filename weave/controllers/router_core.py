@@ -45,6 +45,7 @@ from weave.controllers.containers.remote_endpoints import (
 )
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.controllers.containers.selector_keys import SelectorKeyController
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.gossip_rules import (
     IPAM_CHANNEL,
@@ -440,6 +441,10 @@ class RouterCore:
             exposure=self.exposure,
             remote_endpoints=remote_endpoints,
             gossiped=self.announced,
+        )
+        meshes = [*filter(None, (self.mesh, self.inter_cluster))]
+        self.selector_keys = SelectorKeyController(
+            self.mirrored_store, meshes, self.containers, self.synced, has_policy_table
         )
         self.foreign_interfaces = ForeignInterfaceTracker(
             self.settings.bridge, self.containers.attachments, self.endpoint_watch.increment

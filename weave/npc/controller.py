@@ -13,6 +13,7 @@ containers are blocked.
 import logging
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from math import inf
 from pathlib import Path
@@ -52,6 +53,7 @@ from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules
 from weave.npc.set_watch import NetworkSetWatcher
 from weave.npc.source.store import PolicySource, PolicyStore, SourceChange
 from weave.system.reconciler import Reconciler
+from weave.withheld_labels import traefik_keys
 
 log = logging.getLogger("weave.npc")
 
@@ -115,6 +117,8 @@ class PolicyController:
     set_watcher: NetworkSetWatcher = field(init=False)
     domain_learner: DomainLearner = field(init=False)
     http_proxy: HttpProxy = field(init=False)
+    _selector_keys: tuple[ClusterSnapshot | None, frozenset[str]] = (None, frozenset())
+    """The last policies, and the keys of Traefik's labels that they name."""
     _can_log_denials: bool = True
     _has_restored_domain_ips: bool = False
     _compiler: RulesetCompiler = field(default_factory=RulesetCompiler)
@@ -289,7 +293,7 @@ class PolicyController:
             if self._must_keep_pre_restart_rules():
                 self._enforcement_error = "the router is still receiving the endpoints of its peers"
             elif self.endpoint_store.has_received_endpoints and all(store.is_synced for store in self.stores):
-                await self._enforce(endpoints)
+                await self._enforce_with_selected_labels(endpoints)
             elif self.endpoint_store.has_received_endpoints:
                 await self._block_until_policies_load(endpoints)
         except WeaveError as exc:
@@ -305,6 +309,19 @@ class PolicyController:
         if self.pod_source is not PodSource.CONTAINERS or self.endpoint_store.has_all_remote_endpoints or not is_first:
             return False
         return None not in self.netlink.table_fingerprints()
+
+    async def _enforce_with_selected_labels(self, endpoints: Sequence[NetworkEndpoint]) -> None:
+        """Enforce once the endpoints have all labels that policies name, and then let the router withhold the rest."""
+        with suppress(WeaveError):  # the other selectors must apply, and the report below raises a lasting error
+            if await self.router_watcher.request_missing_labels(self._find_selector_keys()):
+                return
+        await self._enforce(endpoints)
+        await self.router_watcher.report_selector_keys(self._selector_keys[1] | self._find_selector_keys())
+
+    def _find_selector_keys(self) -> frozenset[str]:
+        if self.pod_source is PodSource.CONTAINERS and self._selector_keys[0] is not (policies := self.policies):
+            self._selector_keys = policies, traefik_keys(collect_references([policies]).pod_label_keys)
+        return self._selector_keys[1]
 
     async def _enforce(self, endpoints: Sequence[NetworkEndpoint]) -> None:
         start = time.perf_counter()

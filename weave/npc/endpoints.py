@@ -131,6 +131,14 @@ def is_endpoint_list_complete(value: object) -> bool:
     return not isinstance(value, Mapping) or value.get("endpoints_complete") is not False
 
 
+def parse_selector_keys(value: object) -> tuple[bool, frozenset[str] | None]:
+    """Return whether the response to `GET /endpoints` has `selector_keys`, and the keys if the router knows them."""
+    if not isinstance(value, Mapping) or "selector_keys" not in value:
+        return False, None
+    keys = value["selector_keys"]
+    return True, frozenset(map(str, keys)) if isinstance(keys, list) else None
+
+
 def parse_cluster_identity(value: object) -> ClusterIdentity:
     """Parse the local cluster's name and IP ranges from the response to `GET /endpoints` or `GET /policy/state`.
 

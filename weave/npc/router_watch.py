@@ -26,6 +26,7 @@ from weave.npc.endpoints import (
     parse_joined_cluster_endpoints,
     parse_mesh_hosts,
     parse_router_endpoints,
+    parse_selector_keys,
 )
 from weave.system.router_command import start_command
 
@@ -56,6 +57,10 @@ class RouterEndpointWatcher:
     _joined_endpoints_generation: int | None = field(default=None)
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
     _reported_policy_required: bool | None = field(default=None)
+    _takes_selector_keys: bool = False
+    """False for the router of an earlier release."""
+    _selector_keys: frozenset[str] | None = None
+    """The keys of Traefik's labels that the stored endpoints have for this host's policies."""
 
     async def run(self) -> None:
         """Long-poll the router for changes to its endpoints, retrying after errors; never returns."""
@@ -71,6 +76,21 @@ class RouterEndpointWatcher:
         if not self.error and is_required != self._reported_policy_required:
             await set_router_flag(self.router_socket, "required", is_set=is_required)
             self._reported_policy_required = is_required
+
+    async def request_missing_labels(self, keys: frozenset[str]) -> bool:
+        """Request those of these Traefik labels that the router withholds; return whether new endpoints follow."""
+        present = self._selector_keys or frozenset()
+        return not keys <= present and await self.report_selector_keys(keys | present)
+
+    async def report_selector_keys(self, keys: frozenset[str]) -> bool:
+        """Report the keys of Traefik's labels that policies name; return whether the router has got a change."""
+        if self.error or not self._takes_selector_keys or keys == self._selector_keys:
+            return False
+        path = request_path("endpoints", "selector-keys", query={"keys": sorted(keys)} if keys else None)
+        response = await request_router_api(self.router_socket, "PUT", path)
+        if response.status != HTTPStatus.OK:
+            raise EnvironmentFailure(f"selectors on Traefik's labels may not match: {response.text.strip()}")
+        return True
 
     def _store_endpoints_response(self, response: object) -> None:
         """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
@@ -91,6 +111,7 @@ class RouterEndpointWatcher:
         if generation != self._endpoints_generation or host_network != self.endpoint_store.host_network:
             self._endpoints_generation = generation
             self.endpoint_store.replace_endpoints(endpoints)
+            self._takes_selector_keys, self._selector_keys = parse_selector_keys(response)
             self.endpoint_store.mesh_hosts = hosts
             self.endpoint_store.host_network = host_network
             self.endpoint_store.cluster_identity = identity

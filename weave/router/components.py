@@ -18,6 +18,7 @@ from weave.controllers.component import (
     restore_component_states,
     start_component_tasks,
 )
+from weave.controllers.containers.runtime_labels import build_ignored_label_component
 from weave.controllers.links.link_manager import PROVES
 from weave.controllers.names import former_addresses
 from weave.controllers.names import routes as name_routes
@@ -226,6 +227,8 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
         Component(name="kernel", tasks=(core.datapath.run,), metrics=partial(datapath_metrics, core.datapath)),
         core.containers_component,
         core.address_claims.component,
+        core.selector_keys.component,
+        build_ignored_label_component(core.containers),
         core.networks.isolation.component,
         core.vip_gateways.component,
         Component(

@@ -199,6 +199,15 @@ class RouterControl:
         """Return the name servers that the host, and so Docker's resolver, uses."""
         return read_host_resolvers(self._core.settings.resolv_conf)
 
+    def policy_selector_keys(self) -> Sequence[str] | None:
+        """Return the keys of Traefik's labels that this host's policies select on; None if they are unknown."""
+        return self._core.selector_keys.policy_keys
+
+    def set_policy_selector_keys(self, keys: Sequence[str]) -> None:
+        """Replace these keys, and add their labels to the endpoints; raise `LocalError` for an invalid key."""
+        self._core.selector_keys.set_policy_keys(keys)
+        self._core.endpoint_watch.increment()
+
     def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' state after start-up."""
         return self._core.synced.is_finished()

@@ -6,6 +6,7 @@ h1: db (weave.allow), agent (weave.egress)        h2: web, job
 import json
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -73,6 +74,38 @@ def test_another_host_reports_an_invalid_label(hosts: DockerHosts) -> None:
         )
     finally:
         hosts.docker["h1"].run("rm", "-f", "cache")
+
+
+def test_selectors_match_the_labels_of_traefik_and_no_other_is_gossiped(hosts: DockerHosts, tmp_path: Path) -> None:
+    subject, client, backend, token = (f"traefik.http.routers.{name}.service" for name in "abcd")
+    start(hosts, "h1", "admin", f"--label={subject}=x", f"--label={backend}=x", f"--label={token}=s3cret")
+    start(hosts, "h2", "ops", f"--label={client}=x")
+    peer = {"podSelector": {"matchLabels": {client: "x"}}}
+    spec = {"podSelector": {"matchLabels": {subject: "x"}}, "ingress": [{"from": [peer]}]}
+    policy = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": "admin"},
+        "spec": spec,
+    }
+    (tmp_path / "admin.json").write_text(json.dumps(policy), encoding="utf-8")
+
+    def reaches_admin(source: str) -> bool:
+        return hosts.docker["h2"].call("exec", source, *FETCH.split(), address(hosts, "h1", "admin")).stdout == "admin"
+
+    try:
+        hosts.net.weave("h1", "policy", "apply", "--watch=1", str(tmp_path / "admin.json"), timeout=120)
+        assert not reaches_admin("job")
+        hosts.net.until(lambda: reaches_admin("ops"), bool, "ops does not reach admin")
+        hosts.net.weave("h2", "service", "add", "panel", "80", f"--of=label:{backend}=x", "--check=none")
+        hosts.net.wait("h2", lambda report: report["Services"][0]["Backends"], "has no backend")
+        assert "s3cret" not in str([hosts.net.report(host) for host in hosts.docker])
+        hosts.net.weave("h2", "service", "rm", "panel")
+        hosts.net.weave("h1", "policy", "rm", "admin", timeout=120)
+        hosts.net.wait("h2", lambda report: "traefik" not in str(report["Endpoints"]), "still has the labels")
+    finally:
+        hosts.docker["h1"].run("rm", "-f", "admin")
+        hosts.docker["h2"].run("rm", "-f", "ops")
 
 
 def test_no_packet_escapes_while_docker_starts_the_containers_at_boot(hosts: DockerHosts) -> None:

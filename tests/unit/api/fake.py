@@ -496,6 +496,7 @@ class FakeControl:
     revocation_controller: FakeRevocations = field(default_factory=FakeRevocations)
     invitations: InvitationStore = field(default_factory=InvitationStore)
     cluster_name: FakeClusterName = field(default_factory=FakeClusterName)
+    selector_keys: Sequence[str] = ()
     drain: FakeDrain = field(default_factory=FakeDrain)
     secondary_interfaces: FakeExtras = field(default_factory=FakeExtras)
     pod_interfaces: FakePods = field(default_factory=FakePods)
@@ -704,6 +705,12 @@ class FakeControl:
 
     def host_resolvers(self):
         return []
+
+    def policy_selector_keys(self) -> Sequence[str] | None:
+        return self.selector_keys
+
+    def set_policy_selector_keys(self, keys: Sequence[str]) -> None:
+        self.selector_keys = keys
 
     def are_endpoints_synced(self) -> bool:
         return True

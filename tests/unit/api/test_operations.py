@@ -33,6 +33,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("GET", "/flows?since=999999", None, 400, "'since' should be from 1 to 691200"),
     ("PUT", "/policy/required", None, 200, '{"Required": true}'),
     ("DELETE", "/policy/required", None, 200, '{"Required": false}'),
+    ("PUT", "/endpoints/selector-keys", None, 200, '{"keys": []}'),
     ("GET", "/policy/set", None, 404, "from Kubernetes"),
     ("DELETE", "/policy/set", {"all": True}, 204, ""),
     ("DELETE", "/policy/set", None, 400, "specify either the objects to remove, or all"),

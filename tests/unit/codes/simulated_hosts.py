@@ -471,7 +471,7 @@ class _Router:
             "mesh": self,
             "linked": self,
             "datapath": datapath,
-            "containers": SimpleNamespace(attachments=lambda: [attachment]),
+            "containers": SimpleNamespace(attachments=lambda: [attachment], selector_keys=()),
             "report": lambda: self._report,
             "is_gateway": lambda: True,
             "last_answered_name": str,

@@ -21,6 +21,7 @@ from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 from weave.npc.ruleset.compiler import RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
+from weave.withheld_labels import public_labels
 
 BRIDGE, RESOLVER = "10.32.0.254", "198.51.100.53"
 Labels = Mapping[str, str]
@@ -49,7 +50,7 @@ def endpoint(number: int, labels: Labels, host: str = "h1") -> NetworkEndpoint:
         (ip_address(f"10.32.0.{number}"),),
         host == "h1",
         host,
-        check_labels(labels_for_policy_selectors(labels)),
+        check_labels(public_labels(labels_for_policy_selectors(labels))),
         f"peer-{host}",
     )
 

@@ -1,6 +1,7 @@
 """The controller's control loops, on a mock clock, with a kernel that can be made to fail."""
 
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -103,6 +104,33 @@ async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, 
     controller.router_watcher._store_endpoints_response({"generation": 1, "endpoints": [], "endpoints_complete": True})
     await controller.initial_policy_enforced.wait()
     assert kernel.loads == 1
+
+
+async def test_rules_wait_for_the_withheld_labels_that_they_select_on(
+    kernel, nursery, tmp_path, autojump_clock, monkeypatch
+):
+    key, requests = "traefik.http.routers.admin.entrypoints", []
+
+    async def request(_socket, method, path):
+        if method == "GET":
+            await trio.sleep_forever()
+        requests.append(path)
+        return SimpleNamespace(status=200)
+
+    monkeypatch.setattr("weave.npc.router_watch.request_router_api", request)
+    controller = start(nursery, kernel, tmp_path, PodSource.CONTAINERS)
+    controller.set_watcher.assume_no_set()
+    spec = {"podSelector": {"matchLabels": {key: "internal"}}}
+    controller.policy_store.apply(
+        [upsert(policy() | {"metadata": {"name": "admin", "namespace": "default"}, "spec": spec})]
+    )
+    for generation, keys in enumerate(([], [key])):
+        controller.router_watcher._store_endpoints_response(
+            {"generation": generation, "endpoints": [], "selector_keys": keys}
+        )
+        await trio.sleep(1)
+        assert controller.initial_policy_enforced.is_set() == bool(keys)
+    assert requests[0] == f"/endpoints/selector-keys?keys={key}"
 
 
 async def test_nothing_is_admitted_before_the_network_set_has_arrived(kernel, nursery, tmp_path, autojump_clock):

@@ -228,3 +228,27 @@ FORWARDS_WITHOUT_SNAT = FindingType(
     remedy="if that traffic enters the weave network, masquerade it in {container}",
     basis=Basis.MEASURED,
 )
+LABEL_UNKNOWN = FindingType(
+    "label-unknown",
+    "container",
+    "weave does not know the label {key} of container {container}",
+    remedy="if you meant {intended}, correct the label and recreate the container",
+)
+LABEL_VALUE_INVALID = FindingType(
+    "label-value-invalid",
+    "container",
+    "the label {key} of container {container} has no effect, because its value is invalid",
+    remedy="use only letters, digits, '-', '_' and '.', and recreate the container",
+)
+POD_LABEL_IGNORED = FindingType(
+    "pod-label-ignored",
+    "container",
+    "{key} has no effect on pod {pod}, because the label {intended} works only without Kubernetes",
+    remedy="remove it, and use an object of Kubernetes, such as a NetworkPolicy or a Service",
+)
+POD_ANNOTATION_INTENDED = FindingType(
+    "pod-annotation-intended",
+    "container",
+    "{key} has no effect on pod {pod}, because it is a label or an unknown annotation",
+    remedy="if you meant the annotation {intended}, correct the pod's template",
+)

@@ -43,6 +43,13 @@ SITE_LABEL_SUPPRESSED = FindingType(
     "the label weave.site of container {container} is ignored while container {other} has a Traefik router for {name}",
     remedy="remove the label weave.site, or limit the router to a path",
 )
+SITE_LABELS_NOT_ENABLED = FindingType(
+    "site-labels-not-enabled",
+    "sites",
+    "weave.site serves container {container} without its Traefik labels, such as a login, because it lacks "
+    "traefik.enable",
+    remedy="set the label traefik.enable to true or false, and recreate the container",
+)
 SITE_MIDDLEWARES_IGNORED = FindingType(
     "site-middlewares-ignored",
     "sites",

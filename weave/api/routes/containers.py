@@ -20,8 +20,9 @@ from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, 
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
 from weave.foreign_interfaces import foreign_interface_to_json
-from weave.labels import check_labels, split_labels
+from weave.labels import split_labels
 from weave.policy_labels import encode_policy_labels
+from weave.withheld_labels import check_container_labels
 
 MIN_MTU = 576
 MAX_MTU = 65535
@@ -80,7 +81,7 @@ async def _attach(call: ApiCall) -> ApiReply:
             mtu=call.int_argument("mtu"),
             default_route=call.bool_argument("default_route"),
             multicast_route=call.bool_argument("multicast_route", default=True),
-            labels=check_labels(encode_policy_labels(split_labels(call.list_argument("labels")))),
+            labels=check_container_labels(encode_policy_labels(split_labels(call.list_argument("labels")))),
         )
     )
     return ApiReply(json_value=_attachment_to_json(done))
@@ -179,14 +180,14 @@ def _secondary_attachment_to_json(attachment: SecondaryInterfaceAttachment) -> d
 async def _list_endpoints(call: ApiCall) -> ApiReply:
     after = call.int_argument("after")
     joined_after = call.int_argument("joined_after")
-    snapshot: tuple[int, Sequence[EndpointReport]] | None = None
+    snapshot = None
     with trio.move_on_after(WATCH_S) as waiting:
         async with trio.open_nursery() as nursery:
             if joined_after is not None:
                 nursery.start_soon(_cancel_on_joined_cluster_change, call, joined_after, waiting)
-            snapshot = await call.control.endpoints(after)
+            snapshot = await _read_endpoints(call, after)
             waiting.cancel()
-    generation, endpoints = snapshot or await call.control.endpoints(None)
+    generation, endpoints, selector_keys = snapshot or await _read_endpoints(call, None)
     hosts, is_complete = call.control.host_addresses()
     is_synced = call.control.are_endpoints_synced()
     return ApiReply(
@@ -203,12 +204,26 @@ async def _list_endpoints(call: ApiCall) -> ApiReply:
                 }
                 for host in hosts
             ],
+            "selector_keys": None if selector_keys is None else list(selector_keys),
             "hosts_complete": is_complete,
             "endpoints_complete": is_synced,
             "foreign_interfaces": list(map(foreign_interface_to_json, call.control.foreign_interfaces())),
             "resolvers": list(map(str, call.control.host_resolvers())),
         }
     )
+
+
+async def _read_endpoints(
+    call: ApiCall, after: int | None
+) -> tuple[int, Sequence[EndpointReport], Sequence[str] | None]:
+    """Return the generation and the endpoints, with the selector keys of the same moment."""
+    generation, endpoints = await call.control.endpoints(after)
+    return generation, endpoints, call.control.policy_selector_keys()
+
+
+async def _set_selector_keys(call: ApiCall) -> ApiReply:
+    call.control.set_policy_selector_keys(call.list_argument("keys"))
+    return ApiReply(json_value={"keys": list(call.list_argument("keys"))})
 
 
 async def _cancel_on_joined_cluster_change(call: ApiCall, joined_after: int, waiting: trio.CancelScope) -> None:
@@ -350,6 +365,17 @@ OPERATIONS = (
         takes_raw_body=True,
         timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
+    ),
+    Operation(
+        "PUT",
+        "/endpoints/selector-keys",
+        "Publish the Traefik labels that policies select on",
+        _set_selector_keys,
+        "the keys",
+        openapi_tag="containers",
+        argument_specs=(
+            ArgumentSpec("keys", ArgumentType.TEXTS, "The label keys.", ("traefik.http.routers.admin.entrypoints",)),
+        ),
     ),
     Operation(
         "GET",

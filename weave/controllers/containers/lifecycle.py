@@ -39,12 +39,13 @@ from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.rollback import rollback_on_error, run_concurrently, shield_from_cancellation
 from weave.controllers.runtime_table import RuntimeTable
 from weave.ipam import Reservation
-from weave.labels import LABELS_UNKNOWN, Labels, check_labels
+from weave.labels import LABELS_UNKNOWN, Labels
 from weave.logs import fields
 from weave.net import Attachment as KernelAttachment
 from weave.net import AttachRequest, Datapath, Route, in_order
 from weave.policy_labels import override_labels
 from weave.system.reconciler import Reconciler
+from weave.withheld_labels import check_container_labels
 
 log = logging.getLogger("weave.containers")
 
@@ -91,7 +92,6 @@ class AttachmentManager:
             datapath=datapath,
             address_manager=address_manager,
             name_registrar=name_registrar,
-            endpoint_publisher=endpoint_publisher,
             remote_endpoints=remote_endpoints,
             container_locks=self._container_locks,
             drop=self._remove_attachment,
@@ -194,8 +194,7 @@ class AttachmentManager:
             if before is None:  # another container may have taken the same MAC in the meantime
                 self._refuse_duplicate_mac(spec, attachment.mac)
             undo.callback(self._roll_back_endpoint_gossip, attachment, before, names)
-            self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
-            self._attachments[attachment_key(attachment)] = attachment
+            self._attachment_records.announce(attachment)
             self._name_registrar.publish_committed_names(names)
             await self._policy_gate.wait_for_policy(attachment.container, [address.ip for address in addresses])
             await self._after_attach(attachment)
@@ -261,9 +260,9 @@ class AttachmentManager:
         mac, mtu = self._datapath.plan_interface(request)
         own = () if spec.fqdns or spec.default_fqdn is None else (spec.default_fqdn,)
         names, labels, network = (
-            (own, {}, None) if existing is None else (existing.fqdns, existing.labels, existing.network)
+            (own, {}, None) if existing is None else (existing.fqdns, existing.all_labels, existing.network)
         )
-        return ContainerAttachment(
+        attachment = ContainerAttachment(
             container=spec.container,
             interface=spec.interface,
             mac=mac,
@@ -272,10 +271,10 @@ class AttachmentManager:
             netns=spec.netns,
             gateway=gateway.ip if gateway is not None else None,
             fqdns=tuple(sorted({*spec.fqdns, *names})),
-            labels=_merge_labels(labels, spec.labels),
             network=spec.network or network,
             network_name=spec.network_name or ("" if existing is None else existing.network_name),
         )
+        return self._attachment_records.with_labels(attachment, _merge_labels(labels, spec.labels))
 
     def _refuse_duplicate_mac(self, spec: AttachSpec, mac: str) -> None:
         """Raise `Conflict` if another interface already has this MAC.
@@ -342,8 +341,7 @@ class AttachmentManager:
             self._attachments.pop(attachment_key(attachment), None)
             self._endpoint_publisher.withdraw(attachment.mac, *attachment_key(attachment))
             return
-        self._attachments[attachment_key(existing)] = existing
-        self._endpoint_publisher.announce(attachment_to_endpoint(existing))
+        self._attachment_records.announce(existing)
 
     async def detach(self, spec: DetachSpec) -> list[IPInterface]:
         """Detach a container, or remove some of its addresses; return the removed addresses."""
@@ -367,7 +365,9 @@ class AttachmentManager:
             held = self._attachments.get((container, interface))
             if held is None:
                 return
-            renamed = replace(held, container=new_container, labels=check_labels(labels))
+            renamed = self._attachment_records.with_labels(
+                replace(held, container=new_container), check_container_labels(labels)
+            )
             with shield_from_cancellation(f"renaming container {short_id(container)}"):
                 await self._datapath.rename(container, interface, new_container)
                 await self._release_addresses(container, interface)
@@ -384,10 +384,29 @@ class AttachmentManager:
         """Replace the labels of an interface, if it is attached."""
         async with self._container_locks.hold(container):
             attachment = self._attachments.get((container, interface))
-            if attachment is not None and attachment.labels != labels:
-                relabelled = replace(attachment, labels=check_labels(labels))
+            if attachment is not None and attachment.all_labels != labels:
+                relabelled = self._attachment_records.with_labels(attachment, check_container_labels(labels))
                 self._endpoint_publisher.check_publishable(attachment_to_endpoint(relabelled))
                 await self._attachment_records.persist_and_announce(relabelled)
+
+    @property
+    def selector_keys(self) -> frozenset[str]:
+        """Return the keys of Traefik's labels that are not withheld."""
+        return self._attachment_records.selector_keys
+
+    def set_selector_keys(self, keys: frozenset[str]) -> None:
+        """Replace these keys at once. An attach holds its container's lock while it waits for the selecting policy."""
+        self._attachment_records.set_selector_keys(keys)
+
+    async def store_public_labels(self) -> None:
+        """Store which labels `set_selector_keys` has made public, for a restart and for an earlier release."""
+        records = self._attachment_records
+        for key in sorted(records.unstored_keys):
+            async with self._container_locks.hold(key[0]):
+                if (attachment := self._attachments.get(key)) is not None:
+                    await records.write(attachment)
+                if self._attachments.get(key) is attachment:
+                    records.unstored_keys.discard(key)
 
     async def remove_stored_dns_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove DNS names from the attachment records, so that the names are not registered again.
@@ -480,7 +499,7 @@ class AttachmentManager:
 def _merge_labels(present: Labels, added: Labels) -> dict[str, str]:
     """Add labels to those of a container. The added labels replace the mark of unknown labels."""
     kept = {key: value for key, value in present.items() if key != LABELS_UNKNOWN or not added}
-    return check_labels(override_labels(kept, added))
+    return check_container_labels(override_labels(kept, added))
 
 
 def _refuse_mac_or_mtu_change(spec: AttachSpec, existing: ContainerAttachment) -> None:

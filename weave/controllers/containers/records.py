@@ -14,9 +14,10 @@ from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import LocalError, WeaveError
-from weave.labels import LABELS_UNKNOWN, check_labels
+from weave.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.net import AssignedAddresses, Endpoint
 from weave.wire import expect_list, expect_map, expect_str, pack, unpack
+from weave.withheld_labels import withhold_labels
 
 TABLE = "router.containers"
 UPGRADED = Put("router.containers_format", b"copied", b"")
@@ -68,6 +69,10 @@ class AttachmentRecords:
     ) -> None:
         """`is_outdated` means that the state file is new or a backup."""
         self.attachments: dict[Key, ContainerAttachment] = {}
+        self.selector_keys: frozenset[str] = frozenset()
+        """The keys of Traefik's labels that are not withheld."""
+        self.unstored_keys: set[Key] = set()
+        """The attachments whose public labels differ from those in the state file."""
         self._store = store
         self._tmpfs_store = copies
         self._endpoint_publisher = endpoint_publisher
@@ -113,8 +118,31 @@ class AttachmentRecords:
     async def persist_and_announce(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment, and announce it to other hosts."""
         await self.write(attachment, names)
-        self.attachments[attachment_key(attachment)] = attachment
-        self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
+        self.announce(attachment)
+
+    def announce(self, attachment: ContainerAttachment) -> None:
+        """Make a stored attachment current, and announce it. The selectors may have changed during the write."""
+        current = self.with_labels(attachment, attachment.all_labels)
+        if current != attachment:
+            self.unstored_keys.add(attachment_key(current))
+        self.attachments[attachment_key(current)] = current
+        self._endpoint_publisher.announce(attachment_to_endpoint(current))
+
+    def with_labels(self, attachment: ContainerAttachment, labels: Labels) -> ContainerAttachment:
+        """Return the attachment with these labels, each of them public or withheld."""
+        public, withheld = withhold_labels(labels, self.selector_keys)
+        if (public, withheld) == (attachment.labels, attachment.withheld_labels):
+            return attachment
+        return replace(attachment, labels=public, withheld_labels=withheld)
+
+    def set_selector_keys(self, keys: frozenset[str]) -> None:
+        """Announce the labels of Traefik that have these keys, and withhold the others."""
+        if keys == self.selector_keys:
+            return
+        self.selector_keys = keys
+        for key, attachment in sorted(self.attachments.items()):
+            if self._endpoint_publisher.find_interface_by_mac(attachment.mac) == key:  # a detach has not withdrawn it
+                self.announce(attachment)
 
     async def sync_tmpfs_copies(self, running: Collection[Key]) -> None:
         """After recovery, keep copies of exactly the running containers, and upgrade the rows of earlier releases."""
@@ -137,7 +165,7 @@ def attachment_copies(control_socket: Path) -> RuntimeTable[ContainerAttachment]
 
 def mark_labels_unknown(attachment: ContainerAttachment) -> ContainerAttachment:
     """Return the attachment with its labels marked as unknown."""
-    return replace(attachment, labels={LABELS_UNKNOWN: "true"})
+    return replace(attachment, labels={LABELS_UNKNOWN: "true"}, withheld_labels={})
 
 
 async def _read_tmpfs_copies(store: Store, copies: RuntimeTable[ContainerAttachment]) -> dict[Key, ContainerAttachment]:
@@ -208,10 +236,15 @@ def _encode_attachment(attachment: ContainerAttachment) -> bytes:
             "gateway": None if attachment.gateway is None else str(attachment.gateway),
             "fqdns": list(attachment.fqdns),
             "labels": dict(attachment.labels),
+            **({"withheld_labels": dict(attachment.withheld_labels)} if attachment.withheld_labels else {}),
             "network": attachment.network,
             **({"network_name": attachment.network_name} if attachment.network_name else {}),
         }
     )
+
+
+def _decode_labels(encoded: object) -> dict[str, str]:
+    return {key: expect_str(value, "label") for key, value in expect_map(encoded, "labels").items()}
 
 
 def _decode_attachment(row: bytes) -> ContainerAttachment:
@@ -233,12 +266,8 @@ def _decode_attachment(row: bytes) -> ContainerAttachment:
             netns=Path(netns) if isinstance(netns, str) else None,
             gateway=parse_address(gateway) if isinstance(gateway, str) else None,
             fqdns=tuple(expect_str(name, "name") for name in expect_list(body.get("fqdns"), "names")),
-            labels=check_labels(
-                {
-                    expect_str(key, "label"): expect_str(value, "label")
-                    for key, value in expect_map(body.get("labels", {}), "labels").items()
-                }
-            ),
+            labels=check_labels(_decode_labels(body.get("labels", {}))),
+            withheld_labels=_decode_labels(body.get("withheld_labels", {})),
             network=network if isinstance(network, str) else None,
             network_name=expect_str(body.get("network_name", ""), "network_name"),
         )

@@ -21,14 +21,12 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.findings import Finding
 from weave.api.text.ids import short_id
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import (
     AttachmentRecords,
     ContainerLocks,
     Key,
     attachment_key,
-    attachment_to_endpoint,
     ipam_owner_id,
     mark_labels_unknown,
 )
@@ -39,6 +37,7 @@ from weave.labels import LABELS_UNKNOWN
 from weave.logs import fields
 from weave.net import Attachment as KernelAttachment
 from weave.net import Datapath
+from weave.withheld_labels import traefik_keys
 
 log = logging.getLogger("weave.containers")
 
@@ -53,7 +52,6 @@ class ContainerRecovery:
         datapath: Datapath,
         address_manager: AddressManager,
         name_registrar: NameRegistrar,
-        endpoint_publisher: EndpointPublisher,
         remote_endpoints: RemoteConflictChecker,
         container_locks: ContainerLocks,
         drop: Callable[[ContainerAttachment], Awaitable[None]],
@@ -63,7 +61,6 @@ class ContainerRecovery:
         self._datapath = datapath
         self._address_manager = address_manager
         self._name_registrar = name_registrar
-        self._endpoint_publisher = endpoint_publisher
         self._conflict_checker = remote_endpoints
         self._container_locks = container_locks
         self._remove_attachment = drop
@@ -78,6 +75,8 @@ class ContainerRecovery:
         latest = self._move_to_current_domain(await self._attachment_records.read_latest_records())
         running = {(veth.container, veth.interface): veth for veth in await self._datapath.attachments()}
         current = {key: latest.get(key) or _veth_to_attachment(veth) for key, veth in sorted(running.items())}
+        published = traefik_keys(key for row in latest.values() for key in row.labels)  # until the selectors are known
+        self._attachment_records.set_selector_keys(self._attachment_records.selector_keys | published)
         self._attachment_records.attachments.update(stored)
         # Release first: a running container may have an IP that an old backup assigns to another container.
         for key, row in sorted(stored.items()):
@@ -87,7 +86,7 @@ class ContainerRecovery:
                 await self._remove_exited_container(row)
         for key, attachment in current.items():
             if attachment == stored.get(key):
-                self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
+                self._attachment_records.announce(attachment)
             else:
                 await self._adopt_attachment(attachment, stored.get(key))
         await self._attachment_records.sync_tmpfs_copies(current.keys())

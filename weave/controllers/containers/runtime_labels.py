@@ -7,13 +7,18 @@ projects can use the same label.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from pathlib import PurePosixPath
 
 from weave.addresses import IPNetwork
 from weave.api.address_request import AddressRequest, DynamicIpRequest
+from weave.api.findings import THIS_HOST, Finding
+from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding, mark_unusable_labels
 from weave.api.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
+from weave.api.text.ids import short_id
 from weave.api.via import FORWARDER_LABEL
+from weave.api.workloads import identify_workload
+from weave.controllers.component import Component
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import WeaveError
 from weave.labels import (
@@ -29,7 +34,8 @@ from weave.labels import (
     is_label_value,
 )
 from weave.logs import fields
-from weave.policy_labels import encode_policy_labels, find_misspelled_labels
+from weave.policy_labels import encode_policy_labels
+from weave.withheld_labels import MAX_TRAEFIK_LABELS, traefik_keys
 
 log = logging.getLogger("weave.containers")
 
@@ -41,7 +47,15 @@ DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[obje
 
 
 def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
-    """Return the container labels that network policies can select on. Omit the labels that Docker's tools add.
+    """Return the labels to attach a container with, including those that stay on its host (`weave.withheld_labels`)."""
+    traefik = {key: labels[key] for key in sorted(traefik_keys(labels)) if is_label_value(labels[key])}
+    if len(traefik) > MAX_TRAEFIK_LABELS:
+        labels, traefik = {**labels, LABELS_UNKNOWN: "true"}, {}
+    return _select_public_labels(labels) | traefik | mark_unusable_labels(labels)
+
+
+def _select_public_labels(labels: Labels) -> dict[str, str]:
+    """Return the labels that are always gossiped. Omit the labels that Docker's tools add.
 
     Of the label `weave.service`, only the first word (the service name) is kept. The label of a one-off container is
     kept too, so that services can exclude the container. So are the Compose project and service, which identify the
@@ -50,7 +64,6 @@ def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
     """
     name = labels.get(LABEL, "").partition(" ")[0]
     labels = encode_policy_labels({**labels, LABEL: name} if name else labels)
-    labels |= {key: "" for key in find_misspelled_labels(labels) if not is_label_value(labels[key])}  # for a warning
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
     valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
     valid.pop(FORWARDER_LABEL, None)  # an image must not become a backend of a service with --via
@@ -73,6 +86,19 @@ def with_volume_label(labels: Labels, writable_mounts: Iterable[str]) -> Labels:
         for path in writable_mounts
     )
     return {**labels, HAS_VOLUME: "true"} if has_volume and compose_service_of(labels) else labels
+
+
+def build_ignored_label_component(containers: AttachmentManager) -> Component:
+    """Return the component that reports the ignored labels of attached containers, also to a check on another host."""
+
+    def list_findings() -> Iterator[Finding]:
+        for container, attachment in {row.container: row for row in containers.attachments()}.items():
+            if ignored := find_ignored_keys({**attachment.labels, **attachment.withheld_labels}):
+                names = {fqdn.partition(".")[0] for fqdn in attachment.fqdns} - {short_id(container)}
+                name = identify_workload(container, sorted(names), attachment.labels).container_name
+                yield from (ignored_label_finding(THIS_HOST, name, key) for key in ignored)
+
+    return Component(name="ignored labels", warnings=list_findings, check_only_findings=list_findings)
 
 
 class LabelledServices:

@@ -3,7 +3,7 @@
 The check applies only to hosts without Kubernetes, whose policies select Docker's and Podman's containers.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -30,6 +30,7 @@ from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.policy import NpcClient
 from weave.foreign_interfaces import ForeignInterface
 from weave.runtime_containers import RuntimeContainer
+from weave.withheld_labels import public_labels
 
 MAX_PORTS = 64
 """The maximum number of published ports of one container that are evaluated. A range can have thousands."""
@@ -46,7 +47,9 @@ class PolicyCoverageChecker:
         components: ComponentRegistry,
         attachments: Callable[[], Sequence[ContainerAttachment]],
         foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
+        selector_keys: Callable[[], Collection[str]] = tuple,
     ) -> None:
+        self._selector_keys = selector_keys
         self._npc_client = policy
         self._components = components
         self._list_attachments = attachments
@@ -65,7 +68,7 @@ class PolicyCoverageChecker:
             attached |= {attachment.container for attachment in self._list_attachments()}  # started in the meantime
             findings += ineffective_label_findings(host, containers, self._list_attachments())
             for container, networks in list_containers_outside_weave(containers, attached):
-                if policies := await self._npc_client.list_policies_matching_labels(container.labels):
+                if policies := await self._list_matching_policies(container):
                     findings.append(outside_weave_finding(host, container, networks, policies))
             for sidecar, owner in list_sidecars(containers, attached):
                 findings += await self._check_sidecar(host, sidecar, owner)
@@ -100,9 +103,13 @@ class PolicyCoverageChecker:
                 findings += ungoverned_link_findings(status.nickname, name, ungoverned, policies)
         return findings
 
+    async def _list_matching_policies(self, container: RuntimeContainer) -> list[str]:
+        labels = public_labels(container.labels, self._selector_keys())
+        return await self._npc_client.list_policies_matching_labels(labels)
+
     async def _check_sidecar(self, host: str, sidecar: RuntimeContainer, owner: RuntimeContainer) -> list[Finding]:
-        intended = await self._npc_client.list_policies_matching_labels(sidecar.labels)
-        enforced = await self._npc_client.list_policies_matching_labels(owner.labels)
+        intended = await self._list_matching_policies(sidecar)
+        enforced = await self._list_matching_policies(owner)
         missed = [policy for policy in intended if policy not in enforced]
         return [sidecar_finding(host, sidecar, owner, missed)] if missed else []
 

@@ -95,7 +95,9 @@ class DiagnosisService:
         self._path_checker = paths = PathChecker(self.tracer, prober, reader, calls, status, components, names)
         self._lan_checker = LanPathChecker(mesh, calls, paths, prober, self.tracer, status)
         addresses = AddressChecker(paths, self._lan_checker, components, status, flows)
-        coverage = PolicyCoverageChecker(policy, components, containers.attachments, foreign_interfaces)
+        coverage = PolicyCoverageChecker(
+            policy, components, containers.attachments, foreign_interfaces, lambda: containers.selector_keys
+        )
         self._network_checker = NetworkChecker(
             mesh=mesh,
             calls=calls,

@@ -76,7 +76,7 @@ class ContainerReattacher:
                     address_requests=tuple(map(StaticIpRequest, present.addresses)),
                     mac=present.mac,
                     fqdns=present.fqdns,
-                    labels=present.labels,
+                    labels=present.all_labels,
                 )
             )
 

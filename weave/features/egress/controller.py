@@ -71,6 +71,7 @@ from weave.features.egress.state import (
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
 from weave.features.vip.controller import VipController
 from weave.features.vip.election import VipRequest
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.capabilities import require_capability, require_known_hosts, require_via_allowed
 from weave.mesh.gossip.entries import ChannelChange
@@ -178,6 +179,8 @@ class EgressController:
         is_state_outdated: bool,
     ) -> None:
         """`is_state_outdated` means that the state file is new or a backup."""
+        self.on_selectors_changed = Hook[[Iterable[str]]]()
+        """Called with the label keys that the rules select on."""
         self._is_state_file_outdated = is_state_outdated
         self._mesh = mesh
         self._local_peer = me
@@ -439,6 +442,7 @@ class EgressController:
 
     def _rules_changed(self, addresses: Sequence[IPAddress]) -> None:
         self._rule_cache.cache_rules(addresses)
+        self._report_selector_keys()
         self._tables.trigger()
         self._compaction.trigger()
 
@@ -452,6 +456,11 @@ class EgressController:
 
     async def _recover_cached_rules(self) -> None:
         self._rule_cache.load_cached_rules(is_state_outdated=self._is_state_file_outdated)
+        self._report_selector_keys()
+
+    def _report_selector_keys(self) -> None:
+        rules = self._rules.live_values().values()
+        self.on_selectors_changed({key for rule in rules for selector in rule.selectors for key in selector.labels})
 
     async def _expire_provisional_rules(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove the rules that only a runtime copy has, once gossip has had the time to confirm them."""

@@ -33,6 +33,7 @@ def build(core: RouterCore, vips: VipFeature, hosts: HostAddressController) -> C
         foreign_interfaces=core.foreign_interfaces,
         is_state_outdated=core.state.origin.is_outdated,
     )
+    egress.on_selectors_changed.subscribe(lambda keys: core.selector_keys.set_feature_keys("egress", keys))
     return replace(
         egress.component, api_operations=routes.api_operations(egress), report_rows=lambda: {"Egress": egress.reports()}
     )

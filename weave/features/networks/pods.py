@@ -20,6 +20,7 @@ from store import Store
 from store.changes import Change, Delete, Put
 from weave.api import codes
 from weave.api.findings import THIS_HOST, Finding
+from weave.api.ignored_labels import MAX_KEYS, ignored_pod_key_finding
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
@@ -38,6 +39,8 @@ LOG_WAIT_S = 0.1
 MAX_PODS = 4096
 MAX_NAMED_PODS = 5
 """A finding names this many pods, and counts the rest."""
+MAX_IGNORED_KEYS = 32
+"""The limit on the findings for the ignored labels of a node's pods, which repeat for each replica."""
 log = logging.getLogger("weave.cni")
 
 
@@ -52,6 +55,8 @@ class PodNetworkSelection:
     error: str = ""
     """The reason why the selected networks cannot be used; empty if they can be used."""
     labels: PodLabels = field(default=UNKNOWN_LABELS, hash=False)
+    ignored_keys: tuple[str, ...] = ()
+    """The labels and annotations that are meant for weave, but have no effect."""
 
 
 NOTHING = PodNetworkSelection("")
@@ -81,8 +86,15 @@ class PodNetworkSelectionStore:
     def component(self) -> Component:
         """Return the startup step that loads the pods' networks from the state file, and the agent's findings."""
         return Component(
-            name="networks of pods", restore_state=self.load_stored_selections, warnings=lambda: self._bypass_findings
+            name="networks of pods",
+            restore_state=self.load_stored_selections,
+            warnings=lambda: [*self._bypass_findings, *self._list_ignored_keys()],
+            check_only_findings=self._list_ignored_keys,
         )
+
+    def _list_ignored_keys(self) -> list[Finding]:
+        pairs = ((pod, key) for pod, selection in self._selections_by_pod.items() for key in selection.ignored_keys)
+        return [ignored_pod_key_finding(pod, key) for pod, key in sorted(pairs)[:MAX_IGNORED_KEYS]]
 
     def watch_labels(self, on_changed: Callable[[], None]) -> None:
         """Keep the pod and namespace labels that the Kubernetes agent reports; call `on_changed` when they change."""
@@ -247,4 +259,5 @@ def _read_selection(document: JsonFields) -> PodNetworkSelection:
         document.get_object("own").values,
         document.get_string("problem"),
         read_pod_labels(document.values.get("labels")),
+        document.get_strings("ignoredKeys")[:MAX_KEYS],
     )

@@ -24,13 +24,14 @@ from weave.features.podman.database import PodmanContainer, read_containers
 from weave.features.podman.identity import is_podman_attachment
 from weave.features.podman.processes import find_databases
 from weave.hooks import Hook
-from weave.labels import LABELS_UNKNOWN, Labels, check_labels
+from weave.labels import LABELS_UNKNOWN, Labels
 from weave.logs import fields
 from weave.policy_labels import override_labels
 from weave.runtime_containers import ContainerDetails, Health
 from weave.system.procfs import PROC
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import StatSignature, stat_signature
+from weave.withheld_labels import check_container_labels
 
 log = logging.getLogger("weave.podman")
 
@@ -78,7 +79,7 @@ class ContainerFinder:
 
 def _check_label_limits(container: PodmanContainer) -> PodmanContainer | str:
     try:
-        check_labels(labels_for_policy_selectors(container.labels))
+        check_container_labels(labels_for_policy_selectors(container.labels))
     except LocalError as exc:
         return str(exc)
     return container
@@ -174,7 +175,7 @@ class PodmanLabelController:
         unread = {
             attachment.container
             for attachment in attachments
-            if attachment.container not in self._containers or LABELS_UNKNOWN in attachment.labels
+            if attachment.container not in self._containers or LABELS_UNKNOWN in attachment.all_labels
         }
         pods = {key for key, container in self._containers.items() if container.is_pod}
         if not unread and not pods:
@@ -222,10 +223,10 @@ def choose_labels(
     """
     is_from_netavark = (attachment.network or "").startswith(PODMAN_PREFIX)
     if isinstance(result, str):
-        has_podman_labels = previous is None and is_from_netavark and attachment.labels
-        return attachment.labels if has_podman_labels else {**attachment.labels, **UNKNOWN}
+        has_podman_labels = previous is None and is_from_netavark and attachment.all_labels
+        return attachment.all_labels if has_podman_labels else {**attachment.all_labels, **UNKNOWN}
     labels = labels_for_policy_selectors(result.labels)
     if is_from_netavark:
         return labels
     outdated = {*UNKNOWN.items(), *(() if previous is None else labels_for_policy_selectors(previous.labels).items())}
-    return override_labels(labels, dict(attachment.labels.items() - outdated))
+    return override_labels(labels, dict(attachment.all_labels.items() - outdated))

@@ -17,7 +17,6 @@ from weave.api.control import ContainerAttachment
 from weave.api.errors import RouterNotReady
 from weave.api.findings import Finding
 from weave.api.policy_set import ENFORCE_TIMEOUT_S
-from weave.api.text.ids import short_id
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
@@ -25,7 +24,7 @@ from weave.features.policy_set.controller import PolicySetController
 from weave.features.policy_set.directory_watch import may_contain_policies, watch_directory
 from weave.features.policy_set.npc_process import NpcProcess
 from weave.nft.admission import has_policy_admission_table
-from weave.policy_labels import find_misspelled_labels, has_policy_labels
+from weave.policy_labels import has_policy_labels
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import replace_file, sync_directory
 from weave.ticks import next_tick
@@ -234,10 +233,6 @@ class NpcSupervisor:
                 self._started_marker.set("")
 
     def _warnings(self) -> Iterator[Finding]:
-        labels_by_container = {attachment.container: attachment.labels for attachment in self._list_attachments()}
-        for container, labels in sorted(labels_by_container.items()):
-            for key, intended in find_misspelled_labels(labels).items():
-                yield codes.POLICY_LABEL_MISSPELLED.finding(container=short_id(container), key=key, intended=intended)
         if self.is_wiped:
             if self._has_policy():
                 yield codes.POLICY_WIPED.finding()

@@ -59,6 +59,10 @@ def build(
         joined_addresses=core.joined_cluster_container_ips,
     )
 
+    services.on_definitions_changed.subscribe(
+        lambda _names: core.selector_keys.set_feature_keys("services", state.traefik_selector_keys())
+    )
+
     async def wait_until_published() -> None:
         await services.wait_until_ready()
         await vips.controller.wait_until_claims_published()  # the claims for the external IPs of these services

@@ -9,7 +9,7 @@ conflict: two hosts have extended one service to further networks, and the loser
 from collections.abc import Iterable, Mapping
 
 from weave.addresses import IPAddress
-from weave.api.services import service_label_selector
+from weave.api.services import parse_selector_labels, service_label_selector
 from weave.controllers.lww import LwwMap, PerPeerMap
 from weave.features.balancing.pools import Pools
 from weave.features.services.gossip import Backend, BackendState, Service
@@ -28,6 +28,11 @@ class ServiceState:
     def services(self) -> Mapping[str, Service]:
         """Return all services, sorted by name."""
         return dict(sorted(self.definitions.live_values().items()))
+
+    def traefik_selector_keys(self) -> set[str]:
+        """Return the label keys of the selectors that mention Traefik."""
+        selectors = (service.spec.selector for service in self.definitions.live_values().values())
+        return {key for text in selectors if "traefik." in text.lower() for key in parse_selector_labels(text) or ()}
 
     def services_by_name(self, names: Iterable[str]) -> Mapping[str, Service]:
         """Return the named services, skipping unknown names."""

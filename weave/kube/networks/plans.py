@@ -7,6 +7,7 @@ document contains an error instead. The router returns the error to the kubelet,
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
+from weave.api.ignored_labels import find_ignored_pod_keys
 from weave.cni.chain import PluginChain, read_plugin_chain
 from weave.cni.errors import CniError
 from weave.cni.extra import SecondaryInterfaceSpec, read_gateways
@@ -117,10 +118,12 @@ def desired_pod_interfaces_json(pod: object, definitions: NetworkDefinitions, *,
 def add_pod_and_namespace_labels(document: Document, pod: object, namespace: object) -> Document:
     """Add the labels of a pod and of its namespace to the JSON document that describes the pod to the router.
 
-    The labels are for the network policies of clusters that are connected with `weave cluster join`.
+    The labels are for the network policies of clusters that are connected with `weave cluster join`. The router
+    reports the keys that are meant for weave, but have no effect on a pod.
     """
     labels = {key: metadata(value).get("labels") or {} for key, value in (("pod", pod), ("namespace", namespace))}
-    return {**document, "labels": read_pod_labels(labels).to_dict}
+    ignored = find_ignored_pod_keys(as_mapping(labels["pod"]), as_mapping(metadata(pod).get("annotations")))
+    return {**document, "labels": read_pod_labels(labels).to_dict, **({"ignoredKeys": ignored} if ignored else {})}
 
 
 def _default_network_interface(

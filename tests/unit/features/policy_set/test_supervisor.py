@@ -12,8 +12,7 @@ from store import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.mesh.loopback import make_service
 from weave.api.errors import RouterNotReady
-from weave.api.severity import BROKEN, WARNING
-from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.api.severity import BROKEN
 from weave.controllers.synced import InitialGossipSync
 from weave.features.policy_set import supervisor
 from weave.features.policy_set.controller import PolicySetController
@@ -136,21 +135,3 @@ async def test_a_resume_returns_when_the_rules_are_loaded(host: Host, autojump_c
     host.is_broken = True
     with pytest.raises(RouterNotReady, match="has not loaded its rules"):
         await host.supervisor.set_wiped(is_wiped=False)
-
-
-@pytest.mark.parametrize(
-    ("key", "intended"),
-    [
-        ("weave.alow", "weave.allow"),
-        ("Weave_Allow", "weave.allow"),
-        ("weave.egres", "weave.egress"),
-        ("weave.replicas", None),
-        ("allow", None),
-    ],
-)
-async def test_a_misspelled_policy_label_is_reported(host: Host, key: str, intended: str | None) -> None:
-    await host.attach(SimpleNamespace(container="c0ffee", labels=labels_for_policy_selectors({key: "web:80"})))
-    texts = [finding.text for finding in host.supervisor.component.warnings()]
-    assert [f"the label {key} " in text for text in texts] == ([True] if intended else [])
-    if intended:
-        assert_replayed("policy-label-misspelled", WARNING, host.supervisor.component.warnings())

@@ -6,6 +6,7 @@ from typing import Any
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
+from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding
 from weave.api.text.formatting import abbreviate_list
 from weave.netlink.replies import NetworkDevice
 from weave.policy_labels import ALLOW_LABEL, read_policy_labels
@@ -89,11 +90,16 @@ def sidecar_finding(host: str, sidecar: RuntimeContainer, owner: RuntimeContaine
 def ineffective_label_findings(
     host: str, containers: Sequence[RuntimeContainer], attachments: Sequence[ContainerAttachment]
 ) -> Iterator[Finding]:
-    """Yield a finding for each policy label that the container's weave interface does not have."""
+    """Yield a finding for each policy label that the container's weave interface does not have, mistyped or not."""
     in_force: dict[str, dict[str, str]] = {}
+    reported: set[tuple[str, str]] = set()
     for attachment in attachments:
+        reported.update((attachment.container, key) for key in find_ignored_keys(attachment.all_labels))
         in_force.setdefault(attachment.container, {}).update(read_policy_labels(attachment.labels))
     for container in containers:
+        for key in find_ignored_keys(container.labels):
+            if (container.container_id, key) not in reported:
+                yield ignored_label_finding(host, container.name, key)
         if container.container_id in in_force:  # an attachment may override the text on purpose
             enforced = in_force[container.container_id]
             for label in sorted(read_policy_labels(container.labels).keys() - enforced.keys()):

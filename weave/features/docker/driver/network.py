@@ -47,6 +47,7 @@ from weave.names import PeerName
 from weave.net import Datapath
 from weave.net.naming import container_mac, validate_interface_name
 from weave.system.reconciler import Reconciler
+from weave.withheld_labels import public_labels
 
 log = logging.getLogger("weave.docker")
 
@@ -210,9 +211,9 @@ class DockerDriver:
         for attachment in self._attachment_manager.attachments():
             if attachment.container in labels_by_id and (attachment.network or "").startswith(DOCKER_PREFIX):
                 from_docker = labels_for_policy_selectors(labels_by_id[attachment.container])
-                merged = from_docker | dict(attachment.labels)
-                labels = merged if len(merged) <= MAX_LABELS else from_docker
-                if labels != attachment.labels and len(labels) <= MAX_LABELS:
+                merged = from_docker | attachment.all_labels
+                labels = merged if len(public_labels(merged)) <= MAX_LABELS else from_docker
+                if labels != attachment.all_labels and len(public_labels(labels)) <= MAX_LABELS:
                     await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
 
     async def _reserve_ips_of_running_containers(self, containers: Sequence[DockerContainerInfo]) -> None:
