@@ -186,9 +186,11 @@ class ContainerRecovery:
                 reason=reason,
             ),
         )
+        # Without a path, the datapath finds only a namespace that has a process or a mount. A forwarder's has neither.
+        netns = attachment.netns if attachment.netns is not None and attachment.netns.exists() else None
         try:
-            await self._datapath.remove_addresses(attachment.container, attachment.interface, None, addresses)
-        except EnvironmentFailure as exc:
+            await self._datapath.remove_addresses(attachment.container, attachment.interface, netns, addresses)
+        except WeaveError as exc:
             log.warning(
                 "cannot remove an address from a container", extra=fields(container=attachment.container, reason=exc)
             )

@@ -2,7 +2,9 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from ipaddress import ip_interface
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -59,6 +61,19 @@ async def test_a_container_loses_the_ip_of_a_forgotten_service(owner_id: str, au
         assert_replayed("address-lost", BROKEN, claims.component.warnings())
         assert address not in (await host.containers.attach(spec("blue"))).addresses
         assert not list(claims.component.warnings())
+
+
+async def test_an_ip_is_removed_in_the_recorded_namespace(tmp_path: Path, autojump_clock: object) -> None:
+    namespaces = []
+
+    async def remove_addresses(_container: str, _interface: str, netns: Path | None, _addresses: object) -> None:
+        namespaces.append(netns)
+
+    async with host_with_claims() as (host, claims):
+        [address] = (await host.containers.attach(replace(spec("via:nas"), netns=tmp_path))).addresses
+        host.kernel.remove_addresses = remove_addresses
+        await receive_service(claims, SHOP, address)
+        assert namespaces == [tmp_path]
 
 
 async def test_a_gateway_gets_another_ip(autojump_clock: object) -> None:
