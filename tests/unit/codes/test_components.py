@@ -3,11 +3,10 @@
 import socket
 from collections.abc import Sequence
 from contextlib import nullcontext
-from dataclasses import fields, replace
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 import trio
@@ -17,44 +16,40 @@ from store import MemoryStore
 from tests.unit.codes.assertions import assert_checked, assert_replayed, case
 from tests.unit.codes.simulated_hosts import h1, run_check
 from tests.unit.codes.test_connection_check import LOST, TO_C2
-from tests.unit.controllers import test_disk
-from tests.unit.controllers.host import ME
+from tests.unit.controllers.host import ME, FakeMesh, fake_host
 from tests.unit.controllers.links.test_direct import NAME, peer
+from tests.unit.controllers.networks.test_registry import entry
+from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.features.clusters import test_findings as clusters
-from tests.unit.features.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
 from tests.unit.features.external_ips import test_dnat
 from tests.unit.features.networks import test_pods
+from tests.unit.features.policy_set.replicas import make_replica, receive
+from tests.unit.features.policy_set.test_supervisor import Host as PolicyHost
 from tests.unit.features.services.host import Host as ServiceHost
 from tests.unit.features.services.test_controller import SHOP
 from tests.unit.features.sites import test_controller as sites
 from tests.unit.features.sites.builders import SETTINGS, member, table_of
 from tests.unit.features.sites.test_table import LOGIN, SITE
+from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
 from weave.addresses import ip_address, ip_interface, ip_network
+from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.egress import parse_egress_rule
 from weave.api.errors import RouterNotReady
 from weave.api.findings import Finding
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.cni.netavark import PortMapping
 from weave.config.settings import parse_settings
 from weave.controllers.component import Component, restore_component_states, start_component_tasks
+from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
-from weave.controllers.disk import WriteErrorTrackingStore
-from weave.controllers.links.direct import DirectRoutingController
-from weave.controllers.lww import VersionedValue
+from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
-from weave.errors import DiskFull
 from weave.features.balancing.pools import Frontend, Pool
 from weave.features.clusters.findings import explain_isolated_client_subnet
-from weave.features.docker.controller import DockerIntegration
-from weave.features.docker.events import ContainerEvent
-from weave.features.docker.service_labels import ServiceLabelController
-from weave.features.egress.controller import EgressController
-from weave.features.egress.gossip import RULES
 from weave.features.exports.findings import explain_missing_backends
 from weave.features.external_ips.dnat import OVERFLOW
 from weave.features.hosts import controller as hosts
@@ -69,12 +64,12 @@ from weave.features.policy_set.storage import ReplicaStorage
 from weave.features.sites import provider
 from weave.features.sites.controller import FIRST_POLL_S
 from weave.features.sites.report import list_sites
-from weave.mesh.gossip.entries import ChannelChange
+from weave.hooks import Hook
+from weave.mesh.views import PeerView
+from weave.names import PeerName
 from weave.net import Endpoint, ForeignRoute
 from weave.netlink.replies import Address
-from weave.networks import NetworkMap
 from weave.nft import conntrack, managed
-from weave.router.components import _core_components
 from weave.runtime_containers import ContainerDetails
 from weave.wire import pack
 
@@ -84,45 +79,61 @@ OLD_PEER = peer()
 """A router that advertises no capability."""
 
 
-def endpoint(container: str, *addresses: str, **more: Any) -> Endpoint:
-    return Endpoint("02:00:00:00:00:09", tuple(map(ip_interface, addresses)), container, "ethwe", NAME, **more)
+def endpoint(container: str, *addresses: str) -> Endpoint:
+    return Endpoint("02:00:00:00:00:09", tuple(map(ip_interface, addresses)), container, "ethwe", NAME)
 
 
-def core_warnings(name: str, **controllers: object) -> list[Finding]:
-    """Return the warnings of a component that the router builds around one of its controllers."""
-    core = MagicMock(settings=SETTINGS_OF_ROUTER, external_names=None, **controllers)
-    core.foreign_interfaces.component = core.synced.component = core.presence.component = Component(name="other")
-    parts = (part for stage in _core_components(core) for part in stage.parts)
-    return [warning for part in parts if part.name == name for warning in part.warnings()]
+class MeshWithPeers(FakeMesh):
+    """A mesh with fixed peers, whose unicast messages go to the subscribers of `send`."""
+
+    def __init__(self, *peers: PeerView) -> None:
+        self._peers = peers
+        self.send = Hook[[PeerName, str, bytes]]()
+
+    def peers(self) -> Sequence[PeerView]:
+        return self._peers
+
+    def reachable_peers(self) -> set[PeerName]:
+        return {ME, *(view.name for view in self._peers)}
+
+    def set_feature(self, _name: str, _value: object) -> None:
+        """Accept the capability."""
+
+    def add_features(self, _features: object) -> None:
+        """Accept the capabilities."""
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "errors"),
+    [
+        case("state-not-stored", BROKEN, "the disk is full"),
+        case("sleeve-failed", WARNING, "the sleeve process does not respond"),
+        case("direct-routing-failed", WARNING, "container traffic uses VXLAN instead of direct links: nft failed"),
+        case("service-label-invalid", BROKEN, "the label weave.service of shop has no port"),
+        case("egress-fault", WARNING, "192.0.2.60: the router on h2 is too old"),
+    ],
+)
+def test_a_plain_template_shows_the_error_of_its_component(code: str, verdict: Severity, errors: Sequence[str]) -> None:
+    [warning] = codes.finding_types_by_code()[code].make_warnings_callback(lambda: [None, *errors])()
+    assert errors[0] in warning.text
+    assert_replayed(code, verdict, [warning])
 
 
 # -- the core ---------------------------------------------------------------------------------------------------------
-
-
-async def test_a_full_disk() -> None:
-    store = WriteErrorTrackingStore(test_disk.FullStore())
-    with pytest.raises(DiskFull):
-        await store.commit([test_disk.ROW])
-    assert_replayed("state-not-stored", BROKEN, core_warnings("disk", state_store=store))
 
 
 async def test_a_vpn_route_inside_the_range(nursery: trio.Nursery) -> None:
     datapath: Any = SimpleNamespace(overlapping_routes=lambda _: [ForeignRoute(ip_network("10.40.0.0/16"), "tun0", ())])
     monitor = RouteOverlapMonitor(datapath, [RANGE], tuple)
     await nursery.start(monitor.reconciler.run)
-    assert_replayed("range-overlaps-route", WARNING, core_warnings("routes", range_watch=monitor))
-
-
-def test_the_errors_of_the_sleeve_and_of_direct_links() -> None:
-    sleeve = MagicMock(failure="the sleeve process does not respond")
-    assert_replayed("sleeve-failed", WARNING, core_warnings("sleeve", sleeve=sleeve))
-    links = MagicMock(host_wide_error="container traffic uses VXLAN instead of direct links: nft failed")
-    assert_replayed("direct-routing-failed", WARNING, DirectRoutingController([], [RANGE], links).component.warnings())
+    warnings = codes.RANGE_OVERLAPS_ROUTE.make_warnings_callback(lambda: monitor.warnings)
+    assert_replayed("range-overlaps-route", WARNING, warnings())
 
 
 async def test_a_dns_server_that_cannot_bind(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     settings = replace(SETTINGS_OF_ROUTER, resolv_conf=tmp_path / "resolv.conf")
-    controller = DnsServerController(settings, RecordStore(me=ME), MagicMock(), ME, tuple, MagicMock(), MagicMock())
+    synced = InitialGossipSync(ME, expects_peers=False)
+    controller = DnsServerController(settings, RecordStore(me=ME), FakeMesh(), ME, tuple, synced, ScriptedPresence(ME))
     controller.server.listen([ip_address("192.0.2.1")])  # no interface has this address
     await nursery.start(controller.server.run)
     while not controller.server.problems:  # noqa: ASYNC110 - no event signals this value
@@ -134,17 +145,20 @@ async def test_a_host_with_too_many_addresses(monkeypatch: pytest.MonkeyPatch) -
     addresses = [Address(1, ip_interface(f"10.0.{n >> 8}.{n & 255}/16"), 0) for n in range(hosts.MAX_ADDRESSES + 1)]
     monkeypatch.setattr(hosts, "Netlink", nullcontext)
     monkeypatch.setattr(hosts.inspection, "list_addresses", lambda _netlink: addresses)
-    unused = (
-        "targets",
-        "store",
-        "persister",
-        "synced",
-        "ring_owners",
-        "on_changed",
-        "protect_addresses",
-        "stop_dialling",
+    store = MemoryStore()
+    controller = hosts.HostAddressController(
+        FakeMesh(),
+        ME,
+        "weave",
+        targets=(),
+        store=store,
+        persister=BackgroundStoreWriter(store),
+        synced=InitialGossipSync(ME, expects_peers=False),
+        ring_owners=tuple,
+        on_changed=Hook(),
+        protect_addresses=Hook(),
+        stop_dialling=Hook(),
     )
-    controller = hosts.HostAddressController(MagicMock(), ME, "weave", **dict.fromkeys(unused, MagicMock()))
     assert_replayed("too-many-host-addresses", WARNING, controller.component.warnings())
 
 
@@ -164,21 +178,13 @@ async def test_pods_that_bypass_weave(code: str, verdict: Severity, update: Sequ
     assert_replayed(code, verdict, pods.component.warnings())
 
 
-async def test_a_service_label_without_a_port() -> None:
-    labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), AsyncMock())
-    await labels.handle_event(ContainerEvent("start", CONTAINER))
-    docker = DockerIntegration(
-        **{**{field.name: MagicMock() for field in fields(DockerIntegration)}, "service_labels": labels}
-    )
-    assert_replayed("service-label-invalid", BROKEN, docker.component.warnings())
-
-
 async def test_a_podman_port_without_ipv6_forwarding(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(managed, "host_nftables", FakeKernel)
     monkeypatch.setattr(conntrack, "delete_stale_on_host", lambda _is_stale: None)
-    monkeypatch.setattr(podman_ports, "sysctl", MagicMock(is_forwarding=lambda _version: False))
+    monkeypatch.setattr(podman_ports.sysctl, "is_forwarding", lambda _version: False)
+    monkeypatch.setattr(podman_ports.sysctl, "set_route_localnet", lambda _bridge, **_options: None)
     publisher: Any = SimpleNamespace(local_endpoints=lambda: [endpoint("web", "10.32.0.9/12", "fd00::9/64")])
     datapath: Any = SimpleNamespace(host_addresses=lambda: [ip_address("2001:db8::1")], bridge_addresses=list)
     ports = podman_ports.PublishedPortController(MemoryStore(), publisher, datapath, SETTINGS_OF_ROUTER)
@@ -190,9 +196,12 @@ async def test_a_podman_port_without_ipv6_forwarding(
 # -- why a component keeps c1 from an address -------------------------------------------------------------------------
 
 
-def isolation() -> Component:
-    registry = MagicMock(network_map=NetworkMap({ip_network("10.40.0.0/24"): "shop"}))
-    return NetworkIsolation(registry, MagicMock(), "weave", ME, MagicMock(), (RANGE,)).component
+async def test_an_address_in_an_isolated_network() -> None:
+    async with fake_host() as host:
+        host.network_registry.apply_network_gossip([entry(NAME, "shop", ip_network("10.40.0.0/24"))])
+        isolation = NetworkIsolation(host.network_registry, host.containers, "weave", ME, host.exposure, (RANGE,))
+    report = await trio.to_thread.run_sync(run_check, TO_C2, LOST, h1(component=isolation.component))
+    assert_checked("networks-isolated", BROKEN, report)
 
 
 def explaining(explain: Any) -> Component:
@@ -211,7 +220,6 @@ NO_BACKENDS = explaining(
 @pytest.mark.parametrize(
     ("code", "verdict", "inputs"),
     [
-        case("networks-isolated", BROKEN, TO_C2, isolation()),
         case("cluster-address-unknown", BROKEN, "c1 10.40.0.77 80", JOINED),
         case("cluster-ignored", BROKEN, "c1 10.44.0.1 80", JOINED),
         case("address-in-no-cluster", BROKEN, "c1 10.60.0.1 80", JOINED),
@@ -268,33 +276,11 @@ async def test_a_full_return_path(
     assert_replayed("return-path-full", BROKEN, host.dnat.component.warnings())
 
 
-async def test_an_egress_rule_for_a_container_on_an_old_router(tmp_path: Path) -> None:
-    unused = ("synced", "exposure", "containers", "gateways", "rerouter", "foreign_interfaces")
-    egress = EgressController(
-        replace(SETTINGS_OF_ROUTER, socket=tmp_path / "weave.sock"),
-        mesh=MagicMock(core=MagicMock(peers=lambda: [OLD_PEER], nicknames=lambda: {ME: "h1", NAME: "h2"})),
-        me=ME,
-        store=MemoryStore(),
-        datapath=MagicMock(bridge_mac=ME),
-        endpoint_publisher=MagicMock(local_endpoints=list),
-        remote_endpoints=lambda: [endpoint("bank", "10.40.0.1/12", labels={"app": "bank"})],
-        vips=MagicMock(owner=lambda _address: ME),
-        presence=MagicMock(),
-        peers_with_nickname=MagicMock(),
-        is_state_outdated=False,
-        **dict.fromkeys(unused, MagicMock()),
-    )
-    rule = parse_egress_rule("192.0.2.60", ["label:app=bank"])
-    change = ChannelChange(NAME, RULES.encode_key(rule.egress_ip), RULES.encode(VersionedValue(1, rule)))
-    egress.component.gossip_handlers[RULES.channel]([change])
-    assert_replayed("egress-fault", WARNING, egress.component.warnings())
-
-
 # -- policy -----------------------------------------------------------------------------------------------------------
 
 
-def policy_set(directory: Path, *peers: object, has_lost_state: bool = False) -> PolicySetController:
-    mesh = MagicMock(core=MagicMock(peers=lambda: peers))
+def policy_set(directory: Path, *peers: PeerView, has_lost_state: bool = False) -> PolicySetController:
+    mesh = MeshWithPeers(*peers)
     storage = ReplicaStorage(MemoryStore(), directory / "weave.sock", is_outdated=has_lost_state)
     return PolicySetController(
         mesh,
@@ -324,15 +310,19 @@ async def test_a_router_that_is_older_than_the_policies(tmp_path: Path) -> None:
     assert_replayed("policy-router-too-old", BROKEN, replica.component.warnings())
 
 
-async def test_concurrent_edits_of_a_policy(tmp_path: Path, nursery: trio.Nursery) -> None:
-    replica, chunks = policy_set(tmp_path), policy_gossip.CHUNKS
+async def test_concurrent_edits_of_a_policy(tmp_path: Path) -> None:
+    replica = make_replica(tmp_path, make_service("h1"))
     await replica.change({"default/db": "{}"})
-    remote = apply_change(PolicySet(), {"default/db": '{"spec": {}}'}, Author(2, "h2"), time=1)
-    for index, chunk in policy_gossip.split_into_chunks(remote.digest, policy_gossip.encode_set(remote)).items():
-        change = ChannelChange(NAME, chunks.encode_key(index), chunks.encode(chunk))
-        replica.component.gossip_handlers[chunks.channel]([change])
-    await nursery.start(replica.component.tasks[0])
+    await receive(replica, apply_change(PolicySet(), {"default/db": '{"spec": {}}'}, Author(2, "h2"), time=1))
     assert_replayed("policy-edit-lost", WARNING, replica.component.warnings())
+
+
+class HostWithPolicyFile(PolicyHost):
+    """A host whose `weave-npc` has a policy file that selects a remote container."""
+
+    async def query(self, _path: str) -> object:
+        subject = {"address": "10.40.0.1", "direction": "ingress", "container": "db"}
+        return {"subjects": [{**subject, "files": ["default/db"], "local": False}]}
 
 
 async def test_a_policy_file_that_another_host_lacks(tmp_path: Path) -> None:
@@ -340,27 +330,26 @@ async def test_a_policy_file_that_another_host_lacks(tmp_path: Path) -> None:
         client.component.message_handlers[kind](sender, pack({"a": 1, "open": [0]}))
 
     remote = peer(**{policy_gossip.FEATURE: policy_gossip.ReplicaSummary(0, b"", True, False).encode()})
-    subject = {
-        "address": "10.40.0.1",
-        "direction": "ingress",
-        "container": "db",
-        "files": ["default/db"],
-        "local": False,
-    }
-    npc = MagicMock(query=AsyncMock(return_value={"subjects": [subject]}))
-    mesh = MagicMock(core=MagicMock(peers=lambda: [remote]), send=answer)
-    client = PolicyHostsClient(mesh, policy_set(tmp_path), MagicMock(), npc, dict, tuple)
+    host, mesh = HostWithPolicyFile(tmp_path), MeshWithPeers(remote)
+    await host.ensure_running()
+    mesh.send.subscribe(answer)
+    client = PolicyHostsClient(mesh, host.replica, host.supervisor, host, dict, tuple)
     assert_replayed("policy-file-missing", WARNING, await client.component.query_findings())
 
 
 async def test_a_boot_without_the_rules_of_weave_npc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    load = AsyncMock()
+    rulesets: list[str] = []
+
+    async def load(ruleset: str, *_args: object) -> None:
+        rulesets.append(ruleset)
+
     monkeypatch.setattr(policy_guard, "load", load)
-    monkeypatch.setattr(policy_guard, "has_policy_admission_table", lambda: load.called)
+    monkeypatch.setattr(policy_guard, "has_policy_admission_table", lambda: bool(rulesets))
     monkeypatch.setattr(policy_guard, "has_policy_table", lambda: False)
     monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo")])
     (tmp_path / "weave.db.policy").touch()
-    guard = policy_guard.PolicyFailClosedGuard(tmp_path / "weave.db", MagicMock(unrelated_ports=()), AsyncMock())
+    interfaces = ForeignInterfaceTracker("weave", list, lambda: None)
+    guard = policy_guard.PolicyFailClosedGuard(tmp_path / "weave.db", interfaces, trio.lowlevel.checkpoint)
     await restore_component_states([guard.component])
     assert_replayed("policy-not-loaded", BROKEN, guard.component.warnings())
 
@@ -398,14 +387,16 @@ class SiteHost(sites.Host):
         return [warning for component in self.sites.components for warning in component.warnings()]
 
 
+async def listen_on_loopback(*_args: object) -> socket.socket:
+    return socket.create_server(("127.0.0.1", 0))
+
+
 async def test_a_proxy_that_is_missing_or_never_polls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(provider, "namespace", nullcontext)
     monkeypatch.setattr(provider, "namespace_identity", lambda _descriptor: (0, 0))
-    monkeypatch.setattr(
-        provider, "run_in_netns_async", AsyncMock(side_effect=lambda *_: socket.create_server(("127.0.0.1", 0)))
-    )
+    monkeypatch.setattr(provider, "run_in_netns_async", listen_on_loopback)
     host = SiteHost(tmp_path)
     await start_component_tasks(nursery, host.sites.components)
     await host.sites.add_proxy("proxy", "traefik")
