@@ -56,6 +56,8 @@ class RuntimeContainer:
     is_running: bool = True
     status: str = ""
     """The runtime's description of the state, such as `Exited (1) 5 minutes ago`."""
+    pod_labels: Labels | None = field(default=None, repr=False)
+    """For a Podman pod, the part of `labels` that does not come from the pod's containers."""
 
 
 class Health(Enum):

@@ -35,11 +35,12 @@ from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
-from weave.npc.explain.bypasses import find_bypassed_denials, find_project_escapes
+from weave.npc.explain.bypasses import find_bypassed_denials, find_namespace_escapes
 from weave.npc.explain.closed_ports import find_closed_ports
 from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.label_matches import list_policies_matching_labels
 from weave.npc.explain.unmatched import find_unmatched_selectors, unmatchable_peer_warnings
+from weave.npc.placement import PodSource
 from weave.npc.policy.label_policies import list_label_policies
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
@@ -266,7 +267,9 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             and (key := NamespacedName(pod.namespace, pod.name)) in placed.local_pods.addresses_by_pod
             for problem in policy.problems
         ],
-        "project_escapes": list(find_project_escapes(cluster, placed.local_pods.addresses_by_pod)) if placed else [],
+        "namespace_escapes": list(find_namespace_escapes(cluster, placed.local_pods.addresses_by_pod))
+        if placed and controller.pod_source is PodSource.CONTAINERS
+        else [],
         "kernel": {
             "stands": None not in controller.netlink.table_fingerprints(),
             "intact": controller.enforcer.are_tables_intact(),
@@ -290,6 +293,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             "running": rules is not None and rules.proxy_redirects is not None,
             "trouble": controller.http_proxy.closed_ports_error,
             "limitations": controller.http_proxy.degraded_feature_warnings,
+            "privileged": controller.http_proxy.is_privileged,
         },
         "times": {
             "compile_s": controller.reconcile_durations.compile_s,

@@ -261,7 +261,7 @@ POLICY = [
     case(
         "policy-misses-namespace",
         WARNING,
-        npc_status(project_escapes=[{"container": "shop/db", "namespace": "other", "policy": "shop/db"}]),
+        npc_status(namespace_escapes=[{"container": "shop/db", "namespace": "other", "policy": "shop/db"}]),
     ),
     case("npc-not-enforcing", BROKEN, npc_status(ready=False, trouble="br_netfilter is not loaded")),
     case("policy-rules-missing", BROKEN, h1(options=("--expect-npc",))),
@@ -273,6 +273,7 @@ POLICY = [
     case("policy-also-in-file", WARNING, npc_status(network={"also_in_files": ["default/db"]})),
     case("policy-has-problems", WARNING, npc_status(policies_with_problems=["default/db"])),
     case("http-proxy-down", WARNING, npc_status(http={"trouble": "haproxy is not installed"})),
+    case("http-proxy-privileged", WARNING, npc_status(http={"privileged": True})),
     case("policy-label-invalid", BROKEN, npc_status(invalid_labels=[{"container": "c1", "problem": "no port."}])),
     case("policy-label-not-attached", BROKEN, runtime(container("c1", {"weave.allow": "c2"}))),
     case("policy-label-not-enforced", BROKEN, runtime(container("db", {"weave.allow": "c2"}, uses_host_network=True))),

@@ -5,18 +5,18 @@ import json
 import pytest
 
 from tests.unit.npc.containers import compose, host
-from weave.labels import COMPOSE_SERVICE, NAMESPACE
-from weave.npc.explain.bypasses import find_bypassed_denials, find_project_escapes
+from weave.labels import COMPOSE_SERVICE, NAMESPACE, POD_NAME, POD_NAMESPACE
+from weave.npc.explain.bypasses import find_bypassed_denials, find_namespace_escapes
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import Protocol
 from weave.policy_labels import EGRESS_LABEL
 
 
-def cilium_policy(**rules: object) -> dict:
+def cilium_policy(namespace: str = "shop", **rules: object) -> dict:
     return {
         "apiVersion": "cilium.io/v2",
         "kind": "CiliumNetworkPolicy",
-        "metadata": {"name": "db", "namespace": "shop"},
+        "metadata": {"name": "db", "namespace": namespace},
         "spec": {"endpointSelector": {"matchLabels": {COMPOSE_SERVICE: "db"}}, **rules},
     }
 
@@ -38,4 +38,21 @@ def test_a_container_that_a_label_takes_out_of_its_project_is_named(labels, expe
     cluster = host(
         [compose("shop/db", labels), compose("shop/web", labels)], json.dumps(cilium_policy(ingress=[{}]))
     ).cluster
-    assert [escape["container"] for escape in find_project_escapes(cluster, cluster.pods)] == expected
+    assert [escape["container"] for escape in find_namespace_escapes(cluster, cluster.pods)] == expected
+
+
+@pytest.mark.parametrize(
+    ("labels", "expected"),
+    [
+        ({}, 0),
+        ({NAMESPACE: "default"}, 0),
+        ({NAMESPACE: "prod"}, 0),
+        ({NAMESPACE: "x"}, 1),
+        ({POD_NAMESPACE: "x", POD_NAME: "a"}, 1),
+        ({NAMESPACE: "x", EGRESS_LABEL: "web"}, 1),
+    ],
+)
+def test_a_container_that_leaves_default_is_named_unless_its_namespace_has_a_policy_for_it(labels, expected) -> None:
+    policies = "\n---\n".join(json.dumps(cilium_policy(namespace, ingress=[{}])) for namespace in ("default", "prod"))
+    cluster = host([compose("shop/db", labels), compose("shop/web", {NAMESPACE: "x"})], policies).cluster
+    assert len(list(find_namespace_escapes(cluster, cluster.pods))) == expected

@@ -129,6 +129,13 @@ PEER_CONNECTION_FAILED = FindingType(
     remedy="{remedy}",
     meaning="a mesh connection fails for another reason, such as a wrong password",
 )
+PASSWORD_OUTDATED = FindingType(
+    "password-outdated",
+    "mesh",
+    "the router was started with a password that a revocation has replaced, and accepts that password again if its "
+    "state file is lost",
+    remedy="store the output of `weave password` in the password file or the Kubernetes Secret, and restart the router",
+)
 LINK_DOWN = FindingType("link-down", "link", "there is no data path to {peer}: {reason}")
 LINK_LOSS = FindingType("link-loss", "link", "{loss_percent:.0f}% of the packets to {peer} are lost", remedy="{remedy}")
 LINK_RELAYED = FindingType(

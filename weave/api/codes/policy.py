@@ -88,6 +88,13 @@ HTTP_PROXY_DOWN = FindingType(
     remedy="to see whether the HTTP proxy has started, run",
     fix_command="weave policy status",
 )
+HTTP_PROXY_PRIVILEGED = FindingType(
+    "http-proxy-privileged",
+    "policy",
+    "haproxy parses untrusted requests as root, because its container or service lacks the capabilities SETUID, "
+    "SETGID and SYS_CHROOT",
+    remedy="apply the current manifests, and recreate the http-proxy pods",
+)
 POLICY_HAS_PROBLEMS = FindingType(
     "policy-has-problems",
     "policy",
@@ -133,7 +140,8 @@ POLICY_MISSES_NAMESPACE = FindingType(
     "policy",
     "{policy} does not apply to {container}, because a label of the container or its image puts it in the namespace "
     "{namespace}",
-    remedy="if that is not intended, override the label weave.local/namespace with an empty value",
+    remedy="if that is not intended, override the label weave.local/namespace or io.kubernetes.pod.namespace with an "
+    "empty value",
     basis=Basis.INFERRED,
 )
 POLICY_NOT_ENFORCED = FindingType(
@@ -150,6 +158,14 @@ POLICY_MISSES_SHARED_NETNS = FindingType(
     "{policies} matches the labels of {container}, but does not apply to it: it shares the network namespace of "
     "{owner}, whose labels decide",
     remedy="move the labels to {owner}, or give {container} its own network",
+    basis=Basis.INFERRED,
+)
+POLICY_LABELS_NOT_ON_POD = FindingType(
+    "policy-labels-not-on-pod",
+    "policy",
+    "{policies} applies to the Podman pod {pod} only through a container's labels, which take effect about a second "
+    "after that container joins the running pod",
+    remedy="put the labels on the pod itself",
     basis=Basis.INFERRED,
 )
 POLICY_COVERAGE_NOT_CHECKED = FindingType(

@@ -56,6 +56,13 @@ SITE_MIDDLEWARES_IGNORED = FindingType(
     "Caddy serves {name} of container {container} without the middlewares of its Traefik router, such as a login",
     remedy="remove the label weave.site, or the Traefik labels",
 )
+SITE_ROUTER_ON_OTHER_CONTAINER = FindingType(
+    "site-router-on-other-container",
+    "sites",
+    "whenever container {other} is stopped, the label weave.site of container {container} serves all paths of {name} "
+    "without the Traefik middlewares of {other}, such as a login",
+    remedy="move the Traefik labels to {container}, or replace weave.site with a router for the public paths only",
+)
 SITE_NO_SHARED_NETWORK = FindingType(
     "site-no-shared-network",
     "sites",

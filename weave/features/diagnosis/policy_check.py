@@ -21,6 +21,7 @@ from weave.features.diagnosis.findings.policy_coverage import (
     list_containers_outside_weave,
     list_sidecars,
     outside_weave_finding,
+    pod_label_findings,
     select_ungoverned_links,
     sidecar_finding,
     ungoverned_link_findings,
@@ -74,6 +75,8 @@ class PolicyCoverageChecker:
                 findings += await self._check_sidecar(host, sidecar, owner)
             for container in containers:
                 findings += await self._check_published_ports(host, container)
+                if container.container_id in attached:
+                    findings += await self._check_pod_labels(host, container)
         except WeaveError as exc:
             findings.append(codes.POLICY_COVERAGE_NOT_CHECKED.finding(host, error=exc))
         return findings
@@ -112,6 +115,13 @@ class PolicyCoverageChecker:
         enforced = await self._list_matching_policies(owner)
         missed = [policy for policy in intended if policy not in enforced]
         return [sidecar_finding(host, sidecar, owner, missed)] if missed else []
+
+    async def _check_pod_labels(self, host: str, pod: RuntimeContainer) -> list[Finding]:
+        if pod.pod_labels is None or pod.pod_labels == pod.labels:
+            return []
+        immediate = await self._list_matching_policies(replace(pod, labels=pod.pod_labels))
+        delayed = [policy for policy in await self._list_matching_policies(pod) if policy not in immediate]
+        return list(pod_label_findings(host, pod, delayed))
 
     async def _check_published_ports(self, host: str, container: RuntimeContainer) -> list[Finding]:
         ports = sorted({(port.protocol, port.container_port) for port in container.networking.published_ports})

@@ -59,6 +59,8 @@ class PodmanContainer:
     """Whether this is the infra container of a pod. Its labels change when containers join or leave the pod."""
     networking: ContainerNetworking = field(default_factory=ContainerNetworking, compare=False)
     creation: ContainerCreation = field(default_factory=ContainerCreation, compare=False)
+    pod_labels: Labels | None = field(default=None, compare=False)
+    """The labels that a pod has before any container joins it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,6 +247,11 @@ def _look_up(configs: _SqliteConfigs | _BoltConfigs, container_ids: Collection[s
             for pod in configs.pods(config.pod):
                 labels = merge_pod_labels(container_id, pod, configs.members(config.pod))
                 containers[container_id] = PodmanContainer(
-                    pod.name, labels, is_pod=True, networking=config.networking, creation=config.creation
+                    pod.name,
+                    labels,
+                    is_pod=True,
+                    networking=config.networking,
+                    creation=config.creation,
+                    pod_labels=merge_pod_labels(container_id, pod, [config]),
                 )
     return containers

@@ -25,7 +25,11 @@ def list_podman_containers(proc: Path = PROC) -> list[RuntimeContainer]:
     pods = {container_id for container_id, container in containers.items() if container.is_pod}
     return [
         RuntimeContainer(
-            container_id, container.name, labels_for_policy_selectors(container.labels), container.networking
+            container_id,
+            container.name,
+            labels_for_policy_selectors(container.labels),
+            container.networking,
+            pod_labels=container.pod_labels and labels_for_policy_selectors(container.pod_labels),
         )
         for container_id, container in sorted(containers.items())
         if container.networking.netns_owner not in pods

@@ -13,7 +13,9 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
+from weave.api import codes
 from weave.api.errors import Conflict, NotFound
+from weave.api.findings import Finding
 from weave.api.revocation import RevocationHostReport, RevocationReport
 from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
@@ -125,7 +127,12 @@ class RevocationController:
             tasks=(self._reconciler.run, self._merge_reconciler.run, self._previous_password_controller.reconciler.run),
             rejected_message_counts=lambda: self._admission_policy.rejected_message_counts,
             on_peers_changed=self._peers_changed,
+            check_only_findings=self._list_findings,
         )
+
+    def _list_findings(self) -> list[Finding]:
+        is_outdated = self._admission_policy.keyring.is_configured_password_retired
+        return [codes.PASSWORD_OUTDATED.finding(self._local_peer)] if is_outdated else []
 
     @property
     def accepted_passwords(self) -> tuple[str, ...]:
@@ -157,7 +164,7 @@ class RevocationController:
         keyring = self._admission_policy.keyring
         self._needs_tunnel_rekey = PENDING_KEY in rows
         self._tunnels.set_psks(keyring.psks)
-        if keyring.accepted_secrets[0] != keyring.configured_secrets[0]:
+        if keyring.is_configured_password_retired:
             log.info("the configured password was replaced by a revocation; `weave password` prints the new password")
 
     # --- requests ------------------------------------------------------------------------------------------------

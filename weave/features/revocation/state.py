@@ -51,6 +51,11 @@ class Keyring:
         return tuple(dict.fromkeys(new if secret.psk in retired else secret for secret in valid))
 
     @property
+    def is_configured_password_retired(self) -> bool:
+        """Return whether a revocation has replaced the configured primary password."""
+        return self.accepted_secrets[:1] != self.configured_secrets[:1]
+
+    @property
     def psks(self) -> tuple[bytes, ...]:
         """Return the pre-shared keys of the passwords in use."""
         return tuple(secret.psk for secret in self.accepted_secrets)

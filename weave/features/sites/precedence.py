@@ -4,7 +4,7 @@ A router may have a login, and `weave.site` has none. So the label serves no pat
 entry point and whatever the priorities. The labels count, not the table: a router that weave rejects protects too.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.features.sites.state import Member
@@ -53,6 +53,15 @@ def find_preceding_routers(
             is_related = router.name.protocol == "http" and (is_named or member in replicas or port is not None)
             if is_related and match_unrouted_paths([router.rule], host_name) is not True:
                 yield PrecedingRouter(member, _ALL_PATHS if _has_tls_options(router) else router.rule, has_middlewares)
+
+
+def find_router_of_other_workload(
+    routers: Iterable[PrecedingRouter], servers: Iterable[Member]
+) -> PrecedingRouter | None:
+    """Return a router with middlewares whose workload can stop while the servers keep running."""
+    workloads = {member.container.service for member in servers}
+    others = (router for router in routers if router.member.container.service not in workloads)
+    return next((router for router in others if router.has_middlewares), None)
 
 
 def _find_port(router: ProxyObject, port_by_service: Mapping[ObjectName, int]) -> int | None:

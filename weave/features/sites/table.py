@@ -19,7 +19,7 @@ from typing import Any
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
 from weave.api.sites import BackendState, ProxyType, normalise_host_name
-from weave.features.sites.precedence import find_preceding_routers
+from weave.features.sites.precedence import find_preceding_routers, find_router_of_other_workload
 from weave.features.sites.state import Member, ServingHosts, SiteSettings
 from weave.features.sites.traefik.objects import (
     MIDDLEWARES,
@@ -237,7 +237,8 @@ class _TableBuilder:
 
     def _restrict_site(self, site: Definition, project: Sequence[Member]) -> None:
         [host_name] = site.proxy_object.rule.host_names
-        routers = list(find_preceding_routers(host_name, (self.table.service_of(site) or site).servers, project))
+        servers = (self.table.service_of(site) or site).servers
+        routers = list(find_preceding_routers(host_name, servers, project))
         paths = match_unrouted_paths((router.rule for router in routers), host_name)
         proxy_types = set(self._settings.proxies.values())
         site.is_suppressed = not paths
@@ -246,6 +247,9 @@ class _TableBuilder:
         if site.is_suppressed and proxy_types == {ProxyType.TRAEFIK}:
             other = routers[0].member.container.name
             self._report(codes.SITE_LABEL_SUPPRESSED, site.author, [host_name], name=host_name, other=other)
+        elif ProxyType.TRAEFIK in proxy_types and (router := find_router_of_other_workload(routers, servers)):
+            other = router.member.container.name
+            self._report(codes.SITE_ROUTER_ON_OTHER_CONTAINER, site.author, [host_name], name=host_name, other=other)
         if proxy_types - {ProxyType.TRAEFIK} and any(router.has_middlewares for router in routers):
             self._report(codes.SITE_MIDDLEWARES_IGNORED, site.author, [host_name], name=host_name)
 

@@ -4,11 +4,11 @@ from collections.abc import Iterable, Iterator
 from itertools import islice, product
 
 from weave.addresses import EVERYWHERE
-from weave.labels import compose_service_of
+from weave.labels import DEFAULT_NAMESPACE, compose_service_of
 from weave.npc.policy.cilium import original_cilium_policy_name
 from weave.npc.policy.evaluator import EvaluationStage, evaluate_direction
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
-from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Protocol
+from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Pod, PolicyOrigin, Protocol
 from weave.npc.policy.selectors import selector_matches
 
 MAX_EVALUATIONS = 10_000
@@ -46,14 +46,31 @@ def find_bypassed_denials(
             yield {"client": str(name), "port": f"{protocol.value.lower()}/{port}", "policy": policy}
 
 
-def find_project_escapes(cluster: ClusterSnapshot, local: Iterable[NamespacedName]) -> Iterator[dict[str, str]]:
-    """Yield the containers that a policy of their Compose project would select, if no label changed their namespace."""
+def find_namespace_escapes(cluster: ClusterSnapshot, local: Iterable[NamespacedName]) -> Iterator[dict[str, str]]:
+    """Yield the containers that a policy would select, if no label changed their namespace."""
     for name in local:
         pod = cluster.pods[name]
-        compose = compose_service_of(pod.labels)
-        if compose is None or compose[0] in pod.namespaces:
-            continue
-        for key, policy in cluster.policies.items():
-            if policy.namespace == compose[0] and selector_matches(policy.pod_selector, pod.labels):
-                yield {"container": "/".join(compose), "namespace": pod.namespace, "policy": str(key)}
-                break
+        if policy := _find_missed_project_policy(cluster, pod) or _find_missed_default_policy(cluster, pod):
+            container = "/".join(compose_service_of(pod.labels) or (pod.name,))
+            yield {"container": container, "namespace": pod.namespace, "policy": str(policy)}
+
+
+def _find_missed_project_policy(cluster: ClusterSnapshot, pod: Pod) -> NamespacedName | None:
+    compose = compose_service_of(pod.labels)
+    return None if compose is None or compose[0] in pod.namespaces else _find_matching_policy(cluster, compose[0], pod)
+
+
+def _find_missed_default_policy(cluster: ClusterSnapshot, pod: Pod) -> NamespacedName | None:
+    """Leaving `default` is the label's purpose, so skip a container that a policy of its new namespace selects."""
+    if DEFAULT_NAMESPACE in pod.namespaces or _find_matching_policy(cluster, pod.namespace, pod):
+        return None
+    return _find_matching_policy(cluster, DEFAULT_NAMESPACE, pod)
+
+
+def _find_matching_policy(cluster: ClusterSnapshot, namespace: str, pod: Pod) -> NamespacedName | None:
+    """Return a policy of a namespace that matches a pod's labels. Skip label policies, which an image can set."""
+    for name, policy in cluster.policies.items():
+        is_candidate = policy.namespace == namespace and policy.origin is not PolicyOrigin.LABEL
+        if is_candidate and selector_matches(policy.pod_selector, pod.labels):
+            return name
+    return None

@@ -150,6 +150,8 @@ class HttpProxy:
     """The reason why the proxy is down; empty if the proxy works or was never needed."""
     degraded_feature_warnings: list[str] = field(default_factory=list)
     """How the running proxy changes allowed traffic, because haproxy is old or the kernel lacks a feature."""
+    is_privileged: bool = False
+    """Whether the running proxy has kept the privileges of root."""
     _http_ruleset: HttpRuleset = field(default_factory=HttpRuleset)
     _has_no_http_rules: bool = False
     """Whether this host has no HTTP rules. False until the controller has compiled its first ruleset."""
@@ -379,6 +381,7 @@ class HttpProxy:
         """Kill the proxy if it is running."""
         self._is_ready = False
         self.degraded_feature_warnings = []
+        self.is_privileged = False
         if self._pid:
             with suppress(ProcessLookupError, PermissionError):  # a new proxy also ends the old one, by its port
                 os.killpg(self._pid, signal.SIGKILL)
@@ -487,7 +490,8 @@ class HttpProxy:
             self._last_start_succeeded = True
             self._first_start_finished.set()
             log.info("the HTTP proxy is running")
-            if has_cap_sys_admin(self._pid):
+            self.is_privileged = has_cap_sys_admin(self._pid)
+            if self.is_privileged:
                 log.warning(
                     "haproxy runs as root, because its container or service lacks the capabilities SETUID, "
                     "SETGID and SYS_CHROOT; apply the current manifests, and recreate the http-proxy pods"

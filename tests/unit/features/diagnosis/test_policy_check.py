@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -14,7 +15,7 @@ from tests.unit.npc.test_npc_service import controller, endpoint
 from tests.unit.npc.test_npc_source import upsert
 from weave.addresses import ip_address, ip_interface
 from weave.api.control import ContainerAttachment
-from weave.api.severity import BROKEN, is_broken, severity_of
+from weave.api.severity import BROKEN, WARNING, is_broken, severity_of
 from weave.controllers.component import Component, ComponentRegistry
 from weave.features.diagnosis.judge.verdict import judge
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
@@ -123,6 +124,27 @@ async def test_check_reports_a_policy_that_matches_only_a_sidecar(
         if expected:
             assert_replayed("policy-misses-shared-netns", BROKEN, await checker.check(parse_status(report())))
         assert [finding.code for finding in await checker.check(parse_status(report()))] == expected
+
+
+@pytest.mark.parametrize(
+    ("pod_labels", "container_labels", "is_reported"),
+    [({}, LABELS, True), ({}, {"weave.allow": "web"}, True), (LABELS, {"version": "1"}, False)],
+)
+async def test_check_reports_a_policy_that_selects_a_pod_only_through_a_container(
+    tmp_path: Path, pod_labels: dict[str, str], container_labels: dict[str, str], is_reported: bool
+) -> None:
+    labels = pod_labels | container_labels
+
+    async def list_pod() -> list[RuntimeContainer]:
+        return [RuntimeContainer("db", "shop", labels, ContainerNetworking(), pod_labels=pod_labels)]
+
+    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_pod)])
+    async with serve_policy(tmp_path) as client:
+        checker = PolicyCoverageChecker(client, components, lambda: [replace(ATTACHMENTS[0], labels=labels)], tuple)
+        findings = await checker.check(parse_status(report()))
+    assert bool(findings) is is_reported
+    if is_reported:
+        assert_replayed("policy-labels-not-on-pod", WARNING, findings)
 
 
 async def test_check_reports_a_policy_label_without_effect_although_no_controller_runs(tmp_path: Path) -> None:

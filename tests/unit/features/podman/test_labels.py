@@ -12,7 +12,7 @@ from weave.api.address_request import DynamicIpRequest
 from weave.api.control import AttachSpec, DetachSpec
 from weave.api.services import parse_service_label
 from weave.errors import EnvironmentFailure
-from weave.features.podman.database import PodmanContainer
+from weave.features.podman.database import PodmanContainer, read_containers
 from weave.features.podman.identity import is_podman_cni_container
 from weave.features.podman.labels import NOT_FOUND, UNKNOWN, ContainerFinder, PodmanLabelController
 from weave.labels import MAX_LABELS, Labels
@@ -119,6 +119,7 @@ async def test_a_pod_has_the_labels_of_the_containers_in_its_network_namespace(t
         store_config(database, "own netns", pod="p", labels={"c": "1", "padding": "x" * 5000})
         await controller.reconciler.reconcile_now()
         assert labels_of(host) == {"tier": "pod", "app": "old", "b": "1"}
+        assert read_containers(database, [ID])[ID].pod_labels == {"tier": "pod"}
 
 
 async def test_each_start_of_a_container_defines_its_service_once(tmp_path: Path) -> None:

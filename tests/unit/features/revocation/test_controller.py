@@ -11,9 +11,11 @@ import pytest
 import trio
 
 from store.memory import MemoryStore
+from tests.unit.codes.assertions import assert_replayed
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, until
 from weave.api.errors import Conflict, NotFound
 from weave.api.revocation import render_revocation
+from weave.api.severity import WARNING
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.disk import WriteErrorTrackingStore
 from weave.errors import LocalError
@@ -465,3 +467,15 @@ async def test_a_revoked_host_cannot_retire_the_new_password_of_a_host_that_stil
         )
         await until(lambda: b.revocations.component.rejected_message_counts() or b.removals)
         assert b.password == a.password
+
+
+async def test_a_replaced_password_is_reported_until_the_router_starts_with_the_new_password() -> None:
+    a, x = map(Host, "ax")
+    async with network((x, a)):
+        assert not a.revocations.component.check_only_findings()
+        await a.revocations.revoke({x.name})
+        assert_replayed("password-outdated", WARNING, a.revocations.component.check_only_findings())
+    for password, is_reported in ((OLD, True), (a.password, False)):
+        restarted = Host("a", password, a).revocations
+        await restarted.admission_component.restore_state()
+        assert bool(restarted.component.check_only_findings()) is is_reported

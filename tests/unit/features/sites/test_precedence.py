@@ -76,3 +76,11 @@ def test_a_login_beside_the_label_is_reported() -> None:
     table = table_of(shop, proxies={"edge/caddy": ProxyType.CADDY})
     assert_replayed("site-middlewares-ignored", WARNING, [problem.finding for problem in table.problems])
     assert "10.32.0.1:80" in render_caddyfile(table, MEMBERSHIPS, ProxyType.CADDY)
+
+
+def test_a_login_for_a_path_is_reported_only_on_another_workload() -> None:
+    login = {RULE: ADMIN, "http.routers.x.middlewares": "login@file"}
+    table = table_of(member(1, "shop", SITE), member(2, "shop", login, service="gate"))
+    assert_replayed("site-router-on-other-container", WARNING, [problem.finding for problem in table.problems])
+    assert not table_of(member(1, "shop", SITE | login), member(2, "shop", SITE | login)).problems
+    assert not table_of(member(1, "shop", SITE), member(2, "shop", {RULE: ADMIN}, service="gate")).problems

@@ -87,6 +87,13 @@ def sidecar_finding(host: str, sidecar: RuntimeContainer, owner: RuntimeContaine
     )
 
 
+def pod_label_findings(host: str, pod: RuntimeContainer, policies: Sequence[str]) -> Iterator[Finding]:
+    """Yield a finding for the `policies` and policy labels that apply to a Podman pod only through its containers."""
+    labels = read_policy_labels(pod.labels).keys() - read_policy_labels(pod.pod_labels or {}).keys()
+    if names := [*policies, *sorted(labels)]:
+        yield codes.POLICY_LABELS_NOT_ON_POD.finding(host, pod=pod.name, policies=abbreviate_list(names, MAX_LISTED))
+
+
 def ineffective_label_findings(
     host: str, containers: Sequence[RuntimeContainer], attachments: Sequence[ContainerAttachment]
 ) -> Iterator[Finding]:

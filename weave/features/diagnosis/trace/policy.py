@@ -189,16 +189,23 @@ class NpcClient:
         return None
 
 
+def _http_proxy_findings(http: Mapping[str, object]) -> Iterator[Finding]:
+    if http.get("trouble"):
+        yield codes.HTTP_PROXY_DOWN.finding(error=http["trouble"])
+    if http.get("privileged"):
+        yield codes.HTTP_PROXY_PRIVILEGED.finding()
+
+
 def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
     """Yield a finding for each reason why the rules in force differ from the policies as they are written."""
     if status.get("ready") is False and not status.get("starting"):
         yield codes.NPC_NOT_ENFORCING.finding(error=status.get("trouble"))
-    if isinstance(http := status.get("http"), dict) and http.get("trouble"):
-        yield codes.HTTP_PROXY_DOWN.finding(error=http["trouble"])
+    if isinstance(http := status.get("http"), dict):
+        yield from _http_proxy_findings(http)
     invalid_labels = status.get("invalid_labels")
     for row in invalid_labels[:MAX_LISTED] if isinstance(invalid_labels, list) else ():
         yield codes.POLICY_LABEL_INVALID.finding(container=row["container"], error=row["problem"].removesuffix("."))
-    escapes = status.get("project_escapes")
+    escapes = status.get("namespace_escapes")
     for row in escapes[:MAX_LISTED] if isinstance(escapes, list) else ():
         yield codes.POLICY_MISSES_NAMESPACE.finding(
             container=row["container"], namespace=row["namespace"], policy=row["policy"]
