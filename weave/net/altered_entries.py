@@ -50,6 +50,8 @@ class ForwardingDriftTracker:
         if family != AF_BRIDGE and device != bridge:
             return
         entry = read_raw_neighbour(notification.body)
+        if entry.has_vlan:
+            return
         is_deleted = notification.message_type == RTM_DELNEIGH
         if family != AF_BRIDGE:
             key = 0, entry.destination or b"", b""

@@ -53,6 +53,7 @@ from weave.netlink.constants import (
     NDA_LLADDR,
     NDA_MASTER,
     NDA_PROTOCOL,
+    NDA_VLAN,
     NETNSA_NSID,
     RT_SCOPE_HOST,
     RTA_DST,
@@ -162,6 +163,9 @@ class RawNeighbourOrFdbEntry(NamedTuple):
     """The VTEP address of a VXLAN FDB entry, or the IP address of a neighbour entry."""
     is_bridge_entry: bool
     origin_protocol: int
+    has_vlan: bool
+    """With CONFIG_BRIDGE_VLAN_FILTERING, the kernel adds and deletes a copy of each bridge entry for the port's VLAN 1.
+    A bridge without `vlan_filtering`, such as weave's, never uses that copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +263,7 @@ def read_raw_neighbour(body: bytes) -> RawNeighbourOrFdbEntry:
         attributes.get(NDA_DST),
         NDA_MASTER in attributes,
         protocol[0] if protocol else 0,
+        NDA_VLAN in attributes,
     )
 
 

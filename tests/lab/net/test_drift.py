@@ -98,6 +98,20 @@ async def test_own_changes_cause_no_resync() -> None:
             assert path.counters()["forwarding_resyncs_total"] == read
 
 
+async def test_the_entries_of_an_older_bridge_with_a_default_vlan_are_adopted() -> None:
+    with underlay() as net:
+        host, other = net.host(1), net.host(2)
+        host.place.run("ip", "link", "add", "weave", "type", "bridge")
+        async with Datapath.open(host.config, netns=host.place.descriptor) as path:
+            await path.set_remotes([other.remote()])
+            await path.set_endpoints(endpoints(other, 5))
+        async with Datapath.open(host.config, netns=host.place.descriptor) as path:
+            assert len(path.adopted()[other.remote().vtep]) == 5
+            await path.set_remotes([other.remote()])
+            await path.set_endpoints([])
+        assert "extern_learn" not in host.place.run("bridge", "fdb", "show")
+
+
 def test_resync_yields_to_other_tasks() -> None:
     """While all entries are read and compared, others run after every few hundred of them."""
 

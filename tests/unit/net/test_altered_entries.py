@@ -12,6 +12,7 @@ from weave.netlink.constants import (
     NDA_LLADDR,
     NDA_MASTER,
     NDA_PROTOCOL,
+    NDA_VLAN,
     NTF_EXT_LEARNED,
     NUD_NOARP,
     NUD_PERMANENT,
@@ -109,3 +110,11 @@ def test_latest_notification_of_an_entry_counts() -> None:
     assert not is_altered(short, forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, FORGOTTEN, PEER))
     flood = forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, Mac(bytes(6)), FORMER_PEER)
     assert is_altered(flood, forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, Mac(bytes(6)), PEER))
+
+
+def test_the_kernels_copy_for_vlan_1_neither_is_nor_hides_drift() -> None:
+    def in_vlan(mac: Mac) -> KernelReply:
+        return KernelReply(RTM_NEWNEIGH, 0, 0, learned(VXLAN, mac, NTF_EXT_LEARNED).body + attribute(NDA_VLAN, b"\1\0"))
+
+    assert not is_altered(in_vlan(FORGOTTEN))
+    assert is_altered(learned(OTHER, OWNED), in_vlan(OWNED))

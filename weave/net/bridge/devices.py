@@ -56,6 +56,9 @@ BRIDGE_OPTIONS = {
     nl.IFLA_BR_MCAST_STARTUP_QUERY_INTVL: limits.STARTUP_QUERIES_CS.to_bytes(8, sys.byteorder),
     nl.IFLA_BR_MCAST_MEMBERSHIP_INTVL: limits.MEMBERSHIP_TIMEOUT_CS.to_bytes(8, sys.byteorder),
 }
+_NO_DEFAULT_VLAN = {nl.IFLA_BR_VLAN_DEFAULT_PVID: bytes(2)}
+"""With a default VLAN, the kernel stores and reports each FDB entry twice. An existing bridge keeps its VLAN, because
+the copies could not be deleted without it."""
 TUNNEL_PORT = {
     nl.IFLA_BRPORT_MODE: _OFF,
     nl.IFLA_BRPORT_LEARNING: _OFF,
@@ -85,7 +88,14 @@ def desired_devices(config: DatapathConfig, mtu: int, versions: Collection[int],
 
     An item is an IP version of the underlay (for a VXLAN device) or `SLEEVE_VERSION` (for the sleeve's TAP device).
     """
-    bridge = DesiredDevice(config.bridge, "bridge", naming.bridge_mac(config.peer), mtu, options=BRIDGE_OPTIONS)
+    bridge = DesiredDevice(
+        config.bridge,
+        "bridge",
+        naming.bridge_mac(config.peer),
+        mtu,
+        options=BRIDGE_OPTIONS,
+        unreported_options=_NO_DEFAULT_VLAN,
+    )
     tunnels = [
         _sleeve_device(config, mtu, no_link_local=ipv6)
         if version == SLEEVE_VERSION

@@ -102,7 +102,7 @@ class ForwardingTable:
         halves: dict[Mac, list[Packed | None]] = {}
         for entries in _dump_entries(self._netlink, messages.dump_fdb(device), "list forwarding entries"):
             for entry in entries:
-                if entry.ifindex != device:
+                if entry.ifindex != device or entry.has_vlan:
                     continue
                 mac = Mac(entry.mac)
                 vtep = None if entry.destination is None else Packed(entry.destination)
