@@ -4,7 +4,7 @@ Twenty thousand elements take a tenth of a second; `nft -j list set` takes half 
 Source: linux/netfilter/nf_tables.h.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from weave.netlink.codec import Message, read_attribute_list, read_attributes, string_attribute
@@ -43,13 +43,23 @@ def read_map_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 def read_expiring_map_elements(body: bytes) -> Iterator[tuple[bytes, bytes, int]]:
     """Decode one reply to `dump_elements` into keys, values, and remaining lifetimes in milliseconds (0 for none)."""
-    for encoded in read_attribute_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
+    for encoded in _split_elements(body):
         element = read_attributes(encoded)
         key, value = (
             read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")
             for kind in (NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA)
         )
         yield key, value, int.from_bytes(element.get(NFTA_SET_ELEM_EXPIRATION, b""))
+
+
+def has_repeated_element(bodies: Iterable[bytes]) -> bool:
+    """Return whether the replies to `dump_elements` list an element twice. Such a dump lacks other elements."""
+    elements = [encoded for body in bodies for encoded in _split_elements(body)]
+    return len(set(elements)) < len(elements)
+
+
+def _split_elements(body: bytes) -> Iterable[bytes]:
+    return read_attribute_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b""))
 
 
 def dump_elements(family: int, table: str, name: str) -> Message:

@@ -3,8 +3,10 @@
 import os
 import socket
 import subprocess
+import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 
@@ -21,6 +23,7 @@ from weave.features.balancing.slots import HashSlotAssignment, assign_hash_slots
 from weave.features.services.namespaces import ServiceClient
 from weave.features.services.tables import ContainerServiceTables, load_services_table
 from weave.net.host.namespace import new_namespace, run_in_netns
+from weave.netlink.connection import Netlink
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 
@@ -86,6 +89,33 @@ def test_a_table_is_read_as_it_was_written(place: Namespace, by_netlink: bool) -
     assert place.read() == FULL
     place.send(content.apply({frontend: slots(3, frontend.port) for frontend in FULL if frontend.address == V4}))
     assert place.read() == content.frontends
+
+
+def test_a_set_is_read_whole_while_the_kernel_resizes_it(place: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With real-time priority, the kernel's resize worker gets this core only during the pauses of the dump."""
+
+    def dump_with_pauses(*arguments: object, dump=Netlink.dump_in_chunks) -> Iterator[object]:
+        for chunk in dump(*arguments):
+            yield chunk
+            time.sleep(0.002)
+
+    def fill_and_read() -> list[tuple[bytes, bytes]]:
+        os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+        try:
+            os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+        except PermissionError:
+            pytest.skip("this machine allows no real-time priority")
+        for transaction in transactions:
+            kernel.transact(transaction, "fill the table")
+        return kernel.raw_elements(SERVICES, "slots4")
+
+    trio.run(partial(load_services_table, place.descriptor, FULL, is_filled=False))
+    transactions = list(FrontendTable(SERVICES, FULL).initial_fill_transactions())
+    kernel = Nftables(place.descriptor, partial(run_in_netns, place.descriptor))
+    monkeypatch.setattr(Netlink, "dump_in_chunks", dump_with_pauses)
+    with kernel.keep_socket_open(), ThreadPoolExecutor(1) as thread:
+        elements = thread.submit(fill_and_read).result()
+    assert len(set(elements)) == len(elements) > 4000
 
 
 def test_a_service_without_backends_is_read_by_its_address_and_can_be_removed(place: Namespace) -> None:
