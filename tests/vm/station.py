@@ -81,7 +81,14 @@ class Station:
         async with Datapath.open(config, netns=self.host) as datapath:
             self._datapath = datapath
             crypt = CryptConfig(
-                config, self.static, self.life, (PASSWORD_KEY,), datapath.mtu, datapath.underlay_mtu, self.ability
+                config,
+                self.static,
+                self.life,
+                (PASSWORD_KEY,),
+                datapath.mtu,
+                datapath.underlay_mtu,
+                self.ability,
+                frozenset(datapath.adopted()),
             )
             async with SecureLinks.open(crypt, netns=self.host) as secure, trio.open_nursery() as nursery:
                 self.secure = secure

@@ -17,6 +17,7 @@ from weave.api.vip import VipReport
 
 MODE_VXLAN = "vxlan"
 MODE_DIRECT = "direct"
+MODE_WIREGUARD = "vxlan+wireguard"
 MODE_SLEEVE = "sleeve"
 MODE_NONE = "none"
 """The modes of a link. Modes that use an encrypted kernel tunnel begin with `vxlan+`."""
@@ -41,6 +42,7 @@ class LinkCondition(StrEnum):
     SLEEVE_STARTING = "sleeve-starting"
     SLEEVE_UNANSWERED = "sleeve-unanswered"
     VXLAN_FAILED = "vxlan-failed"
+    WIREGUARD_FAILED = "wireguard-failed"
     BEHIND_NAT = "behind-nat"
     PROBES_UNANSWERED = "probes-unanswered"
     LARGE_PROBES_LOST = "large-probes-lost"

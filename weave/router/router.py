@@ -356,6 +356,7 @@ def _open_secure_links(
             segment_mtu=datapath.mtu,
             underlay_mtu=datapath.underlay_mtu,
             ability=capabilities,
+            vteps_in_use=frozenset(datapath.adopted()),
         )
     )
 

@@ -186,6 +186,8 @@ def _is_translated_address(observed: IPAddress | None, local_addresses: Sequence
 def upgrade_to_tunnel(decision: LinkDecision, secure: "SecureLink") -> LinkDecision:
     """Switch a link to its encrypted kernel tunnel, if available; add the tunnel status to the link's explanation."""
     reason = "; ".join(filter(None, (decision.reason, secure.describe())))
+    if secure.has_wireguard_failed:
+        decision = replace(decision, reason_codes=(*decision.reason_codes, LinkCondition.WIREGUARD_FAILED))
     if secure.mode is None:
         return replace(decision, reason=reason)
     return replace(decision, mode=secure.mode.link_mode, vtep=secure.vtep, reason=reason)

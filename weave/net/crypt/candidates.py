@@ -1,8 +1,8 @@
 """List the encrypted tunnel types that two hosts both support, and explain why other types are unavailable. No I/O.
 
 Each host announces its capabilities in gossiped, signed features: `wg` is its WireGuard key, `wgp` its WireGuard port,
-`esp` the address families with ESP, and `pp` its port for probes. Both ends compute the same list, in the order of
-`KernelTunnel`.
+`esp` the address families with ESP, `pp` its UDP port for probes, and `pv` says that it receives probes inside VXLAN.
+Both ends compute the same list, in the order of `KernelTunnel`.
 """
 
 import enum
@@ -60,6 +60,8 @@ class TunnelSupport:
     esp: frozenset[int] = frozenset()
     """The underlay address families for which the host supports ESP."""
     probe_port: int = 0
+    receives_probes_in_vxlan: bool = False
+    """False for an older router, which receives probes only at `probe_port`."""
 
 
 def build_tunnel_support(
@@ -72,6 +74,7 @@ def build_tunnel_support(
         wireguard_port,
         frozenset(version for version, unsupported_reason in families.items() if not unsupported_reason),
         probe_port,
+        receives_probes_in_vxlan=True,
     )
 
 
@@ -82,6 +85,8 @@ def features_of(claim: TunnelSupport) -> Mapping[str, Plain]:
         features |= {"wg": claim.wireguard_key, "wgp": claim.wireguard_port}
     if claim.esp:
         features["esp"] = sorted(claim.esp)
+    if features and claim.receives_probes_in_vxlan:
+        features["pv"] = True
     return features | {"pp": claim.probe_port} if features else {}
 
 
@@ -101,6 +106,7 @@ def read_features(features: Mapping[str, object]) -> TunnelSupport:
         expect_int(features.get("wgp", 1), "a port", 1, MAX_PORT),
         frozenset(families),
         expect_int(features.get("pp"), "a port", 1, MAX_PORT),
+        receives_probes_in_vxlan=features.get("pv") is True,
     )
 
 

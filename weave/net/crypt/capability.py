@@ -13,9 +13,8 @@ from weave.addresses import ip_address
 from weave.errors import EnvironmentFailure
 from weave.net.crypt.candidates import KernelCapabilities
 from weave.net.crypt.keys import ESP_KEY_BYTES
-from weave.net.host import sysctl
 from weave.net.host.namespace import new_namespace, run_in_netns
-from weave.net.wireguard.device import create_device_message
+from weave.net.wireguard.device import create_device_message, explain_disabled_ipv6
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.generic import get_family
@@ -31,6 +30,7 @@ _TRIAL_ENDS = {4: ("192.0.2.1", "192.0.2.2"), 6: ("2001:db8::1", "2001:db8::2")}
 
 def probe_kernel() -> KernelCapabilities:
     """Test whether this kernel supports WireGuard, ESP over IPv4 and ESP over IPv6."""
+    ipv6_error = explain_disabled_ipv6()  # the temporary namespace does not inherit the host's IPv6 sysctls
     try:
         scratch = new_namespace()
     except (EnvironmentFailure, OSError) as exc:
@@ -39,7 +39,7 @@ def probe_kernel() -> KernelCapabilities:
         return run_in_netns(
             scratch,
             lambda: KernelCapabilities(
-                _try_kernel_feature("WireGuard", "wireguard", _probe_wireguard_support),
+                ipv6_error or _try_kernel_feature("WireGuard", "wireguard", _probe_wireguard_support),
                 _try_kernel_feature("ESP with AES-GCM", "esp4", lambda: _probe_esp_support(4)),
                 _try_kernel_feature("ESP with AES-GCM over IPv6", "esp6", lambda: _probe_esp_support(6)),
             ),
@@ -49,10 +49,6 @@ def probe_kernel() -> KernelCapabilities:
 
 
 def _probe_wireguard_support() -> None:
-    if not sysctl.kernel_supports_ipv6():
-        raise EnvironmentFailure(
-            "IPv6 is off on this host, but weave uses IPv6 inside WireGuard; boot without ipv6.disable=1"
-        )
     with closing(Netlink()) as netlink, closing(Netlink(nl.NETLINK_GENERIC)) as generic:
         netlink.run([create_device_message("wg0")], "create a WireGuard device")
         generic.query(get_family(FAMILY), "find WireGuard")

@@ -39,9 +39,11 @@ class AdoptedTunnels:
     """The tunnels that the previous router process left in the kernel."""
 
     wireguard_keys: frozenset[bytes] = frozenset()
-    """Public keys of peers with a live session."""
+    """The public keys of the device's peers."""
     outbound_spis: Mapping[UnderlayAddressPair, int] | None = None
     """The outbound SPI of each address pair that has XFRM policies."""
+    vteps_in_use: frozenset[IPAddress] = frozenset()
+    """The VTEPs to which the FDB points. Any other tunnel was configured, but may never have passed a packet."""
 
 
 class EncryptedTunnelCore:
@@ -67,6 +69,7 @@ class EncryptedTunnelCore:
         self._peers_by_epoch: dict[bytes, PeerName] = {}
         self._adopted_wireguard_keys = adopted.wireguard_keys
         self._adopted_outbound_spis = dict(adopted.outbound_spis or {})
+        self._adopted_vteps_in_use = adopted.vteps_in_use
         self._adopted_tunnels_expire_at = now + limits.KEPT_S
         self._link_status_by_peer: dict[PeerName, SecureLink] = {}
 
@@ -227,8 +230,11 @@ class EncryptedTunnelCore:
             return []
         return self._refresh_link_status(known.handle_message(payload, now), now, [peer])
 
-    def handle_probe(self, data: bytes, source: IPAddress, now: float) -> list[Effect]:
-        """Authenticate and process a tunnel probe or probe reply; count authentication failures."""
+    def handle_probe(self, data: bytes, source: IPAddress | None, now: float) -> list[Effect]:
+        """Authenticate and process a tunnel probe or probe reply; count authentication failures.
+
+        `source` is None for a probe inside VXLAN, whose source the nftables tables have checked as for any data.
+        """
         try:
             probe = probe_messages.decode(data)
         except WireError:
@@ -243,7 +249,7 @@ class EncryptedTunnelCore:
             peer is None
             or epoch is None
             or probe.tunnel_type not in TUNNELS
-            or peer.vtep_address(KernelTunnel(probe.tunnel_type)) != source
+            or source not in (None, peer.vtep_address(KernelTunnel(probe.tunnel_type)))
             or not probe_messages.is_authentic(data, keys.probe_key(epoch.receive_key))
         ):
             self.rejected_message_count += 1
@@ -303,11 +309,13 @@ class EncryptedTunnelCore:
     # -- work -----------------------------------------------------------------------------------------------------
 
     def _find_adopted_tunnels(self, desired: TunnelPeer) -> Sequence[KernelTunnel]:
-        """Return the tunnels to a peer that the previous router process left in the kernel."""
+        """Return the tunnels through which the previous router process sent traffic to a peer."""
+        in_use = self._adopted_vteps_in_use
+        pair = desired.underlay_address_pair
         tunnels = []
-        if desired.claim.wireguard_key in self._adopted_wireguard_keys:
+        if desired.claim.wireguard_key in self._adopted_wireguard_keys and keys.inner_address(desired.peer) in in_use:
             tunnels.append(KernelTunnel.WIREGUARD)
-        if desired.underlay_address_pair in self._adopted_outbound_spis:
+        if pair in self._adopted_outbound_spis and pair.other in in_use:
             tunnels.append(KernelTunnel.IPSEC)
         return tunnels
 
@@ -365,4 +373,4 @@ class EncryptedTunnelCore:
 
 def _link_status_without_rtt(link: SecureLink) -> tuple[object, ...]:
     """Return the link status fields whose change triggers `LinkStatusChanged`. The RTT is not among these fields."""
-    return link.mode, link.vtep, link.reasons, link.installed_vteps
+    return link.mode, link.vtep, link.reasons, link.installed_vteps, link.has_wireguard_failed

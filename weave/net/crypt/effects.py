@@ -87,6 +87,8 @@ class SecureLink:
     """The reason why each more preferred tunnel is unused; lists all tunnels if no tunnel is in use."""
     installed_vteps: tuple[IPAddress, ...] = ()
     """If no tunnel is verified, the VTEPs of the tunnels for which the kernel still has keys."""
+    has_wireguard_failed: bool = False
+    """Both peers support WireGuard, but its probes have failed, and have not succeeded since."""
 
     def describe(self) -> str:
         """Return why each tunnel type that ranks above the peer's current tunnel is not in use, as one string."""

@@ -3,7 +3,7 @@
 WIREGUARD_PORT_OFFSET = 1
 """The offset of the WireGuard UDP port from the VXLAN port. By default, firewalls need one range: 6783 to 6785."""
 PROBE_PORT_OFFSET = 2
-"""The offset of the probe port (6786) from the VXLAN port. Probes are tunnelled, so firewalls may block the port."""
+"""The offset of the probe port (6786) from the VXLAN port. Only older routers receive probes at this port."""
 
 OFFER_RETRY_S = 1.0
 """The initial backoff between key offers. An answer takes milliseconds, or longer if a host is busy."""
@@ -40,6 +40,8 @@ STEADY_S = 60.0
 """A tunnel that worked for this long has its backoff reset when it fails; a flapping tunnel does not."""
 LOSS_WEIGHT = 1 / 32
 """Weight of one probe in the loss rate, which covers about the last minute."""
+OUTAGE_PROBES = 2
+"""This many lost probes in a row span more than a second. They are an outage, and leave the loss rate when it ends."""
 PROBE_INTERVAL_S = 2.0
 """Interval of probes through a tunnel in use; 100 peers get 50 small packets a second."""
 PROBE_SLOT_S = 0.25

@@ -33,6 +33,7 @@ from weave.net.crypt.key_exchange import KeyExchange
 from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.probe_messages import ANSWER, REQUEST, TunnelProbe
 from weave.net.crypt.probing import FAILED, VERIFIED, ProbeToSend, TunnelMonitor
+from weave.net.vxlan_probe.probe import encapsulate_tunnel_probe
 from weave.net.wireguard.plan import DesiredWireGuardPeer
 
 
@@ -69,6 +70,8 @@ class LocalTunnelConfig:
     """The MTU of the container network."""
     tunnel_mtu: int
     """The MTU of the WireGuard device."""
+    vxlan_port: int
+    vni: int
 
 
 class PeerTunnels:
@@ -93,7 +96,7 @@ class PeerTunnels:
         """The address pair with IPsec policies, and the outbound SPI."""
         self._local_config = host
         self._random_bytes = entropy
-        self._needs_esp = False
+        self._needs_esp = KernelTunnel.IPSEC in adopted
         self._remove_esp_fallback_at = inf
         """The time at which the IPsec fallback is removed because WireGuard works."""
         self._disabled_tunnels: dict[KernelTunnel, tuple[str, float]] = {}
@@ -140,6 +143,8 @@ class PeerTunnels:
     def link_status(self, now: float) -> SecureLink:
         """Return the status of the encrypted tunnels to this peer."""
         local = self.candidate_tunnels()
+        wireguard = self.monitors.get(KernelTunnel.WIREGUARD)
+        has_wireguard_failed = wireguard is not None and wireguard.has_failed
         reasons: list[tuple[KernelTunnel, str]] = []
         for tunnel in KernelTunnel:
             if tunnel in self._disabled_tunnels:
@@ -167,9 +172,12 @@ class PeerTunnels:
                     self.vtep_address(tunnel),
                     monitor.rtt_s if monitor else None,
                     tuple(reasons),
+                    has_wireguard_failed=has_wireguard_failed,
                 )
             reasons.append((tunnel, self._tunnel_unused_reason(tunnel, monitor)))
-        return SecureLink(self.peer_config.peer, None, None, None, tuple(reasons), self._installed_vteps())
+        return SecureLink(
+            self.peer_config.peer, None, None, None, tuple(reasons), self._installed_vteps(), has_wireguard_failed
+        )
 
     def rtt_loss_and_probe_bytes(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
         """Return the RTT, the packet loss and the datagram size of a tunnel."""
@@ -221,21 +229,9 @@ class PeerTunnels:
                 monitor.record_reply(probe.nonce, now, peer_verified=probe.sender_probes_passed)
             return self.tick(now)
         answer = TunnelProbe(ANSWER, tunnel, self._reports_tunnel_as_working(tunnel, now), epoch.id, probe.nonce)
-        datagram = probe_messages.encode(answer, keys.probe_key(epoch.send_key))
         if monitor is not None:
             monitor.record_peer_probe(now, peer_verified=probe.sender_probes_passed)
-        return [
-            SendProbe(
-                self.peer_config.peer,
-                tunnel,
-                probe.nonce,
-                self.vtep_address(tunnel),
-                self.peer_config.claim.probe_port,
-                datagram,
-                is_reply=True,
-            ),
-            *self.tick(now),
-        ]
+        return [self._address_probe(answer, epoch), *self.tick(now)]
 
     def rekey(self, now: float) -> list[Effect]:
         """Rekey, because the current keys have expired or are missing from the kernel."""
@@ -260,6 +256,8 @@ class PeerTunnels:
         for tunnel, monitor in sorted(self.monitors.items()):
             before = monitor.probe_state
             effects += [self._build_probe(tunnel, request, now) for request in monitor.tick(now)]
+            if monitor.probe_state == FAILED:
+                self._adopted_tunnels -= {tunnel}
             if tunnel is KernelTunnel.IPSEC and monitor.probe_state == FAILED != before:
                 effects += self._translate_key_effects(
                     self.key_exchange.rekey(now), now
@@ -303,12 +301,7 @@ class PeerTunnels:
         )
 
     def _is_in_adoption_grace_period(self, tunnel: KernelTunnel, now: float) -> bool:
-        monitor = self.monitors.get(tunnel)
-        return (
-            tunnel in self._adopted_tunnels
-            and now < self._adopted_tunnels_expire_at
-            and (monitor is None or monitor.probe_state != FAILED)
-        )
+        return tunnel in self._adopted_tunnels and now < self._adopted_tunnels_expire_at
 
     def _reconcile_esp(self, local: Sequence[KernelTunnel], now: float) -> list[Effect]:
         """Set up IPsec if WireGuard is unavailable or failed; tear IPsec down a while after WireGuard recovers."""
@@ -367,15 +360,21 @@ class PeerTunnels:
         epoch = self.key_exchange.current_epoch
         assert epoch is not None, "tunnels are monitored only once keys are agreed"
         probe = TunnelProbe(REQUEST, tunnel, self._reports_tunnel_as_working(tunnel, now), epoch.id, request.nonce)
-        size = self._large_probe_bytes(tunnel) if request.is_large else 0
+        return self._address_probe(probe, epoch, self._large_probe_bytes(tunnel) if request.is_large else 0)
+
+    def _address_probe(self, probe: TunnelProbe, epoch: KeyEpoch, size: int = 0) -> SendProbe:
+        """Return the effect that sends a probe inside VXLAN, so that it meets the same firewall rules as the data."""
+        local = self._local_config
+        remote = self.peer_config
+        tunnel = KernelTunnel(probe.tunnel_type)
+        datagram = probe_messages.encode(probe, keys.probe_key(epoch.send_key))
+        port = remote.claim.probe_port
+        if remote.claim.receives_probes_in_vxlan:
+            datagram = encapsulate_tunnel_probe(datagram, remote.peer, local.identity.name, vni=local.vni)
+            port = local.vxlan_port
+        padded = datagram.ljust(size, b"\0")
         return SendProbe(
-            self.peer_config.peer,
-            tunnel,
-            request.nonce,
-            self.vtep_address(tunnel),
-            self.peer_config.claim.probe_port,
-            probe_messages.encode(probe, keys.probe_key(epoch.send_key), size),
-            is_reply=False,
+            remote.peer, tunnel, probe.nonce, self.vtep_address(tunnel), port, padded, is_reply=probe.kind == ANSWER
         )
 
     def _large_probe_bytes(self, tunnel: KernelTunnel) -> int:

@@ -37,12 +37,12 @@ class TunnelProbe:
     nonce: bytes
 
 
-def encode(probe: TunnelProbe, key: bytes, size: int = 0) -> bytes:
-    """Encode and authenticate a tunnel probe, and pad the datagram to `size` bytes."""
+def encode(probe: TunnelProbe, key: bytes) -> bytes:
+    """Encode and authenticate a tunnel probe. The caller may append padding."""
     header = _HEADER.pack(
         probe.kind, probe.tunnel_type, VERIFIED if probe.sender_probes_passed else 0, probe.epoch_id, probe.nonce
     )
-    return (header + _hmac(key, header)).ljust(size, b"\0")
+    return header + _hmac(key, header)
 
 
 def decode(data: bytes) -> TunnelProbe:

@@ -1,6 +1,7 @@
 """The UDP sockets for probes through tunnels, one for each address family. Their datagrams are never fragmented."""
 
 import socket
+from typing import Any
 
 import trio
 
@@ -26,6 +27,20 @@ def source_address_for(address: IPAddress) -> IPAddress | None:
             return ip_address(sock.getsockname()[0].partition("%")[0])
     except OSError:
         return None
+
+
+async def receive_burst(sock: socket.socket) -> list[tuple[bytes, Any]]:
+    """Wait until a socket is readable, and return its datagrams with their socket addresses."""
+    await trio.lowlevel.wait_readable(sock)
+    datagrams = []
+    for _ in range(BURST):
+        try:
+            datagrams.append(sock.recvfrom(MAX_DATAGRAM))
+        except BlockingIOError:
+            break
+        except OSError:
+            continue  # an ICMP error for an earlier probe, or the error of a device that went down
+    return datagrams
 
 
 class ProbeSockets:
@@ -83,16 +98,6 @@ class ProbeSockets:
         return ""
 
     async def receive(self, version: int) -> list[tuple[bytes, IPAddress]]:
-        """Wait for datagrams and return them; ignore ICMP errors caused by earlier probes."""
-        sock = self._sockets[version]
-        await trio.lowlevel.wait_readable(sock)
-        datagrams: list[tuple[bytes, IPAddress]] = []
-        for _ in range(BURST):
-            try:
-                data, source = sock.recvfrom(MAX_DATAGRAM)
-            except BlockingIOError:
-                break
-            except OSError:
-                continue
-            datagrams.append((data, ip_address(source[0].partition("%")[0])))
-        return datagrams
+        """Wait for datagrams, and return them with their source addresses."""
+        received = await receive_burst(self._sockets[version])
+        return [(data, ip_address(source[0].partition("%")[0])) for data, source in received]

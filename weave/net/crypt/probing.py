@@ -85,7 +85,9 @@ class TunnelMonitor:
         """Why the tunnel is not used, as shown to the operator."""
         self.rtt_s: float | None = None
         self.loss_rate = 0.0
-        """The probe loss rate, as an exponentially weighted moving average."""
+        """The probe loss rate, as an exponentially weighted moving average that excludes past outages."""
+        self._loss_rate_at_last_reply = 0.0
+        self._outage_ended_at = -inf
         self._random_bytes = entropy
         self._slots_s = slots_s
         self._probes_in_flight: dict[bytes, tuple[float, bool]] = {}
@@ -127,6 +129,11 @@ class TunnelMonitor:
             or now < self._peer_restart_grace_until
             or now < self._peer_probe_pass_expires_at()
         )
+
+    @property
+    def has_failed(self) -> bool:
+        """Return whether the tunnel has failed and has not been verified since. This includes the retries."""
+        return self.probe_state != VERIFIED and self._tunnel_failed_at != -inf
 
     @property
     def consecutive_losses(self) -> int:
@@ -171,7 +178,7 @@ class TunnelMonitor:
         self._timeout.add_sample(self.rtt_s)
         if self.probe_state == FAILED and not self._is_lossy:
             self._start_initial_probing(now)
-        self.loss_rate -= self.loss_rate * limits.LOSS_WEIGHT
+        self._lower_loss_rate(sent_at, now)
         self._send_error = ""
         self._lost_small_probes = 0
         if large or now < self._peer_restart_grace_until:
@@ -250,6 +257,17 @@ class TunnelMonitor:
 
     # -- work -----------------------------------------------------------------------------------------------------
 
+    def _lower_loss_rate(self, sent_at: float, now: float) -> None:
+        """Add a reply to the loss rate. If the reply ends an outage, discard the losses of that outage."""
+        if self.probe_state != VERIFIED:
+            self.loss_rate = 0.0
+            self._outage_ended_at = sent_at
+        elif self._lost_small_probes >= limits.OUTAGE_PROBES or now < self._peer_restart_grace_until:
+            self.loss_rate = self._loss_rate_at_last_reply
+            self._outage_ended_at = sent_at
+        self.loss_rate -= self.loss_rate * limits.LOSS_WEIGHT
+        self._loss_rate_at_last_reply = self.loss_rate
+
     def _extend_timeouts_after_stall(self, late_s: float) -> None:
         """Extend the probe timeouts after this process has stalled, because unread replies may be in the socket."""
         if late_s <= limits.STALLED_S:
@@ -316,13 +334,14 @@ class TunnelMonitor:
         ]
         for token in lost:
             self._overdue_probes[token] = self._probes_in_flight.pop(token)
-            _, large = self._overdue_probes[token]
+            sent_at, large = self._overdue_probes[token]
             if large:
                 self._lost_large_probes += 1
             else:
                 self._lost_small_probes += 1
                 self._probe_loss_history.append(True)
-            self.loss_rate += (1.0 - self.loss_rate) * limits.LOSS_WEIGHT
+            if sent_at >= self._outage_ended_at:
+                self.loss_rate += (1.0 - self.loss_rate) * limits.LOSS_WEIGHT
         if lost:
             self._next_probe_at = min(self._next_probe_at, now + self._fast_probe_interval_s())
         if self.probe_state != VERIFIED or now < self._peer_restart_grace_until:

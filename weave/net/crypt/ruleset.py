@@ -1,6 +1,7 @@
 """The nftables table `weave_links`, which drops VXLAN packets that bypass the encrypted tunnels. No I/O.
 
     output   drop VXLAN and probes outside WireGuard and ESP, except VXLAN to a trusted peer
+             clear the mark of packets that enter WireGuard
     input    drop WireGuard's inner addresses on other devices
              drop unencrypted probes, and unencrypted VXLAN from an ESP peer
              from weave-wg, accept only VXLAN, probes and ICMPv6
@@ -52,7 +53,8 @@ def encryption_filter_table(
 
 
 def _output_rules(ports: str, port: int) -> Iterable[str]:
-    yield _accept_rule(f"oifname {_DEVICE} ip6 daddr {INNER_NETWORK} {ports}", "VXLAN in WireGuard")
+    # A VXLAN packet inherits the mark of the container's packet. Later chains would take it for that packet.
+    yield _accept_rule(f"oifname {_DEVICE} ip6 daddr {INNER_NETWORK} {ports} meta mark set 0", "VXLAN in WireGuard")
     for version, ip in _FAMILIES:
         yield _accept_rule(f"{ip} daddr @esp{version} {ports} rt ipsec exists", f"ESP over IPv{version}")
         yield _drop_rule(f"{ip} daddr @esp{version} {ports}", f"ESP missing over IPv{version}")

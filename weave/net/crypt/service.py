@@ -46,6 +46,8 @@ from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.kernel import Ipsec, dispatch_xfrm_events, open_xfrm_monitor
 from weave.net.ipsec.plan import AssociationId, desired_policies
 from weave.net.model import DatapathConfig
+from weave.net.vxlan_probe.probe import decapsulate_tunnel_probe
+from weave.net.vxlan_probe.receiver import open_frame_socket, receive_frames
 from weave.net.wireguard.device import WireGuardDeviceManager
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.xfrm import REQID, SaAcquire, SaExpired
@@ -68,6 +70,8 @@ class CryptConfig:
     segment_mtu: int
     underlay_mtu: int
     ability: KernelCapabilities
+    vteps_in_use: frozenset[IPAddress] = frozenset()
+    """The VTEPs in the previous router process's FDB entries. Their tunnels stay in use while they are probed."""
 
     @property
     def wireguard_port(self) -> int:
@@ -76,7 +80,7 @@ class CryptConfig:
 
     @property
     def probe_port(self) -> int:
-        """Return the UDP port for the probes that health-check the encrypted tunnels."""
+        """Return the UDP port from which probes are sent, and at which the probes of older routers arrive."""
         return self.datapath.port + limits.PROBE_PORT_OFFSET
 
     @property
@@ -113,7 +117,15 @@ class SecureLinks:
             config.datapath.peer, config.static, config.incarnation, tuple(map(key_exchange_psk, config.password_keys))
         )
         self._core = EncryptedTunnelCore(
-            LocalTunnelConfig(party, config.ability, config.claim, config.segment_mtu, tunnel_mtu),
+            LocalTunnelConfig(
+                party,
+                config.ability,
+                config.claim,
+                config.segment_mtu,
+                tunnel_mtu,
+                config.datapath.port,
+                config.datapath.vni,
+            ),
             wireguard_key_pair(config.static.private),
             self._read_adopted_tunnels(),
             rng=random.SystemRandom(),
@@ -231,7 +243,9 @@ class SecureLinks:
         await self._vxlan_filter_table.apply()  # fail closed: without the table, the router must not start
         async with trio.open_nursery() as nursery:
             for version in self._probe_sockets.ip_versions:
-                nursery.start_soon(self._receive_probes, version)
+                nursery.start_soon(self._receive_udp_probes, version)
+            if self._probe_sockets.ip_versions:
+                nursery.start_soon(self._receive_vxlan_probes)
             nursery.start_soon(self._run_timers)
             nursery.start_soon(self._wireguard_reconciler.run)
             nursery.start_soon(self._resync_kernel_periodically)
@@ -243,7 +257,15 @@ class SecureLinks:
 
     # -- events -----------------------------------------------------------------------------------------------------
 
-    async def _receive_probes(self, version: int) -> None:
+    async def _receive_vxlan_probes(self) -> None:
+        with run_in_netns(self._netns_fd, open_frame_socket) as receiver:
+            while True:
+                frames = await receive_frames(receiver, self._config.datapath.bridge)
+                for data in filter(None, map(decapsulate_tunnel_probe, frames)):
+                    self._apply_effects(self._core.handle_probe(data, None, trio.current_time()))
+
+    async def _receive_udp_probes(self, version: int) -> None:
+        """Receive the probes of older routers."""
         while True:
             for data, source in await self._probe_sockets.receive(version):
                 self._apply_effects(self._core.handle_probe(data, source, trio.current_time()))
@@ -380,7 +402,9 @@ class SecureLinks:
                 for peer in device.peers
                 for network in peer.allowed_ips
             }
-        return AdoptedTunnels(frozenset(self._adopted_inner_ip_by_key), self._read_adopted_ipsec_pairs())
+        return AdoptedTunnels(
+            frozenset(self._adopted_inner_ip_by_key), self._read_adopted_ipsec_pairs(), self._config.vteps_in_use
+        )
 
     def _read_adopted_ipsec_pairs(self) -> dict[UnderlayAddressPair, int]:
         if self._ipsec is None:

@@ -9,6 +9,9 @@ name, so the frame identifies sender and receiver. The remote kernel delivers th
 verifies the whole path: network, firewalls and VXLAN device. 0x88B5 is reserved for local experiments (IEEE 802). Like
 all plain VXLAN, probes are not authenticated; a reply repeats the request's random token. The lowest bit of `flags`
 means that the sender has verified the path. Padding makes a probe as large as the largest packet.
+
+The probes of encrypted tunnels use the same frame: their body is the kind 3, followed by a
+`weave.net.crypt.probe_messages` datagram.
 """
 
 from dataclasses import dataclass
@@ -21,12 +24,13 @@ from weave.wire import WireError
 ETHERTYPE = 0x88B5
 REQUEST = 1
 ANSWER = 2
+_TUNNEL_PROBE = b"\3"
 VERIFIED = 1
-_HEAD = Struct(">B3xI 6s6sH BB8s")
+_HEADERS = Struct(">B3xI 6s6sH")
+_BODY = Struct("BB8s")
 _FRAME = Struct(">6s6sH BB8s")
 _VNI_PRESENT = 8
 _ETHERNET_BYTES = 14
-_VXLAN_BYTES = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,17 +44,23 @@ class VxlanProbe:
 
 def encode(probe: VxlanProbe, target: PeerName, source: PeerName, *, vni: int, packet: int = 0) -> bytes:
     """Encode the probe, padded to the size of a VXLAN packet with a payload of `packet` bytes."""
-    data = _HEAD.pack(
-        _VNI_PRESENT,
-        vni << 8,
-        mac_bytes(target),
-        mac_bytes(source),
-        ETHERTYPE,
-        probe.message_type,
-        VERIFIED if probe.has_sender_verified_path else 0,
-        probe.echo_token,
-    )
-    return data.ljust(_VXLAN_BYTES + _ETHERNET_BYTES + packet, b"\0")
+    body = _BODY.pack(probe.message_type, VERIFIED if probe.has_sender_verified_path else 0, probe.echo_token)
+    return _encode_headers(target, source, vni) + body.ljust(packet, b"\0")
+
+
+def encapsulate_tunnel_probe(datagram: bytes, target: PeerName, source: PeerName, *, vni: int) -> bytes:
+    """Return the VXLAN packet that carries the probe of an encrypted tunnel to the target's bridge."""
+    return _encode_headers(target, source, vni) + _TUNNEL_PROBE + datagram
+
+
+def decapsulate_tunnel_probe(frame: bytes) -> bytes | None:
+    """Return the probe of an encrypted tunnel from a frame; None if the frame has another body."""
+    body = frame[_ETHERNET_BYTES:]
+    return body.removeprefix(_TUNNEL_PROBE) if body.startswith(_TUNNEL_PROBE) else None
+
+
+def _encode_headers(target: PeerName, source: PeerName, vni: int) -> bytes:
+    return _HEADERS.pack(_VNI_PRESENT, vni << 8, mac_bytes(target), mac_bytes(source), ETHERTYPE)
 
 
 def decode(frame: bytes) -> tuple[PeerName, VxlanProbe]:

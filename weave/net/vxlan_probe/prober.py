@@ -16,20 +16,16 @@ from weave.clock import DeadlineTimer
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.names import PeerName
-from weave.net.crypt.limits import PROBE_BUFFER_BYTES
 from weave.net.crypt.probe_sockets import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
 from weave.net.vxlan_probe.core import SendVxlanProbe, VxlanPath, VxlanProbeCore
-from weave.net.vxlan_probe.probe import ETHERTYPE
-from weave.system.sockets import set_buffer_size
+from weave.net.vxlan_probe.probe import decapsulate_tunnel_probe
+from weave.net.vxlan_probe.receiver import open_frame_socket, receive_frames
 
 PMTUDISC_DONT = 0
 PMTUDISC_DO = 2
 """The path MTU discovery modes: fragment oversized datagrams (DF bit clear), or reject them."""
-MAX_FRAME = 65535
-BURST = 64
-"""The number of frames that are read before yielding to other tasks."""
 
 
 class VxlanProber:
@@ -55,7 +51,7 @@ class VxlanProber:
         proof = VxlanProbeCore(config.peer, config.vni, secrets.token_bytes)
         with ExitStack() as stack:
             try:
-                inbox = stack.enter_context(run_in_netns(netns, _open_receive_socket))
+                inbox = stack.enter_context(run_in_netns(netns, open_frame_socket))
                 outlets = {4: stack.enter_context(run_in_netns(netns, lambda: _open_send_socket(socket.AF_INET)))}
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot open the sockets that probe VXLAN: {exc.strerror}") from exc
@@ -94,16 +90,9 @@ class VxlanProber:
 
     async def _receive_probes(self) -> None:
         while True:
-            await trio.lowlevel.wait_readable(self._receive_socket)
             probes: list[SendVxlanProbe] = []
-            for _ in range(BURST):
-                try:
-                    frame, source = self._receive_socket.recvfrom(MAX_FRAME)
-                except BlockingIOError:
-                    break
-                except OSError:
-                    continue  # an error of a device that went down
-                if source[0] == self._config.bridge and source[2] == socket.PACKET_HOST:
+            for frame in await receive_frames(self._receive_socket, self._config.bridge):
+                if decapsulate_tunnel_probe(frame) is None:
                     probes += self._core.handle_frame(frame, trio.current_time())
             self._send_and_report_path_changes(probes)
 
@@ -124,13 +113,6 @@ class VxlanProber:
             except OSError as exc:
                 self._core.record_send_error(emit, f"cannot send VXLAN to {emit.vtep_address}: {exc.strerror}")
         self._timer.reschedule()
-
-
-def _open_receive_socket() -> socket.socket:
-    """Return a socket that receives probes on every device. The caller must check the ingress device."""
-    receiver = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.htons(ETHERTYPE))
-    set_buffer_size(receiver, socket.SO_RCVBUF, PROBE_BUFFER_BYTES)
-    return receiver
 
 
 def _open_send_socket(family: int) -> socket.socket:

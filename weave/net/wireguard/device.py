@@ -12,7 +12,7 @@ from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.net.bridge import devices
 from weave.net.crypt.keys import INNER_NETWORK, inner_address
-from weave.net.host import inspection
+from weave.net.host import inspection, sysctl
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import WIREGUARD_DEVICE as NAME
 from weave.net.model import DatapathConfig
@@ -43,6 +43,17 @@ def create_device_message(name: str) -> Message:
     return Message(nl.RTM_NEWLINK, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + info)
 
 
+def explain_disabled_ipv6() -> str:
+    """Return why the device cannot have its IPv6 address in the calling thread's namespace; empty if it can."""
+    cause = "IPv6 is disabled on this host, but weave uses IPv6 inside WireGuard"
+    if not sysctl.kernel_supports_ipv6():
+        return f"{cause}; boot without ipv6.disable=1"
+    interface = NAME if sysctl.supports_ipv6(NAME) else "default"
+    if not sysctl.is_ipv6_enabled(interface):
+        return f"{cause}; set the sysctl net.ipv6.conf.{interface}.disable_ipv6 to 0, and run `weave restart`"
+    return ""
+
+
 class WireGuardDeviceManager:
     """Own the WireGuard device of one network namespace."""
 
@@ -50,6 +61,7 @@ class WireGuardDeviceManager:
         self._inner_address = IPv6Interface((inner_address(config.peer), INNER_NETWORK.prefixlen))
         self._mtu = mtu
         self._netlink = netlink
+        self._netns_fd = namespace
         self._generic_netlink = run_in_netns(namespace, lambda: Netlink(nl.NETLINK_GENERIC))
         self._cached_genl_family_id = 0
 
@@ -109,6 +121,8 @@ class WireGuardDeviceManager:
             )
         steps = self._link_change_messages(link)
         if steps:
+            if ipv6_error := run_in_netns(self._netns_fd, explain_disabled_ipv6):
+                raise EnvironmentFailure(ipv6_error)
             self._netlink.run(steps, f"set up {NAME}")
 
     def _link_change_messages(self, link: NetworkDevice) -> list[Message]:

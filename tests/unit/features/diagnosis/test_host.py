@@ -24,6 +24,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     firewall_findings,
     forward_hooks,
     tunnel_flows,
+    wireguard_flows,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset
 from weave.features.diagnosis.status import Bridge, PeerLink, parse_status
@@ -280,6 +281,20 @@ def test_a_stateful_firewall_passes_a_sleeve_that_this_host_has_opened(rtt_ms: f
     chain = FirewallChain("inet", "fw", "x", ([established, {"accept": None}],), "input", policy="drop")
     flows = tunnel_flows(link, H2, RouteLookup("eth0"), 6783, 6784)
     assert len(list(firewall_findings(FirewallRuleset({("inet", "fw", "x"): chain}), flows))) == count
+
+
+@pytest.mark.parametrize(
+    ("mode", "conditions", "severities"),
+    [("vxlan+wireguard", [], ["broken"]), ("sleeve", ["wireguard-failed"], ["doubt"]), ("sleeve", [], [])],
+)
+def test_a_rule_that_drops_vxlan_inside_wireguard_is_named(
+    mode: str, conditions: list[str], severities: list[str]
+) -> None:
+    link = PeerLink("02:00:00:00:00:02", "h2", mode, H2, condition_codes=conditions)
+    rules = FirewallRuleset({("ip6", "fw", "x"): FirewallChain("ip6", "fw", "x", (), "input", policy="drop")})
+    findings = list(firewall_findings(rules, wireguard_flows(link, "02:00:00:00:00:01", 6784)))
+    assert [severity_of(finding) for finding in findings] == severities
+    assert all("weave-wg" in str(finding) for finding in findings)
 
 
 @pytest.mark.parametrize(("timeout_s", "severities"), [(10, ["doubt"]), (120, ["doubt"]), (600, []), (0, [])])

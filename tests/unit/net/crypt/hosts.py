@@ -24,6 +24,7 @@ from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.keys import inner_address, wireguard_key_pair
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
+from weave.net.vxlan_probe.probe import decapsulate_tunnel_probe
 from weave.net.wireguard.plan import DesiredWireGuardPeer
 from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.keys import KeyPair
@@ -39,6 +40,8 @@ PASSWORD = b"p" * 32
 DELAY_S = 0.01
 SETTLED_S = 15.0
 MTU = 1350
+VXLAN_PORT = 6784
+VXLAN_HEADER_BYTES = 8
 
 
 @dataclass
@@ -62,6 +65,10 @@ class Hosts:
         self.abilities = {A: abilities.get("a", ABLE), B: abilities.get("b", ABLE)}
         self.cut: set[KernelTunnel] = set()
         self.large_cut: set[KernelTunnel] = set()
+        self.closed_ports: set[int] = set()
+        """The UDP ports that the hosts' firewalls drop inside the tunnels."""
+        self.older: set[PeerName] = set()
+        """Hosts that do not receive probes inside VXLAN."""
         self.mesh_cut = False
         self.translated = False
         self.away: set[PeerName] = set()
@@ -77,24 +84,30 @@ class Hosts:
         return B if name == A else A
 
     def claim(self, name: PeerName) -> TunnelSupport:
-        return build_tunnel_support(self.abilities[name], wireguard_key_pair(STATIC[name].private).public, 6785, 6786)
+        claim = build_tunnel_support(self.abilities[name], wireguard_key_pair(STATIC[name].private).public, 6785, 6786)
+        return replace(claim, receives_probes_in_vxlan=name not in self.older)
 
     def start(self, name: PeerName, *, reboot: bool = True) -> None:
         """Start a host's router; without `reboot` it finds its kernel as it was."""
         self.lives[name] += 1
         kept = None if reboot else self.nodes[name]
-        found = AdoptedTunnels() if kept is None else AdoptedTunnels(frozenset(kept.wireguard), dict(kept.esp_in_use))
+        adopted = AdoptedTunnels()
+        if kept is not None:
+            in_use = frozenset(link.vtep for link in kept.core.link_status_by_peer().values() if link.vtep)
+            adopted = AdoptedTunnels(frozenset(kept.wireguard), dict(kept.esp_in_use), in_use)
         host = LocalTunnelConfig(
             LocalIdentity(name, STATIC[name], self.lives[name], (PASSWORD,)),
             self.abilities[name],
             self.claim(name),
             MTU,
             1420,
+            VXLAN_PORT,
+            vni=1,
         )
         core = EncryptedTunnelCore(
             host,
             wireguard_key_pair(STATIC[name].private),
-            found,
+            adopted,
             rng=Random(self.rng.random()),
             entropy=self.rng.randbytes,
             now=self.now,
@@ -134,7 +147,7 @@ class Hosts:
                     }
                     node.esp_in_use = adopted | node.core.outbound_spis()
                 case SendProbe():
-                    if self.passes(name, effect.tunnel, len(effect.datagram)):
+                    if effect.port not in self.closed_ports and self.passes(name, effect.tunnel, len(effect.datagram)):
                         self._post(effect.peer, effect)
         node.seen.append(self.mode(name))
 
@@ -171,7 +184,11 @@ class Hosts:
                 core = self.nodes[to].core
                 if isinstance(what, bytes):
                     self.perform(to, core.handle_message(self.other(to), what, self.now))
-                elif isinstance(what, SendProbe):
+                elif what.port == VXLAN_PORT:
+                    assert to not in self.older
+                    probe = decapsulate_tunnel_probe(what.datagram[VXLAN_HEADER_BYTES:])
+                    self.perform(to, core.handle_probe(probe, None, self.now))
+                else:
                     is_inner, other = what.tunnel is KernelTunnel.WIREGUARD, self.other(to)
                     source = inner_address(other) if is_inner else ADDRESS[other]
                     self.perform(to, core.handle_probe(what.datagram, source, self.now))

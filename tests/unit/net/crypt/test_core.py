@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.net.crypt.hosts import ABLE, ADDRESS, NO_ESP, NO_WIREGUARD, SETTLED_S, UNABLE, A, B, Hosts
+from tests.unit.net.crypt.hosts import ABLE, ADDRESS, NO_ESP, NO_WIREGUARD, SETTLED_S, UNABLE, VXLAN_PORT, A, B, Hosts
 from weave.names import PeerName
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel
 from weave.net.crypt.keys import inner_address
@@ -276,3 +276,37 @@ def test_a_key_exchange_needs_the_new_password_on_both_hosts(changed: tuple[Peer
         hosts.nodes[name].core.set_password_keys((b"n" * 32,))
     hosts.run(SETTLED_S)
     assert hosts.modes() == {KernelTunnel.WIREGUARD if len(changed) == 2 else None}
+
+
+@pytest.mark.parametrize(("port", "mode"), [(VXLAN_PORT, None), (6786, KernelTunnel.WIREGUARD)])
+def test_probes_meet_the_same_firewall_rules_as_the_data(port: int, mode: KernelTunnel | None) -> None:
+    hosts = settled()
+    hosts.closed_ports.add(port)
+    hosts.run(SETTLED_S)
+    assert hosts.modes() == {mode}
+    assert hosts.nodes[A].core.link_status_by_peer()[B].has_wireguard_failed == (mode is None)
+
+
+def test_an_older_router_gets_its_probes_at_the_probe_port() -> None:
+    hosts = Hosts()
+    hosts.older.add(B)
+    hosts.want()
+    hosts.run(SETTLED_S)
+    assert hosts.modes() == {KernelTunnel.WIREGUARD}
+
+
+@pytest.mark.parametrize("host", [A, B])
+@pytest.mark.parametrize(("cut", "mode"), [({KernelTunnel.WIREGUARD}, KernelTunnel.IPSEC), (set(KernelTunnel), None)])
+def test_a_restarted_router_keeps_its_fallback(
+    host: PeerName, cut: set[KernelTunnel], mode: KernelTunnel | None
+) -> None:
+    hosts = Hosts()
+    hosts.cut = cut
+    hosts.want()
+    hosts.run(SETTLED_S)
+    for node in hosts.nodes.values():
+        node.seen.clear()
+    hosts.start(host, reboot=False)
+    hosts.want(host)
+    hosts.run(30.0)
+    assert {seen for node in hosts.nodes.values() for seen in node.seen} == {mode}

@@ -180,7 +180,7 @@ PROBE = TunnelProbe(probe_messages.REQUEST, KernelTunnel.IPSEC, True, b"e" * 8, 
 
 
 def test_a_probe_is_read_as_it_was_made_and_only_its_key_fits() -> None:
-    data = probe_messages.encode(PROBE, SECRET, 1300)
+    data = probe_messages.encode(PROBE, SECRET).ljust(1300, b"\0")
     assert len(data) == 1300
     assert probe_messages.decode(data) == PROBE
     assert probe_messages.is_authentic(data, SECRET)

@@ -292,3 +292,25 @@ def test_an_idle_tunnel_gets_a_large_probe_every_ten_minutes(bytes_per_interval:
     clock = proven()
     assert count_large_probes(clock, 3600, count(bytes_per_interval, bytes_per_interval)) == large_per_hour
     assert clock.monitor.is_usable(clock.now)
+
+
+@pytest.mark.parametrize("outage_s", [3.6, 8.0, 60.0])
+def test_a_past_outage_is_no_current_loss(outage_s: float) -> None:
+    clock = proven()
+    clock.answers = {False: False, True: False}
+    clock.run(outage_s)
+    assert clock.monitor.loss_rate > 0.05
+    clock.answers = {False: True, True: True}
+    clock.monitor.retry_now(clock.now)
+    clock.run(3.0)
+    assert (clock.monitor.probe_state, clock.monitor.loss_rate) == (VERIFIED, 0.0)
+
+
+def test_scattered_losses_stay_in_the_loss_rate() -> None:
+    clock = proven()
+    for _ in range(10):
+        clock.answers[False] = False
+        clock.run(clock.monitor.deadline() - clock.now)
+        clock.answers[False] = True
+        clock.run(8.0)
+    assert 0.1 < clock.monitor.loss_rate < 0.2

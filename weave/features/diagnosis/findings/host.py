@@ -26,6 +26,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     input_hooks,
     output_hooks,
     tunnel_flows,
+    wireguard_flows,
 )
 from weave.features.diagnosis.status import PeerLink, RouterStatus
 
@@ -124,6 +125,7 @@ def _required_underlay_flows(status: RouterStatus, facts: HostFacts, vxlan_port:
             continue
         route = facts.routes_by_destination.get(remote, RouteLookup())
         yield from tunnel_flows(link, remote, route, port, vxlan_port)
+        yield from wireguard_flows(link, status.peer_name, vxlan_port)
         yield RequiredFlow(
             TracedPacket("tcp", port, remote, route.source or int_to_address(remote.version, 0)),
             input_hooks(remote.version, route.device),

@@ -7,7 +7,7 @@ from itertools import takewhile
 from weave.addresses import IPAddress, IPNetwork, int_to_address
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
-from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, LinkCondition
+from weave.api.report import MODE_SLEEVE, MODE_VXLAN, MODE_WIREGUARD, PLAIN, LinkCondition
 from weave.features.diagnosis.facts import RouteLookup
 from weave.features.diagnosis.firewall import explanation
 from weave.features.diagnosis.firewall.evaluator import (
@@ -20,6 +20,9 @@ from weave.features.diagnosis.firewall.evaluator import (
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.features.diagnosis.status import PeerLink
+from weave.names import PeerName
+from weave.net.crypt.keys import inner_address
+from weave.net.model import WIREGUARD_DEVICE
 
 LIMIT = "limit"
 """The finding category for rules that drop only some packets, such as rate limits."""
@@ -229,3 +232,31 @@ def tunnel_flows(
                 other_host=peer,
                 is_observed_to_pass=is_in_use and link.is_tunnel_up,
             )
+
+
+def wireguard_flows(link: PeerLink, local_peer: str, vxlan_port: int) -> Iterator[RequiredFlow]:
+    """Yield the VXLAN flows inside WireGuard, which pass the host's firewall with the addresses of the tunnel."""
+    is_in_use = link.mode == MODE_WIREGUARD
+    if not is_in_use and LinkCondition.WIREGUARD_FAILED not in link.condition_codes:
+        return
+    local = inner_address(PeerName(local_peer))
+    remote = inner_address(PeerName(link.peer))
+    inbound = RequiredFlow(
+        TracedPacket("udp", vxlan_port, remote, local),
+        input_hooks(6, WIREGUARD_DEVICE),
+        f"UDP {vxlan_port} (VXLAN inside WireGuard) from {link.nickname}",
+        "" if is_in_use else f", so the link has fallen back to {link.mode}",
+        is_in_use,
+        iif=WIREGUARD_DEVICE,
+        other_host=link.nickname,
+        is_observed_to_pass=is_in_use,
+    )
+    yield inbound
+    yield replace(
+        inbound,
+        packet=TracedPacket("udp", vxlan_port, local, remote),
+        hooks=output_hooks(6, WIREGUARD_DEVICE),
+        description=f"UDP {vxlan_port} (VXLAN inside WireGuard) to {link.nickname}",
+        iif="",
+        oif=WIREGUARD_DEVICE,
+    )

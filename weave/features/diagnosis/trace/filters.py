@@ -32,6 +32,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     input_hooks,
     output_hooks,
     tunnel_flows,
+    wireguard_flows,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.features.diagnosis.trace.endpoints import underlay_ip_of
@@ -304,3 +305,4 @@ def _underlay_flows(path: TraceContext, host: HostNetnsFacts) -> Iterator[Requir
             path.status.control_port,
             path.kernel_state.vxlan_port,
         )
+        yield from wireguard_flows(path.peer_link, path.status.peer_name, path.kernel_state.vxlan_port)
