@@ -80,6 +80,6 @@ def state_of(world: World) -> list[list[str]]:
     )
     seen = [world.lab.execute("h1", *command).stdout for command in commands]
     return [
-        sorted(text.partition(":")[2] if number >= ADDRESSES else line for line in text.splitlines())
+        sorted(line.partition(":")[2] if number >= ADDRESSES else line for line in text.splitlines())
         for number, text in enumerate(seen)
     ]

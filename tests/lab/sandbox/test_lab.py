@@ -3,7 +3,6 @@
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -19,13 +18,6 @@ pytestmark = LAB
 CRASH = read_script("router/crash_with_lab")
 
 
-@pytest.fixture(scope="module")
-def name() -> Iterator[str]:
-    """The name of a lab that this module may have."""
-    with temporary_lab("sandbox") as lab:
-        yield lab.name
-
-
 def weave_lab(name: str, *words: str, status: int = 0) -> str:
     """Run `weave lab` and return what it printed, on standard error where it must fail."""
     done = subprocess.run(
@@ -39,7 +31,7 @@ def weave_lab(name: str, *words: str, status: int = 0) -> str:
     return done.stderr if status else done.stdout
 
 
-def test_the_commands_of_the_readme_work(name: str) -> None:
+def check_the_commands_of_the_readme_work(name: str) -> None:
     assert weave_lab(name, "up", "2", "--password", "secret", "--trusted-subnets", str(UNDERLAY)).strip() == "h1 h2 up"
     assert weave_lab(name, "up", "2").strip() == "2 hosts are up already"
     web = weave_lab(name, "run", "h1", "web").strip()
@@ -52,7 +44,7 @@ def test_the_commands_of_the_readme_work(name: str) -> None:
     assert "secret" not in weave_lab(name, "logs", "h1")
 
 
-def test_a_router_is_killed_and_started(name: str) -> None:
+def check_a_router_is_killed_and_started(name: str) -> None:
     weave_lab(name, "kill", "h2")
     assert "stopped" in weave_lab(name, "ls")
     assert f"weave lab --lab {name} start h2" in weave_lab(name, "kill", "h2", status=1)
@@ -60,7 +52,7 @@ def test_a_router_is_killed_and_started(name: str) -> None:
     assert "stopped" not in weave_lab(name, "ls")
 
 
-def test_the_underlay_is_partitioned_and_heals(name: str) -> None:
+def check_the_underlay_is_partitioned_and_heals(name: str) -> None:
     ping = ["exec", "h1", "--", "ping", "-c", "1", "-W", "1", str(UNDERLAY.network_address + 2)]
     weave_lab(name, "cut", "h1", "h2")
     weave_lab(name, *ping, status=1)
@@ -68,7 +60,7 @@ def test_the_underlay_is_partitioned_and_heals(name: str) -> None:
     assert "1 received" in weave_lab(name, *ping)
 
 
-def test_unknown_and_invalid_names_are_reported_in_one_line(name: str) -> None:
+def check_unknown_and_invalid_names_are_reported_in_one_line(name: str) -> None:
     for words, complaint in (
         (("run", "h9", "web"), "no host h9"),
         (("run", "h1", "Web"), "not a valid container name"),
@@ -80,7 +72,7 @@ def test_unknown_and_invalid_names_are_reported_in_one_line(name: str) -> None:
         assert stderr.count("\n") == 1
 
 
-def test_run_passes_options_to_weave_attach(name: str) -> None:
+def check_run_passes_options_to_weave_attach(name: str) -> None:
     options = ["--default-route", "--interface", "eth7", "--mtu", "1300", "--label", "app=db", "-h", "pool"]
     assert weave_lab(name, "run", "h1", "db", "10.32.0.77/12", *options).strip() == "10.32.0.77"
     assert "dev eth7" in weave_lab(name, "exec", "db", "--", "ip", "route", "show", "default")
@@ -89,7 +81,7 @@ def test_run_passes_options_to_weave_attach(name: str) -> None:
     weave_lab(name, "rm", "db")
 
 
-def test_a_reboot_loses_kernel_state_and_keeps_the_identity(name: str) -> None:
+def check_a_reboot_loses_kernel_state_and_keeps_the_identity(name: str) -> None:
     peer = Lab(name).report("h1")["Router"]["Name"]
     weave_lab(name, "exec", "h1", "--", "nft", "add", "table", "inet", "marker")
     (Lab(name).socket("h1").parent / "marker").touch()
@@ -101,12 +93,24 @@ def test_a_reboot_loses_kernel_state_and_keeps_the_identity(name: str) -> None:
     assert Lab(name).report("h1")["Router"]["Name"] == peer
 
 
-def test_down_leaves_nothing(name: str) -> None:
+def check_down_leaves_nothing(name: str) -> None:
     weave_lab(name, "rm", "client")
     assert namespace(name, "h2", "client") not in kernel.namespaces("")
     weave_lab(name, "down")
     assert name not in all_labs()
     assert not lab_directory(name).exists()
+
+
+def test_a_lab_from_up_to_down() -> None:
+    """Each step uses the hosts and containers that the earlier steps have left."""
+    with temporary_lab("sandbox") as lab:
+        check_the_commands_of_the_readme_work(lab.name)
+        check_a_router_is_killed_and_started(lab.name)
+        check_the_underlay_is_partitioned_and_heals(lab.name)
+        check_unknown_and_invalid_names_are_reported_in_one_line(lab.name)
+        check_run_passes_options_to_weave_attach(lab.name)
+        check_a_reboot_loses_kernel_state_and_keeps_the_identity(lab.name)
+        check_down_leaves_nothing(lab.name)
 
 
 def test_labs_with_a_common_name_prefix_are_isolated() -> None:

@@ -65,12 +65,18 @@ def test_packet_marks_avoid_the_bits_of_other_programs(foreign: int) -> None:
     assert [hex(mark) for mark in marks if mark & foreign] == []
 
 
+@pytest.mark.slow
 def test_no_other_module_chooses_a_hook_or_names_a_table() -> None:
-    sources = [path for part in ("net", "npc", "kube", "check") for path in (ROOT / "weave" / part).rglob("*.py")]
-    hook = re.compile(r"hook (?!\{)\w+ priority")
-    name = re.compile("|".join(rf'"{table.name}"' for table in tables_owned_by(*TableOwner) if "_" in table.name))
-    found = [path.name for path in sources for pattern in (hook, name) if pattern.search(path.read_text())]
-    assert found == []
+    exempt = {
+        "nft/hooks.py",
+        "lab/kernel.py",  # the lab's switch
+        "install/kernel.py",  # trial rules that test the kernel's features
+        "api/metrics.py",  # the metric weave_links
+    }
+    names = (f'"{table.name}"' for table in tables_owned_by(*TableOwner) if "_" in table.name)
+    pattern = re.compile("|".join([r"type \S+ hook \w+ priority", *names]))
+    matching = [path for path in (ROOT / "weave").rglob("*.py") if pattern.search(path.read_text())]
+    assert {str(path.relative_to(ROOT / "weave")) for path in matching} == exempt
 
 
 @pytest.mark.slow
