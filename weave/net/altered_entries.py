@@ -56,6 +56,8 @@ class ForwardingDriftTracker:
         if family != AF_BRIDGE:
             key = 0, entry.destination or b"", b""
             is_altered = self._has_neighbour_drift(entry, is_deleted=is_deleted)
+        elif not entry.is_bridge_entry and entry.destination is None and not is_deleted:
+            return  # Linux 6.1 repeats the notification of a VXLAN entry without the VTEP, which would hide drift
         elif entry.is_bridge_entry or entry.ifindex in ports:
             # a multicast MAC, and that of zeros, has an entry for each underlay address
             vtep = b"" if entry.mac[:1] and not entry.mac[0] & _GROUP_BIT and any(entry.mac) else entry.destination

@@ -20,7 +20,13 @@ from weave.logs import fields
 from weave.net.altered_entries import ExpectedForwardingEntries, ForwardingDriftTracker
 from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall.service import HostFirewall
-from weave.net.limits import DRIFT_DEBOUNCE_S, LEGACY_INTERVAL_S, NOTIFICATION_BATCH, NOTIFICATION_DELAY_S
+from weave.net.limits import (
+    DRIFT_DEBOUNCE_S,
+    LEGACY_INTERVAL_S,
+    NOTIFICATION_BATCH,
+    NOTIFICATION_BUFFER_BYTES,
+    NOTIFICATION_DELAY_S,
+)
 from weave.net.naming import HOST_PREFIX, host_veth_name
 from weave.net.notifications import (
     RTNLGRP_IPV4_NETCONF,
@@ -49,6 +55,7 @@ from weave.netlink.listener import (
     listen,
 )
 from weave.nft.kernel import Nftables
+from weave.system.sockets import set_buffer_size
 from weave.ticks import TICK_S
 
 log = logging.getLogger("weave.net")
@@ -101,6 +108,7 @@ class DriftMonitor:
             ) as self._rtnetlink_socket,
             self._nftables.subscribe(self._on_ruleset_change),
         ):
+            set_buffer_size(self._rtnetlink_socket, socket.SO_RCVBUF, NOTIFICATION_BUFFER_BYTES)
             yield
 
     def take_ruleset_changed_flag(self) -> bool:

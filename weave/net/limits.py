@@ -39,6 +39,9 @@ themselves."""
 NOTIFICATION_DELAY_S = 0.05
 """Delay before rtnetlink notifications are read. Most are caused by the router's own changes, which should finish
 first."""
+NOTIFICATION_BUFFER_BYTES = 1 << 20
+"""Holds the notifications of the router's own changes for about 300 endpoints. An overflow costs a resync of the FDB.
+The default `net.core.rmem_max` of Linux 6.1 would allow only a fifth of this size."""
 NOTIFICATION_BATCH = 32
 """Notifications to read before yielding to other tasks (about 1 ms)."""
 DRIFT_DEBOUNCE_S = 0.2

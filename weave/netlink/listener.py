@@ -35,7 +35,7 @@ from weave.system.sockets import (
 NOTIFICATION_BYTES = 1 << 16
 """Size for one `recv`; notifications have some hundred bytes."""
 BUFFER_BYTES = 1 << 18
-"""The buffer holds thousands of notifications. After an overrun, the listener resyncs the whole state."""
+"""The buffer holds hundreds of notifications. After an overrun, the listener resyncs the whole state."""
 _TYPE_OFFSET, _FAMILY_OFFSET, _IFINDEX_OFFSET = 4, 16, 20
 """The offsets of `nlmsg_type`, `ndm_family` and `ndm_ifindex` in a neighbour notification."""
 _PORT_ID_OFFSET, _PREFIX_LENGTH_OFFSET = 12, 17

@@ -49,7 +49,7 @@ async def test_every_altered_entry_is_detected_and_restored() -> None:
                     while not host.place.run("ip", "link", "show", "type", "bridge") or entries() != wanted:
                         await path.wait_for_drift()
                         await path.reconcile(listing=False, entries=False)
-                assert entries() == wanted, alteration
+                assert entries() == wanted, (alteration, set(entries()) ^ set(wanted))
 
 
 async def test_the_resync_reads_devices_only_after_a_notification_but_always_restores_sysctls() -> None:

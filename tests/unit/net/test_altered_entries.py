@@ -118,3 +118,9 @@ def test_the_kernels_copy_for_vlan_1_neither_is_nor_hides_drift() -> None:
 
     assert not is_altered(in_vlan(FORGOTTEN))
     assert is_altered(learned(OTHER, OWNED), in_vlan(OWNED))
+
+
+def test_a_repeated_notification_without_the_vtep_hides_no_drift() -> None:
+    assert is_altered(
+        forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, vtep=FORMER_PEER), forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP)
+    )
