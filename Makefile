@@ -29,12 +29,15 @@ LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/te
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
 CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
-NIGHTLY := test-system test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
+STOCK = $(PY) -m tests.testbed.vm
+STOCK_TESTS ?= $(LAB_DIRECTORIES) -m "$(MARKERS)" -n 2 $(BY_GROUP)
+QEMU_PYTEST = $(PY) -m pytest -p no:cacheprovider --assert=plain --timeout=0
+NIGHTLY := test-system test-stock test-recovery test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs ci nightly \
-	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
-	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
+	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
+	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
 	release publish wheel deb image cni
 
 ##@ Start
@@ -125,7 +128,7 @@ test-exhaustive-labs: setup
 	@$(MAKE) --no-print-directory test-labs MARKERS="$(EXHAUSTIVE_MARKERS)" LAB_JOBS=$(LARGE_LAB_JOBS)
 
 test-labs: setup
-	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "$(MARKERS)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
+	@$(PY) -m pytest $(LAB_DIRECTORIES) --ignore=tests/lab/wan -m "$(MARKERS)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
 
 test-background: setup
 	@output=$$(nice -n 5 $(MAKE) --no-print-directory test-without-labs 2>&1); status=$$?; \
@@ -143,13 +146,13 @@ nightly:         ## the slow tests that CI leaves out (needs root and micromamba
 ##@ Parts of CI
 
 test-compat: setup  ## only the `compat` tests of test-all: Compose, host firewalls, CNI conformance, rolling upgrades (needs root)
-	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "compat and not variant" -n $(LARGE_LAB_JOBS) $(BY_GROUP)
+	@$(PY) -m pytest $(LAB_DIRECTORIES) --ignore=tests/lab/wan -m "compat and not variant" -n $(LARGE_LAB_JOBS) $(BY_GROUP)
 
 test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with one host of each (needs root)
 	@scripts/programs.sh podman-5
 	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP)
 
-test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts; the tutorial and the README's example (needs root and micromamba)
+test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts; the tutorial (needs root and micromamba)
 	@scripts/programs.sh docker-28
 	@$(PY) -m pytest tests/sites -m "not variant" -n 2 $(BY_GROUP)
 
@@ -184,10 +187,20 @@ test-bytecode: setup  ## rebuild the eBPF programs, and compare them with the sh
 	@scripts/programs.sh bytecode
 	@$(PY) -m pytest -q tests/bytecode
 
-test-tunnels: setup  ## WireGuard and ESP between two hosts, under Debian's kernel in an emulator (needs root)
-	@$(PY) -m tests.vm tunnels
+test-tunnels: setup  ## WireGuard and ESP between two hosts, on a stock kernel (needs root)
+	@$(STOCK) $(PY) -m tests.vm.tunnels
+
+test-wan: proxies  ## the README's example and the recipes for a VPS, over WireGuard and NAT, on a stock kernel (needs root and micromamba)
+	@scripts/programs.sh docker-28
+	@$(STOCK) $(PY) -m pytest tests/lab/wan $(SCENARIOS)
 
 ##@ Other tests
+
+test-stock: setup  ## STOCK_TESTS, by default the labs of `make test`, on a kernel with a distribution's features (needs root)
+	@$(STOCK) $(PY) -m pytest $(STOCK_TESTS)
+
+test-recovery: setup  ## the documented recovery times (needs root, and an idle machine)
+	@$(PY) -m bench recovery
 
 test-system: setup  ## all features at once, in the labs that SEED chooses; then the soak tests (needs root, and 3 hours)
 	@$(PY) -m tests.system --seed $(SEED) --check-all
@@ -201,7 +214,9 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py tests/lab/npc/test_policy_upgrade.py
-	@WAN_CHECK_TIMES=1 $(PY) -m pytest tests/lab/wan
+	@$(PY) -m pytest tests/system/test_matrix.py -k leak
+	@$(PY) -m pytest -m variant $(addprefix tests/lab/,npc/test_released_tutorials.py security/test_trusted_interface.py host/test_guest_bridges.py)
+	@WAN_CHECK_TIMES=1 $(MAKE) --no-print-directory test-wan
 	@$(PY) -m tests.system.memory_soak
 
 test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)
@@ -224,12 +239,14 @@ fuzz: setup      ## fuzz every decoder, in C and in Python, for FUZZ_SECONDS eac
 	@tests/fuzz/native/run.sh $(FUZZ_SECONDS)
 	@$(PY) -m tests.fuzz all --seconds $(FUZZ_SECONDS)
 
-test-vm: setup   ## test-tunnels, and WireGuard and ESP with complete routers and relays
-	@$(PY) -m tests.vm
+test-vm: setup   ## WireGuard and ESP with complete routers, relays and missing modules, on Debian 12's kernel in QEMU
+	@$(STOCK) --suite bookworm $(PY) -m tests.vm.routers
+	@$(STOCK) --suite bookworm $(PY) -m tests.vm.relays
 
-test-kernels: setup  ## policy, a service and the flow cache on the kernels of Debian 12 and 13, in the same emulator
-	@$(PY) -m tests.vm --suite bookworm policy
-	@$(PY) -m tests.vm --suite trixie flow-cache policy
+test-kernels: setup  ## the datapath, policy, a service and the flow cache on the kernels of Debian 12 and 13, in QEMU
+	@$(STOCK) --suite bookworm $(QEMU_PYTEST) tests/lab/net tests/vm/test_policy.py
+	@$(STOCK) --suite trixie $(QEMU_PYTEST) tests/lab/net tests/vm/test_policy.py
+	@$(STOCK) --suite trixie $(QEMU_PYTEST) tests/lab/datapath/test_flow_cache_differential.py -k this_kernel
 
 test-arm64: setup  ## the unit tests of C code, ctypes and structure layouts on arm64, under qemu-user (needs root)
 	@scripts/programs.sh arm64

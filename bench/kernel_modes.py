@@ -1,15 +1,15 @@
 """TCP pod to pod by the encrypted modes of the kernel, beside the same made by hand under the same kernel.
 
-Where this kernel lacks WireGuard or ESP it runs in the virtual machine of `tests.vm`: on an emulated processor only
-ratios are meaningful, not absolute results.
+Where this kernel lacks WireGuard or ESP it runs under user-mode Linux. Its ciphers use no SIMD and its system calls are
+slow, so only ratios are meaningful there.
 """
 
 import argparse
 import json
 import platform
-import shlex
 import sys
 from collections.abc import Sequence
+from tempfile import TemporaryFile
 
 from bench import handmade, handmade_sealed
 from bench.harness import CannotMeasure, need_program, need_root, run
@@ -29,22 +29,13 @@ GOAL = "≥ 0.95 each"
 LAB = "benchmodes"
 PASSWORD = ("--password", "bench bench bench")
 BOUND = 0.95
-SETTLE_DEADLINE_S = 400.0
-"""For an emulated router; others take a few seconds."""
-MACHINE_DEADLINE_S = 1800.0
+SETTLE_DEADLINE_S = 120.0
 BLOCK = (
     "add table inet block; add chain inet block in { type filter hook input priority -300; }; "
     "add rule inet block in udp dport 6785 drop"
 )
 MODES = (("wireguard", handmade_sealed.wireguard, 202), ("ipsec", handmade_sealed.esp, 204))
 MEGA = 1e6
-INSIDE = """
-export TERM=dumb  # the console is a terminal that cannot erase a line
-{python} -c 'from tests.vm.network import relax
-relax()
-from bench.kernel_modes import main
-main({argv})'
-"""
 
 
 def main(argv: Sequence[str]) -> int:
@@ -59,7 +50,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
 
 
 def measure(args: argparse.Namespace) -> Result:
-    """Measure under this kernel, or in the virtual machine."""
+    """Measure under this kernel, or under user-mode Linux."""
     need_root()
     need_program("iperf3", "iperf3")
     able = probe_kernel()
@@ -105,19 +96,20 @@ def _take_turns(result: Result, label: str, ours: Path, theirs: Path, args: argp
 
 
 def _compare_inside(args: argparse.Namespace, lack: str) -> Result:
-    """Run this bench in the virtual machine and return what it found there."""
+    """Run this bench under user-mode Linux, and return its result."""
     from tests.testbed.vm import machine
 
     argv = ["--json", f"--rounds={args.rounds}", f"--seconds={args.seconds}", f"--congestion={args.congestion}"]
-    commands = INSIDE.format(python=shlex.quote(sys.executable), argv=json.dumps(argv))
-    lines = [line.rstrip() for line in machine.run(commands, MACHINE_DEADLINE_S)]
+    with TemporaryFile() as output:
+        machine.run([sys.executable, "-m", "bench", NAME, *argv], output)
+        output.seek(0)
+        lines = output.read().decode().splitlines()
     if "{" not in lines or "}" not in lines:
-        output = [line for line in lines if line and not line.startswith((machine.STATUS, "["))]  # "[": of its kernel
-        raise CannotMeasure(f"in the virtual machine: {output[-1] if output else 'it said nothing'}")
+        raise CannotMeasure(f"under user-mode Linux: {lines[-1] if lines else 'no output'}")
     guest_result = json.loads("\n".join(lines[lines.index("{") : lines.index("}") + 1]))
     return Result(
         NAME,
         [Row(**row) for row in guest_result["rows"]],
         [Verdict(verdict["label"], verdict["value"], BOUND) for verdict in guest_result["verdicts"]],
-        [*guest_result["notes"], f"in an emulator, for here {lack}"],
+        [*guest_result["notes"], f"under user-mode Linux, because {lack}"],
     )

@@ -92,7 +92,7 @@ async def through_nat_ipsec_is_not_chosen_and_both_say_why(world: World) -> None
     world.nft(NO_WIREGUARD)
     await world.links({NEAR: IPSEC, FAR: SLEEVE, CROSS: SLEEVE})
     for here, there in (CROSS, CROSS[::-1]):
-        assert "no vxlan+ipsec: the addresses of the two hosts are translated" in await world.link(here, there)
+        assert "no vxlan+ipsec: there is NAT between the two hosts" in await world.link(here, there)
 
 
 async def nothing_was_in_the_clear(world: World) -> None:

@@ -17,6 +17,7 @@ from tests.vm.network import (
     run_scenario,
 )
 from tests.vm.world import MODULES, counts, free_modules, has_other_keys, last_handshake, spis, until, without_modules
+from weave.net.crypt.capability import probe_kernel
 
 CAPTURE = Path("/tmp/weave-vm-routers.pcap")
 
@@ -81,6 +82,7 @@ async def _start_without(world: World, modules: tuple[str, ...], mode: str) -> N
             await world.restart(host)
         await world.uses(mode)
         words = await world.link("h1", "h2")
+        assert ("the module esp6 cannot be loaded" in probe_kernel().esp6) == ("esp6" in modules)
     for module in {*modules} - {"esp6"}:
         assert f"the module {module} cannot be loaded" in words, words
 

@@ -12,27 +12,25 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import trio
 
 from tests.vm.station import Station, uses
 from tests.vm.world import (
     MARK,
-    MODULES,
     PLAIN,
     STARTED_AT,
     Traffic,
     attempt,
     captured,
     counts,
-    free_modules,
     has_other_keys,
     matching,
     namespace,
     run,
     spis,
     until,
-    without_modules,
 )
 from weave.logs import configure
 from weave.net.crypt import limits
@@ -47,7 +45,8 @@ REKEY_S, LONG_S = 15.0, 10_000.0
 FEW_BYTES = 10_000
 QUIET_S = 4.0
 """How long nothing may be lost where nothing should happen."""
-CAPTURE = Path("/tmp/weave-vm.pcap")
+SCRATCH = TemporaryDirectory(prefix="weave-tunnels-")
+CAPTURE = Path(SCRATCH.name, "underlay.pcap")
 HANDSHAKES = "udp port 6785 and udp[8] == 1"
 """WireGuard's first message of a handshake, by its type."""
 BLOCK = "add table inet block; add chain inet block in { type filter hook input priority -300; }"
@@ -56,7 +55,7 @@ Check = Callable[["World"], Awaitable[None]]
 
 
 def relax() -> None:
-    """Extend timeouts for the emulated processor, and make keys expire during the test."""
+    """Extend timeouts for a guest that shares its core, and make keys expire during the test."""
     commands.PROGRAM_DEADLINE_S = SWITCH_S / 2
     limits.ANSWER_S, limits.PEER_FRESH_S, limits.PROVE_S = 3.0, 20.0, 15.0
     limits.FIRST_RETRY_S, limits.MAX_RETRY_S = 3.0, 6.0
@@ -81,7 +80,7 @@ class World:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Have both hosts up, with traffic; what they leave in the kernel goes in the end."""
+        """Have both hosts up, with traffic."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self.traffic.run)
@@ -89,8 +88,6 @@ class World:
                 await self.start(station)
             yield
             nursery.cancel_scope.cancel()
-        for station in self.stations:
-            free_modules(station.host)
 
     async def start(self, station: Station) -> None:
         """Start the router of a host."""
@@ -154,11 +151,12 @@ async def a_session_survives_reconciliation(_: World) -> None:
 
 async def a_restarted_router_loses_nothing(world: World) -> None:
     second = world.stations[1]
+    mode = second.link().mode
     before = world.traffic.now()
     await world.stop(second)
     await trio.sleep(QUIET_S)
     await world.start(second)
-    await world.uses(KernelTunnel.WIREGUARD)
+    await world.uses(mode)
     await trio.sleep(QUIET_S)
     lost = world.traffic.lost(before)
     assert lost == 0, f"{lost} packets were lost over a restart"
@@ -203,17 +201,20 @@ async def dropped_esp_leaves_no_tunnel_but_a_reason(world: World) -> None:
     await until(lambda: "firewall or NAT" in world.stations[0].link().describe(), world.describe, SWITCH_S)
 
 
+async def dropped_vxlan_inside_the_tunnels_leaves_no_tunnel(world: World) -> None:
+    world.block("udp dport 6784")
+    await until(
+        lambda: all(station.link().describe().count("firewall or NAT") == 2 for station in world.stations),
+        world.describe,
+        SWITCH_S,
+    )
+    await world.uses(None)
+
+
 async def the_best_tunnel_is_used_again(world: World) -> None:
     world.unblock()
     await world.uses(KernelTunnel.WIREGUARD)
     await until(lambda: not world.spis(), lambda: f"associations stay: {world.spis()}", SWITCH_S)
-
-
-async def missing_modules_are_named(_: World) -> None:
-    with without_modules(MODULES):
-        ability = probe_kernel()
-    for unused_reason, module in zip((ability.wireguard, ability.esp4, ability.esp6), MODULES, strict=True):
-        assert f"the module {module} cannot be loaded" in unused_reason, ability
 
 
 async def nothing_was_in_the_clear(_: World) -> None:
@@ -231,16 +232,17 @@ CHECKS: tuple[Check, ...] = (
     keys_are_replaced_and_nothing_is_lost,
     the_kernel_asks_for_new_keys_by_bytes,
     flushed_associations_come_back,
+    a_restarted_router_loses_nothing,
     dropped_esp_leaves_no_tunnel_but_a_reason,
     the_best_tunnel_is_used_again,
-    a_restarted_router_loses_nothing,  # last: until ADOPTED_S is over, a retry uses a blocked tunnel again
+    a_restarted_router_loses_nothing,
+    dropped_vxlan_inside_the_tunnels_leaves_no_tunnel,
 )
 OVER_IPV6: tuple[Check, ...] = (
     wireguard_comes_first,
     a_blocked_port_falls_back_to_ipsec,
     keys_are_replaced_and_nothing_is_lost,
 )
-AFTERWARDS: tuple[Check, ...] = (missing_modules_are_named, nothing_was_in_the_clear)
 
 
 async def main() -> bool:
@@ -257,7 +259,7 @@ async def main() -> bool:
             limits.REKEY_S = REKEY_S
             async with world.running():
                 good += [await attempt(check, world, where) for check in checks]
-    good += [await attempt(check, worlds[1]) for check in AFTERWARDS]
+    good.append(await attempt(nothing_was_in_the_clear, worlds[1]))
     return all(good)
 
 

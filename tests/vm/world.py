@@ -137,7 +137,17 @@ def _socket() -> socket.socket:
 def captured(switch: int, device: str, path: Path) -> Iterator[None]:
     """Write down every packet between the hosts, as a device of the switch sees them."""
     with subprocess.Popen(
-        ["nsenter", f"--net=/proc/{os.getpid()}/fd/{switch}", "tcpdump", "-U", "-n", "-i", device, "-w", str(path)],
+        [
+            "nsenter",
+            f"--net=/proc/{os.getpid()}/fd/{switch}",
+            "tcpdump",
+            "-UZroot",
+            "-n",
+            "-i",
+            device,
+            "-w",
+            str(path),
+        ],
         stderr=subprocess.PIPE,
     ) as process:
         assert process.stderr is not None
@@ -170,6 +180,7 @@ def free_modules(host: int) -> None:
 @contextmanager
 def without_modules(modules: Sequence[str]) -> Iterator[None]:
     """Have a kernel without these while the block runs; nothing may need them."""
+    assert Path("/run/guest").is_mount(), "this scenario unloads kernel modules; run it with `make test-vm`"
     FORBID.write_text("".join(f"install {name} /bin/false\n" for name in modules))
     deadline = time.monotonic() + UNLOAD_DEADLINE_S
     while held := [name for name in modules if Path("/sys/module", name).exists()]:

@@ -1,1 +1,1 @@
-"""A virtual machine with the stock kernel of a Debian release, for what the kernel of this machine lacks."""
+"""A guest with the features of a distribution's kernel, for machines whose own kernel lacks them."""

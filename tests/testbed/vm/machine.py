@@ -1,68 +1,124 @@
-"""Run shell commands under a Debian kernel in QEMU, with software emulation.
+"""Run a command on a stock kernel: this machine's, user-mode Linux, or Debian's unmodified kernel in QEMU.
 
-The guest sees this machine's files at the same paths, and its changes are lost when it stops. The kernels are kept in
-`build/vm-kernel/`. The guest's clock advances by 1 ns per instruction (`-icount`), so its timeouts depend neither on
-the speed of the emulation nor on this machine's load.
+A guest has one core and no network device. It sees this machine's files at the same paths, and gets the caller's
+directory and environment. Its changes are lost when it stops.
+
+User-mode Linux runs in real time, so it needs a core of its own. QEMU's clock advances by 1 ns per instruction
+(`-icount`), so its timeouts depend neither on the speed of the emulation nor on this machine's load.
 """
 
-import re
+import os
+import shlex
 import shutil
+import signal
 import subprocess
 import sys
-import tempfile
-import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import IO
 
+from tests.lab.stock import describe_missing_feature
 from tests.programs import PROJECT, package_file
 
-DEFAULT_SUITE = "bookworm"
-STATUS = "GUEST-RC="
-"""The prefix of the guest's last line. The exit status of the commands follows."""
-BOOT_MODULES = ("virtio_pci", "9pnet_virtio", "9p", "overlay")
-ESCAPE_SEQUENCE = re.compile(r"\x1b[^a-zA-Z]*[a-zA-Z]")
+DEADLINE_S = 4 * 3600.0
+"""The time limit of a nightly job."""
+POLL_S = 0.2
+CONSOLE_SHOWN_CHARACTERS = 4000
+UML_OPTIONS = "mem=8G seccomp=auto con=null con0=null,fd:1"
+"""The home lab keeps its disks in memory. The host allocates only the pages that the guest touches."""
 QEMU = (
-    "qemu-system-x86_64 -machine pc -accel tcg -icount shift=0 -cpu max -smp 1 -m 1024 -nographic -no-reboot "
-    "-nodefaults -serial stdio -fsdev local,id=root,path=/,security_model=none,readonly=on,multidevs=remap "
-    "-device virtio-9p-pci,fsdev=root,mount_tag=host"
+    "qemu-system-x86_64 -machine pc -accel tcg -icount shift=0 -cpu max -smp 1 -m 2G -nographic -no-reboot "
+    "-nodefaults -serial stdio"
 )
-KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check"
+QEMU_KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check"
 """On a loaded host, the kernel's timer check at boot can miss its interrupts and panic."""
-PRELUDE = f"""
-ln -sfn /proc/self/fd /dev/fd; ln -sfn /proc/self/fd/0 /dev/stdin
-rm -rf /etc/netns  # labs of the host would change these files while the guest runs
-modprobe -a bridge veth vxlan wireguard esp4 esp6 nf_tables tun
-cd {PROJECT} || exit 1
-"""
+BOOT_MODULES = ("virtio_pci", "9pnet_virtio", "9p", "overlay")
 
 
-def run(commands: str, deadline_s: float, suite: str = DEFAULT_SUITE) -> Iterator[str]:
-    """Run shell commands in the checkout, under the kernel of a Debian release, and yield the lines of their output.
+@dataclass(frozen=True, slots=True)
+class Guest:
+    """How a kernel boots, and how it mounts the host's files."""
 
-    The line with the exit status (`STATUS`) comes last, and is missing after a timeout.
-    """
-    tree = _unpack_kernel(suite)
-    # Otherwise each process of the guest would compile its modules, which takes longer than the process's work.
+    argv: Sequence[str]
+    kernel_tree: Path
+    mount_host: str
+    mount_shared: str
+    boot_modules: Sequence[Path] = ()
+
+
+def run(argv: Sequence[str], output: IO[bytes], *, suite: str | None = None) -> int:
+    """Run a command, write its output to a file, and return its exit status. `suite` selects QEMU."""
+    if suite is None and not describe_missing_feature():
+        return subprocess.call(argv, stdout=output, stderr=subprocess.STDOUT, timeout=DEADLINE_S)
+    # Otherwise each guest would compile the modules again.
     subprocess.run(
         [sys.executable, "-m", "compileall", "-q", "weave", "store", "bench", "tests"], cwd=PROJECT, check=True
     )
-    with tempfile.TemporaryDirectory() as scratch:
-        script = Path(scratch, "guest.sh")
-        script.write_text(PRELUDE + commands)
-        [kernel] = tree.glob("boot/vmlinuz-*")
-        initrd = _write_initrd(tree, kernel.name.removeprefix("vmlinuz-"), Path(scratch))
-        options = f"{KERNEL_OPTIONS} SCRIPT={script} KERNEL_TREE={tree}"
-        command = [*QEMU.split(), "-kernel", kernel, "-initrd", initrd, "-append", options]
-        with subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, errors="replace"
-        ) as process:
-            timer = threading.Timer(deadline_s, process.kill)
-            timer.start()
-            try:
-                yield from (ESCAPE_SEQUENCE.sub("", line) for line in process.stdout)
-            finally:
-                timer.cancel()
-                process.kill()
+    with TemporaryDirectory(prefix="weave-guest-") as directory:
+        shared = Path(directory)
+        guest = _user_mode_linux(shared) if suite is None else _qemu(suite, shared)
+        command = shlex.join(["env", "-i", *(f"{name}={value}" for name, value in os.environ.items()), *argv])
+        (shared / "command").write_text(f"cd {shlex.quote(str(Path.cwd()))} && exec {command}\n")
+        _write_initrd(guest, shared)
+        _boot(guest, shared, output)
+        if not (shared / "status").exists():
+            console = (shared / "console").read_text(errors="replace")[-CONSOLE_SHOWN_CHARACTERS:]
+            raise RuntimeError(f"the guest crashed, or exceeded {DEADLINE_S:g} s; its console:\n{console}")
+        return int((shared / "status").read_text())
+
+
+def _boot(guest: Guest, shared: Path, output: IO[bytes]) -> None:
+    """Run the guest until it powers off or the deadline passes, and copy the command's output as it appears."""
+    deadline = time.monotonic() + DEADLINE_S
+    with (
+        (shared / "console").open("wb") as console,
+        (shared / "output").open("w+b") as written,
+        # User-mode Linux signals its whole process group when it halts.
+        subprocess.Popen(
+            ["setpriv", "--pdeathsig=TERM", *guest.argv],
+            stdin=subprocess.DEVNULL,
+            stdout=console,
+            stderr=console,
+            start_new_session=True,
+        ) as process,
+    ):
+        try:
+            while process.returncode is None and time.monotonic() < deadline:
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(POLL_S)
+                output.write(written.read())
+                output.flush()
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def _user_mode_linux(shared: Path) -> Guest:
+    subprocess.run([PROJECT / "scripts/programs.sh", "uml"], check=True)
+    tree = Path(subprocess.check_output([PROJECT / "scripts/uml.sh"], text=True).strip())
+    # Each system call switches between two processes of the host, which is much faster on one core.
+    pinned = ["taskset", "--cpu-list", str(max(os.sched_getaffinity(0)))]
+    kernel = [f"{tree}/linux", *UML_OPTIONS.split(), f"initrd={shared}/initrd", f"uml_dir={shared}"]
+    return Guest([*pinned, *kernel], tree, "-t hostfs -o ro none", f"-t hostfs -o {shlex.quote(str(shared))} none")
+
+
+def _qemu(suite: str, shared: Path) -> Guest:
+    tree = _unpack_kernel(suite)
+    [kernel] = tree.glob("boot/vmlinuz-*")
+    export = "local,security_model=none,multidevs=remap"
+    argv = [
+        *QEMU.split(),
+        *("-virtfs", f"{export},mount_tag=host,path=/,readonly=on"),
+        *("-virtfs", f"{export},mount_tag=shared,path={shared}"),
+        *("-kernel", str(kernel), "-initrd", f"{shared}/initrd", "-append", QEMU_KERNEL_OPTIONS),
+    ]
+    mount = "-t 9p -o trans=virtio,version=9p2000.L,msize=512000"
+    modules = _boot_modules(tree, kernel.name.removeprefix("vmlinuz-"))
+    return Guest(argv, tree, f"{mount},ro,cache=loose host", f"{mount} shared", modules)
 
 
 def _unpack_kernel(suite: str) -> Path:
@@ -76,21 +132,25 @@ def _unpack_kernel(suite: str) -> Path:
     return tree
 
 
-def _write_initrd(tree: Path, release: str, scratch: Path) -> Path:
+def _write_initrd(guest: Guest, shared: Path) -> None:
     """Write an initramfs with busybox, `init.sh`, and the modules that mount the host's file system."""
-    root = scratch / "initramfs"
+    root = shared / "initramfs"
     for directory in ("bin", "modules"):
         (root / directory).mkdir(parents=True)
     shutil.copy(package_file("/usr/bin/busybox"), root / "bin")
     shutil.copy(Path(__file__).with_name("init.sh"), root / "init")
-    for position, module in enumerate(_boot_modules(tree, release)):
+    (root / "settings").write_text(
+        f"KERNEL_TREE={shlex.quote(str(guest.kernel_tree.resolve()))}\n"
+        f'mount_host() {{ mount {guest.mount_host} "$1"; }}\n'
+        f'mount_shared() {{ mount {guest.mount_shared} "$1"; }}\n'
+    )
+    for position, module in enumerate(guest.boot_modules):
         shutil.copy(module, root / "modules" / f"{position:02}-{module.name}")
     paths = "".join(f"{path.relative_to(root)}\n" for path in sorted(root.rglob("*")))
-    archive = scratch / "initrd"
+    archive = shared / "initrd"
     subprocess.run(
         ["cpio", "--create", "--quiet", "-H", "newc", "-O", archive], input=paths, cwd=root, text=True, check=True
     )
-    return archive
 
 
 def _boot_modules(tree: Path, release: str) -> list[Path]:
