@@ -14,6 +14,7 @@ SHARED = "shared"
 WAN = "wan"
 LONGEST_FIRST = (
     "matrix-0",
+    "test_matrix",
     WAN,
     "test_kinds",
     "test_maintenance",

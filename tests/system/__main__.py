@@ -8,6 +8,8 @@ python -m tests.system --lab 0 --events drain    one lab with other events; `--e
 python -m tests.system --setup egress sleeve --events flush --cells 'lan → external IP by ARP.*h2.*IPv4'
 python -m tests.system --lab 0 --check-all       compare every cell with `weave check FROM TO`, not only a sample
 python -m tests.system --list                    the default labs, and the known failures in each
+
+If this kernel lacks WireGuard or ESP, the labs with these tunnels run under user-mode Linux, one at a time.
 """
 
 import argparse
@@ -22,10 +24,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests import programs
+from tests.lab.stock import describe_missing_feature
 from tests.system.matrix import FINAL_EVENTS, Event
 from tests.system.plan import DEFAULT_SEED, LABS, SETTINGS, Scenario, chaos, parse_setup, plan, replay_command, soak
 from tests.system.runner import GRACE_S, run
 from tests.system.verdict import MAX_SHOWN, Verdict, cases, cause
+from tests.testbed.vm import machine
 
 
 def report(grace_s: float, checks_all: bool, job: tuple[str, Scenario]) -> bool:
@@ -138,11 +142,16 @@ def main() -> int:
         for job in jobs:
             describe(*job)
         return 0
+    in_guest = [job for job in jobs if job[1].setup.link.needs_stock_kernel and describe_missing_feature()]
+    passed = [
+        machine.run([*shlex.split(command), f"--grace={args.grace}"], sys.stdout.buffer) == 0 for command, _ in in_guest
+    ]
+    jobs = [job for job in jobs if job not in in_guest]
     with TemporaryDirectory(prefix="weave-programs-") as directory, ProcessPoolExecutor(args.jobs) as pool:
         programs.link_programs(Path(directory))
         os.environ["PATH"] = directory
         longest_first = sorted(jobs, key=lambda job: -len(job[1].events))
-        passed = list(pool.map(partial(report, args.grace, args.check_all), longest_first))
+        passed += pool.map(partial(report, args.grace, args.check_all), longest_first)
     return 0 if all(passed) else 1
 
 

@@ -20,7 +20,7 @@ from unittest import mock
 from tests.lab.dockerd import IMAGE, Dockerd
 from tests.lab.forking import ForkingLab
 from tests.lab.releases import release
-from tests.lab.world import World
+from tests.lab.world import SECRET, World
 from tests.system import agent
 from tests.system.matrix import FORWARDING_HOST, HOSTS, JOINED_HOST, OWNER, PUBLISHING_HOSTS, Link, Nic, Setup
 from tests.system.policies import policies
@@ -38,6 +38,8 @@ NEIGHBOUR_LIMIT_HOSTS = 64
 MTU = 1430
 """Has room for VXLAN over IPv6. The hosts get their IPv6 addresses after the routers have started, so the automatic MTU
 would fall from 1450 at the first restart, and later events would meet another network than earlier events."""
+ENCRYPTED_MTU = 1350
+"""Has room for VXLAN in WireGuard."""
 RANGES = "10.32.0.0/12,fd00:32::/48"
 DEFAULT_SUBNETS = ("10.32.0.0/16", "fd00:32::/64")
 SECOND_SUBNETS = ("10.33.0.0/16", "fd00:32:0:1::/64")
@@ -67,6 +69,8 @@ LINK_OPTIONS = {
     Link.VXLAN: [],
     Link.SLEEVE: ["--no-vxlan"],
     Link.DIRECT: [f"--direct-subnets={','.join(LAN.prefixes)}"],
+    Link.WIREGUARD: SECRET,
+    Link.ESP: SECRET,
 }
 
 
@@ -135,6 +139,8 @@ class Deployment:
         kernel.raise_neighbour_limit(NEIGHBOUR_LIMIT_HOSTS)
         with chdir(source):  # `python -m` imports from the working directory first
             self._start_routers()
+        if self.setup.link is Link.ESP:
+            self.underlay.block_wireguard()
         self.underlay.add_machines()
         for host in HOSTS:
             self.underlay.configure_host(host)
@@ -293,7 +299,7 @@ class Deployment:
 
     def _common_options(self, cluster: str) -> list[str]:
         return [
-            f"--mtu={MTU}",
+            f"--mtu={ENCRYPTED_MTU if self.setup.link.needs_stock_kernel else MTU}",
             *LINK_OPTIONS[self.setup.link],
             *["--no-flow-cache"] * self.setup.no_flow_cache,
             *[f"--cluster-name={cluster}", f"--network-range={NETWORK_RANGES}"] * self.setup.second_cluster,

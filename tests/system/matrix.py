@@ -30,6 +30,14 @@ class Link(StrEnum):
     VXLAN = "vxlan"
     SLEEVE = "sleeve"
     DIRECT = "direct"
+    WIREGUARD = "vxlan+wireguard"
+    ESP = "vxlan+ipsec"
+    """The switch drops WireGuard, so the links fall back to ESP."""
+
+    @property
+    def needs_stock_kernel(self) -> bool:
+        """Whether the kernel encrypts the link."""
+        return self in (Link.WIREGUARD, Link.ESP)
 
 
 class Nic(StrEnum):

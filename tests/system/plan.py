@@ -14,9 +14,9 @@ from typing import Any
 from tests.system.matrix import FINAL_EVENTS, HOSTS, Event, Setup
 
 DEFAULT_SEED = 1
-"""The seed of `make test`. Its labs show every known failure."""
-LABS = 10
-"""Nine is the minimum for two dimensions with three values. The planner adds a lab if these do not suffice."""
+"""The seed of `make test-all`. Its labs show every known failure."""
+LABS = 15
+"""The minimum for five link modes and three kinds of NIC. The planner adds a lab if these do not suffice."""
 MAX_STEPS = 2_000
 FAULT_DELAYS_S = (1, 3, 12)
 """The longest delay exceeds the 10 s after which peers declare a silent host dead."""

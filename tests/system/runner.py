@@ -9,10 +9,10 @@ from functools import partial
 
 from tests.system import busy, check_cells, events, faults, invariants, prober
 from tests.system.deployment import Deployment, deployment
-from tests.system.matrix import HOSTS, Case, Event, Phase, Setup
+from tests.system.matrix import FINAL_EVENTS, HOSTS, Case, Event, Phase, Setup
 from tests.system.model import RECOVERY_S, is_answered
 from tests.system.plan import Fault, Scenario
-from tests.system.verdict import Result, Verdict, cases, cause, evaluate, evaluate_check, is_predicted, lost, violations
+from tests.system.verdict import Result, Verdict, cases, cause, evaluate, evaluate_check, lost, may_retry, violations
 
 PROBE_TIMEOUT_S = 1.5
 """Allows for one retransmitted SYN."""
@@ -90,6 +90,8 @@ class Runner:
         prober.broadcast(site, "push")
         results |= self._converge(by_phase[Phase.OPEN], 0.0)
         evaluate(results, self._verdict)
+        if event not in FINAL_EVENTS:
+            site.wait_for_links()  # the cells must not have passed on a lasting fallback
         if event is Event.NONE:
             self._lost_at_rest = lost(results)
         if not self._only:
@@ -151,13 +153,14 @@ class Runner:
         return results | self._retry(late, time.monotonic() + self._grace_s, hold)
 
     def _retry(self, pending: Sequence[Case], deadline: float, hold: bool) -> dict[Case, Result]:
+        """Repeat the probes that lack their answer. A wrong answer is final, so a transient leak fails the test."""
         results: dict[Case, Result] = {}
         timeout_s = PROBE_TIMEOUT_S
         while pending:
             if pending[0].event is Event.NONE:  # after a failover, the new owner must update the caches itself
                 self._site.underlay.flush_neighbours()
             results |= prober.probe(self._site, pending, timeout_s, hold=hold)
-            pending = [case for case in pending if not is_predicted(case, results[case])]
+            pending = [case for case in pending if may_retry(case, results[case])]
             if not pending or time.monotonic() > deadline:
                 break
             timeout_s = min(2 * timeout_s, MAX_PROBE_TIMEOUT_S)
@@ -185,6 +188,8 @@ class Runner:
         self._verdict.rechecked += wrong.values()
         deadline = time.monotonic() + CHECK_GRACE_FACTOR * self._grace_s
         while wrong and time.monotonic() < deadline:
-            wrong = compare(prober.probe(self._site, wrong, MAX_PROBE_TIMEOUT_S))
+            repeated = prober.probe(self._site, wrong, MAX_PROBE_TIMEOUT_S)
+            self._verdict.failures += violations({case: repeated[case] for case in repeated if not cause(case)})
+            wrong = compare(repeated)
         self._verdict.checked += len(chosen)
         self._verdict.failures += wrong.values()

@@ -1,17 +1,28 @@
 """The labs of the default seed, one test for each lab."""
 
+import os
+import signal
+import socket
+import threading
+
 import pytest
 
+from tests.lab.stock import require_stock_kernel
 from tests.lab.world import LAB
-from tests.system.plan import DEFAULT_SEED, plan, replay_command
-from tests.system.runner import run
+from tests.system.deployment import deployment
+from tests.system.matrix import Event, Setup
+from tests.system.plan import DEFAULT_SEED, Scenario, parse_setup, plan, replay_command
+from tests.system.runner import GRACE_S, Runner, run
+from tests.system.verdict import Verdict
 
 TIMEOUT_S = 1200
 """A lab whose cells fail waits for the deadline of each."""
 SCENARIOS = plan(DEFAULT_SEED)
 LONGEST_FIRST = sorted(range(len(SCENARIOS)), key=lambda index: -len(SCENARIOS[index].events))
-QUICK_LAB = 3
-"""The only lab of `make test`. It takes the least CPU time, and has the sleeve, policy and a second cluster."""
+QUICK_SETTINGS = "sleeve same_lan policy strict_rp_filter forward_drop oldest_nft second_cluster"
+QUICK_EVENTS = (Event.NONE, Event.KILL, Event.DRAIN, Event.SHUTDOWN)
+"""The only lab of `make test` takes little CPU time, and runs on every kernel."""
+LEAK_S = 5
 
 pytestmark = [
     *LAB,
@@ -22,17 +33,46 @@ pytestmark = [
 ]
 
 
-def marks_for_rank(rank: int) -> list[pytest.MarkDecorator]:
-    group = pytest.mark.xdist_group(f"matrix-{rank}")
-    return [group] if LONGEST_FIRST[rank] == QUICK_LAB else [group, pytest.mark.exhaustive]
-
-
-@pytest.mark.parametrize(
-    "index", [pytest.param(index, marks=marks_for_rank(rank)) for rank, index in enumerate(LONGEST_FIRST)]
-)
-def test_lab(index: int) -> None:
-    verdict = run(SCENARIOS[index])
+def assert_passes(scenario: Scenario, selection: str) -> None:
+    if scenario.setup.link.needs_stock_kernel:
+        require_stock_kernel()
+    verdict = run(scenario)
     if verdict.failures:
-        pytest.fail(verdict.describe_failures(replay_command(DEFAULT_SEED, f"--lab {index}")), pytrace=False)
+        pytest.fail(verdict.describe_failures(replay_command(DEFAULT_SEED, selection)), pytrace=False)
     if verdict.known:
         pytest.xfail(f"{verdict.known.total()} of {verdict.cells} cells: {'; '.join(sorted(verdict.known))}")
+
+
+def test_quick_lab() -> None:
+    scenario = Scenario(parse_setup(QUICK_SETTINGS.split()), QUICK_EVENTS)
+    assert_passes(scenario, f"--setup {QUICK_SETTINGS} --events {' '.join(QUICK_EVENTS)}")
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize(
+    "index",
+    [pytest.param(index, marks=pytest.mark.xdist_group(f"matrix-{rank}")) for rank, index in enumerate(LONGEST_FIRST)],
+)
+def test_lab(index: int) -> None:
+    assert_passes(SCENARIOS[index], f"--lab {index}")
+
+
+@pytest.mark.exhaustive
+def test_a_transient_leak_fails_the_lab() -> None:
+    def failures() -> list[str]:
+        verdict = Verdict()
+        Runner(site, verdict, GRACE_S, "c2 → container address.*h1, short TCP, IPv4", False).step(Event.NONE)
+        return verdict.failures
+
+    with deployment(Setup(policy=True)) as site:
+        assert failures() == []
+        with socket.socket(socket.AF_UNIX) as api:
+            api.connect(str(site.lab.npc_socket("h1")))
+            npc_pid = api.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
+        os.kill(npc_pid, signal.SIGSTOP)
+        site.underlay.run("h1", "nft", "insert rule inet weave-npc stage-ingress accept")
+        repair = threading.Timer(LEAK_S, os.kill, (npc_pid, signal.SIGCONT))
+        repair.start()
+        during_leak = failures()
+        repair.join()
+        assert any("got an answer from web1" in failure for failure in during_leak), during_leak

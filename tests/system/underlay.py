@@ -138,6 +138,14 @@ class Underlay:
     def remove_second_nic(self, host: str) -> None:
         self._ip(SWITCH, [f"link delete {port}" for port in self._ports(host)[1:]])
 
+    def block_wireguard(self) -> None:
+        """Drop WireGuard on the switch, where neither a flush nor a reboot of a host removes the rule."""
+        self.run(
+            SWITCH,
+            "nft",
+            "table bridge no_wg { chain forward { type filter hook forward priority 1; udp dport 6785 drop; }; }",
+        )
+
     def partition(self) -> None:
         """Drop IP packets between h1 and the other hosts, as a wrong firewall rule does. ARP and NDP still pass."""
         owner = ", ".join(self._ports(OWNER))

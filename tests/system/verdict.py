@@ -108,6 +108,11 @@ def violations(results: Mapping[Case, Result]) -> list[str]:
     ]
 
 
+def may_retry(case: Case, result: Result) -> bool:
+    """Return whether a result may still become right. An answer that is wrong even during a fault never does."""
+    return not is_predicted(case, result) and not violations({case: result})
+
+
 def lost(results: Mapping[Case, Result]) -> list[Case]:
     """Return the cases in which new connections should pass and do not."""
     return [
