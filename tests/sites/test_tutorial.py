@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial.md and the README's Compose file, on three lab hosts with Docker, Traefik and Redis.
+"""The commands of docs/tutorial.md, on three lab hosts with Docker, Traefik and Redis.
 
 The installation needs systemd, so all three hosts are connected from the start. The tutorial installs with the README's
 commands, which tests/install/readme.sh runs, as it does the final `apt-get purge`. Here, `poweroff` cuts the host's
@@ -15,18 +15,16 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.lab.busybox import rootfs, rootfs_with
-from tests.lab.dockerd import Dockerd, DockerHosts, docker_hosts
+from tests.lab.dockerd import DockerHosts, docker_hosts
 from tests.lab.world import LAB
-from tests.programs import PROJECT, package_file, program
-from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, TRAEFIK
+from tests.programs import PROJECT, program
+from tests.sites import readme
+from tests.sites.proxies import DOCKER_VERSION, SETTLE_S
 from weave.lab import probes
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "redis-server", "curl"), pytest.mark.timeout(600)]
 TUTORIAL = (PROJECT / "docs" / "tutorial.md").read_text(encoding="utf-8")
-README = (PROJECT / "README.md").read_text(encoding="utf-8")
 HOSTS = ("h1", "h2", "h3")
-README_HOSTS = {"vps": "h1", "home1": "h3", "home2": "h2"}
 BLOCK = re.compile(r"```sh\n# on ([^\n]+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
 INSTALL = "sh dist/install.sh"
 PURGE = " && apt-get purge weave"
@@ -64,20 +62,10 @@ def has_lines(output: str, expected: list[str]) -> bool:
     return True
 
 
-def add_image(daemon: Dockerd, name: str, files: bytes, instruction: str) -> None:
-    archive = daemon.place / "image.tar"
-    archive.write_bytes(files)
-    daemon.run("import", "--change", instruction, str(archive), name)
-
-
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[DockerHosts]:
-    assert TRAEFIK.exists(), "Traefik is not installed; run `make test-sites`"
     with docker_hosts("tutorial", DOCKER_VERSION, hosts=HOSTS) as made:
-        redis = rootfs_with(package_file("/usr/bin/redis-server"))
-        add_image(made.docker["h1"], "traefik:v3.7", rootfs_with(TRAEFIK), 'ENTRYPOINT ["traefik"]')
-        add_image(made.docker["h2"], "redis:7", redis, 'CMD ["redis-server", "--protected-mode", "no"]')
-        add_image(made.docker["h3"], "nginx", rootfs(), 'CMD ["serve", "page"]')
+        readme.add_images(traefik=made.docker["h1"], web=made.docker["h3"], db=made.docker["h2"])
         yield made
 
 
@@ -141,26 +129,10 @@ def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
 def test_the_tutorial_installs_with_the_commands_of_the_readme() -> None:
     commands = re.findall(f"^{INSTALL}.*", TUTORIAL, re.MULTILINE)
     assert commands
-    assert [command for command in commands if command not in README] == []
-
-
-def test_the_example_of_the_readme_works(hosts: DockerHosts) -> None:
-    [compose_file] = re.findall(r"```yaml\n(.*?)```", README, re.DOTALL)
-    commands = re.findall(r"^    (.*?) +# on (vps|home\d)$", README, re.MULTILINE)
-    for daemon in hosts.docker.values():
-        (daemon.place / "compose.yaml").write_text(compose_file)
-    for command, host in commands:
-        succeed(hosts, README_HOSTS[host], f"cd && {command}")
-    wait_for_lines(hosts, "h1", "curl -s -m 5 -H 'Host: shop.example.com' http://127.0.0.1/", ["page"])
-    wait_for_lines(hosts, "h3", "weave check shop/web shop/db 6379/tcp", ["ok ..."])
-    wait_for_lines(hosts, "h1", "weave check shop/traefik shop/db 6379/tcp", ["BROKEN[policy-denies] ..."])
-    for host in HOSTS:
-        succeed(hosts, host, "cd && docker compose down --timeout 0")
-    succeed(hosts, "h1", "weave sites proxy rm shop/traefik")
+    assert [command for command in commands if command not in readme.TEXT] == []
 
 
 def test_the_tutorial_works(hosts: DockerHosts) -> None:
-    """This test is the last one of the lab, because the tutorial ends with `weave reset`."""
     steps = list(read_tutorial_steps())
     assert sum(bool(step.expected) for step in steps) >= 6
     assert PURGE in steps[-1].script

@@ -1,24 +1,36 @@
 """Routers and Docker on the underlay of `underlay.py`, installed and joined as in docs/home-and-vps.md."""
 
+import json
 import os
 import re
+import shlex
 import signal
 import socket
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from tests.lab.dockerd import Dockerd
 from tests.lab.machines import kill_processes
-from tests.lab.wan.underlay import WanUnderlay
+from tests.lab.wan.underlay import SITE_OF, WanUnderlay
 from tests.programs import PROJECT
+from tests.scripts import read_script
 from tests.system.properties.kernel_state import table_lines
+from weave.api.report import MODE_SLEEVE, MODE_WIREGUARD
 from weave.lab import kernel
 
 GUIDE = PROJECT / "docs" / "home-and-vps.md"
 HOSTS = ("vps", "home1", "home2", "office1")
 DOCKER_HOSTS = ("vps", "home1", "office1")
+DOCKER_VERSION = "28"
 LIST_NETWORK_STATE = "ip -brief link; ip -brief address; ip route show table all; ip -4 rule; ip -6 rule"
+
+
+def script(name: str, *arguments: object) -> str:
+    """Return the shell command that runs a program of `tests/scripts/`."""
+    return shlex.join([sys.executable, "-ISuc", read_script(name), *map(str, arguments)])
 
 
 class Wan(WanUnderlay):
@@ -31,9 +43,10 @@ class Wan(WanUnderlay):
         self.docker: dict[str, Dockerd] = {}
         for host in DOCKER_HOSTS:
             (place := directory / f"{host}-docker").mkdir()
-            self.docker[host] = Dockerd(self.lab, host, place)
+            self.docker[host] = Dockerd(self.lab, host, place, version=DOCKER_VERSION)
         stack.callback(self._stop_docker)
         self._start_hosts()
+        self.wait_for_link_modes()
 
     def _start_hosts(self) -> None:
         def docker_option(host: str) -> str:
@@ -55,6 +68,20 @@ class Wan(WanUnderlay):
     def _stop_docker(self) -> None:
         with ThreadPoolExecutor() as pool:
             list(pool.map(Dockerd.close, self.docker.values()))
+
+    def link_modes(self, host: str) -> dict[str, str]:
+        """Return the mode of a host's link to each peer."""
+        return {link["NickName"]: link["Mode"] for link in json.loads(self.succeed(host, "weave report"))["Links"]}
+
+    def wait_for_link_modes(self) -> None:
+        """Wait until all links use WireGuard, except those that cross both NATs."""
+        for host in HOSTS:
+            expected = {
+                peer: MODE_SLEEVE if {SITE_OF[host], SITE_OF[peer]} == {"home", "office"} else MODE_WIREGUARD
+                for peer in HOSTS
+                if peer != host
+            }
+            self.until(partial(self.link_modes, host), expected.__eq__, f"the links of {host} are not {expected}")
 
     def restart_router(self, host: str) -> None:
         """Restart a router as systemd does: send SIGTERM, wait for the exit, and start it again."""

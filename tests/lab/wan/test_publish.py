@@ -5,9 +5,7 @@ The servers run in the network namespace of a Compose container on home1, whose 
 
 import json
 import re
-import shlex
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
@@ -19,10 +17,9 @@ import pytest
 import yaml
 
 from tests.lab.dockerd import IMAGE
-from tests.lab.wan.network import DOCKER_HOSTS, GUIDE, Wan
+from tests.lab.wan.network import DOCKER_HOSTS, GUIDE, Wan, script
 from tests.lab.wan.underlay import INTERNET_IP, NAS_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
-from tests.scripts import read_script
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd"), pytest.mark.timeout(600)]
 RECIPE = "Publish a mail or game server"
@@ -43,10 +40,6 @@ COUNT_DIRECT_PACKETS = f"""table ip direct; delete table ip direct; table ip dir
 COUNT_CONTAINER_PACKETS = """table ip containers {
   chain prerouting { type filter hook prerouting priority -300; ip saddr 10.32.0.0/12 counter; }
 }"""
-
-
-def script(name: str, *arguments: object) -> str:
-    return shlex.join([sys.executable, "-ISuc", read_script(name), *map(str, arguments)])
 
 
 def read_project() -> Any:

@@ -6,8 +6,6 @@ The tests share the service, and the last one cuts the power of home2.
 import hashlib
 import json
 import os
-import shlex
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -20,10 +18,9 @@ from typing import Any
 import pytest
 
 from tests.lab.dockerd import IMAGE
-from tests.lab.wan.network import HOSTS, Wan
+from tests.lab.wan.network import HOSTS, Wan, script
 from tests.lab.wan.underlay import LAN_GATEWAY_IP, NAS_IP
 from tests.lab.world import LAB
-from tests.scripts import read_script
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "conntrack")]
 RECIPE = "Reach a device on another site's LAN"
@@ -37,10 +34,6 @@ COUNT_INTRUSIONS = f"""table ip watch {{ chain input {{ type filter hook prerout
     th dport {CLOSED_PORT} counter
     ip saddr 10.32.0.0/12 counter
 }}; }}"""
-
-
-def python(script: str, *arguments: object) -> str:
-    return shlex.join([sys.executable, "-ISc", read_script(script), *map(str, arguments)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +95,7 @@ def clients(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clie
             files = tmp_path_factory.mktemp(device)
             (files / "name").write_text(device)
             (files / "large").write_bytes(LARGE_FILE)
-            server = stack.enter_context(wan.running(device, python("packets/device", files) + " 2> /dev/null"))
+            server = stack.enter_context(wan.running(device, script("packets/device", files) + " 2> /dev/null"))
             assert server.stdout is not None
             assert server.stdout.readline() == "ready\n"
         for host, name in (("vps", "proxy"), ("home1", "local")):
@@ -110,7 +103,7 @@ def clients(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clie
             wan.docker[host].run("run", "-d", "--network=shared", f"--name={name}", IMAGE, "sleep", "86400")
         office = wan.docker["office1"]
         office.start_project("backup", PROJECT_FILE)
-        wan.until(lambda: wan.succeed("home1", "weave status"), lambda text: "(3 sleeve)" in text, "links are missing")
+        wan.wait_for_link_modes()
         before = wan.kernel_state("home1")
         add_documented_service(wan)
         yield Clients(
@@ -151,11 +144,11 @@ def test_a_dns_name_and_udp_work_and_a_removed_port_closes(wan: Wan, clients: Cl
     [address] = wan.succeed("vps", add.format("53:5000/udp") + " --address net:default").split()
     clients.proxy.wait_for("named")
     for size in (100, 4000):
-        echo = clients.proxy.in_netns(python("udp/echo_once", address, 53, size))
+        echo = clients.proxy.in_netns(script("udp/echo_once", address, 53, size))
         wan.until(lambda echo=echo: wan.run("vps", echo).stdout, f"{size}\n".__eq__, f"no echo of {size} bytes")
     assert clients.office.fetch("named") == "", "--address limits the service to the common subnet"
     [forwarder] = service(wan, "vps", "named")["Backends"]
-    direct = clients.proxy.in_netns(python("udp/echo_once", forwarder["Address"], 5000, 100))
+    direct = clients.proxy.in_netns(script("udp/echo_once", forwarder["Address"], 5000, 100))
     wan.succeed("vps", direct)
     wan.succeed("vps", add.format("") + " --address net:default")
     wan.until(lambda: wan.run("vps", direct).returncode, bool, "the removed port stays open")
@@ -181,13 +174,13 @@ def test_nothing_else_on_the_lan_is_reachable(wan: Wan, clients: Clients) -> Non
     for container in (clients.proxy, clients.local):
         for next_hop in next_hops:
             route = container.in_netns(f"ip route replace {NAS_IP} via {next_hop}")
-            knocks = [python("packets/knock", NAS_IP, 445, CLOSED_PORT), python("packets/knock", next_hop, CLOSED_PORT)]
+            knocks = [script("packets/knock", NAS_IP, 445, CLOSED_PORT), script("packets/knock", next_hop, CLOSED_PORT)]
             wan.succeed(container.host, " && ".join([route, *map(container.in_netns, knocks)]))
         wan.succeed(container.host, container.in_netns(f"ip route delete {NAS_IP}"))
     assert intrusions() == 0
     for host in ("home1", "home2"):
         assert "packets 0 " not in wan.succeed(host, "nft list chain inet weave_via drop_routed")
-    wan.succeed("home1", python("packets/knock", NAS_IP, CLOSED_PORT))
+    wan.succeed("home1", script("packets/knock", NAS_IP, CLOSED_PORT))
     assert intrusions() > 0, "the counters work"
 
 

@@ -1,0 +1,28 @@
+"""The README's Compose example: its file, its commands, and images from this machine's programs."""
+
+import re
+
+from tests.lab.busybox import rootfs, rootfs_with
+from tests.lab.dockerd import Dockerd
+from tests.programs import PROJECT, package_file
+from tests.sites.proxies import TRAEFIK
+
+TEXT = (PROJECT / "README.md").read_text(encoding="utf-8")
+[COMPOSE_FILE] = re.findall(r"```yaml\n(.*?)```", TEXT, re.DOTALL)
+COMMANDS = re.findall(r"^    (.*?) +# on (vps|home\d)$", TEXT, re.MULTILINE)
+"""Each command with its host."""
+
+
+def add_images(*, traefik: Dockerd, web: Dockerd, db: Dockerd) -> None:
+    """Import the image of each service into the daemon that runs the service."""
+    assert TRAEFIK.exists(), "Traefik is not installed; run `make proxies`"
+    redis = rootfs_with(package_file("/usr/bin/redis-server"))
+    _add_image(traefik, "traefik:v3.7", rootfs_with(TRAEFIK), 'ENTRYPOINT ["traefik"]')
+    _add_image(web, "nginx", rootfs(), 'CMD ["serve", "page"]')
+    _add_image(db, "redis:7", redis, 'CMD ["redis-server", "--protected-mode", "no"]')
+
+
+def _add_image(daemon: Dockerd, name: str, files: bytes, instruction: str) -> None:
+    archive = daemon.place / "image.tar"
+    archive.write_bytes(files)
+    daemon.run("import", "--change", instruction, str(archive), name)
