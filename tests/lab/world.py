@@ -28,7 +28,7 @@ from tests.lab.forking import ForkingLab
 from weave.errors import EnvironmentFailure
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab, temporary_lab
-from weave.lab.names import UNDERLAY, namespace
+from weave.lab.names import SWITCH, UNDERLAY, namespace
 from weave.lab.state import load
 from weave.lab.userns import UNPRIVILEGED, is_privileged
 
@@ -41,6 +41,10 @@ LOG_SHOWN_CHARACTERS = 2000
 PASSWORD = "correct horse battery staple"
 SECRET = ("--password", PASSWORD)
 TRUSTED = (*SECRET, f"--trusted-subnets={UNDERLAY}")
+DROP_KERNEL_TUNNELS = """table bridge sleeve_only { chain forward { type filter hook forward priority 1
+    udp dport 6785 drop
+    meta l4proto 50 drop
+}; }"""
 
 Report = Mapping[str, Any]
 Seen = TypeVar("Seen")
@@ -150,6 +154,15 @@ class World:
                 lambda seen, others=others: others <= probes.connected_peers(seen),  # type: ignore[misc]
                 f"is not connected to all of {sorted(others)}",
                 deadline_s,
+            )
+
+    def wait_for_link(self, host: str, other: str, mode: str) -> None:
+        """Wait until both ends of a link report this mode."""
+        for local, remote in ((host, other), (other, host)):
+            self.until(
+                lambda local=local: {link["NickName"]: link["Mode"] for link in self.report(local)["Links"]},
+                lambda modes, remote=remote: modes.get(remote) == mode,
+                f"the link from {local} to {remote} is not {mode}",
             )
 
     def agreed(self, *hosts: str, deadline_s: float = SETTLE_S) -> Report:
@@ -265,6 +278,16 @@ def fresh(name: str) -> Iterator[World]:
         except Exception as exc:
             exc.add_note(made.logs())
             raise
+
+
+@contextmanager
+def sleeve_only(name: str) -> Iterator[World]:
+    """Provide a lab without hosts whose switch drops WireGuard and ESP, so that every kernel must use the sleeve."""
+    with fresh(name) as made:
+        switch = namespace(made.lab.name, SWITCH)
+        kernel.add_underlay_switch(switch)
+        kernel.run(*kernel.inside(switch, "nft", DROP_KERNEL_TUNNELS))
+        yield made
 
 
 def view_of(report: Report) -> Report:

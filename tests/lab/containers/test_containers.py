@@ -88,9 +88,9 @@ def test_interfaces_of_one_container_attach_and_detach_independently(shared: Wor
 
 
 def test_mac_mtu_and_default_route_are_as_requested(shared: World, box: Box) -> None:
-    shared.weave("h1", "attach", "--mac", "02:42:ac:11:00:99", "--mtu", "1400", "--default-route", box.netns)
+    shared.weave("h1", "attach", "--mac", "02:42:ac:11:00:99", "--mtu", "1300", "--default-route", box.netns)
     [link] = json.loads(box.run("ip", "-j", "link", "show", "dev", "ethwe"))
-    assert (link["address"], link["mtu"]) == ("02:42:ac:11:00:99", 1400)
+    assert (link["address"], link["mtu"]) == ("02:42:ac:11:00:99", 1300)
     [route] = json.loads(box.run("ip", "-j", "route", "show", "default"))
     assert f"{route['gateway']}/12" in shared.report("h1")["Bridge"]["Addresses"]
     shared.wait(

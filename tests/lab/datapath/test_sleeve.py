@@ -20,7 +20,8 @@ from pathlib import Path
 import pytest
 
 from tests.lab.pings import pinging
-from tests.lab.world import LAB, SECRET, World, fresh, names_of
+from tests.lab.stock import mtu_with_password
+from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only
 from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
@@ -44,7 +45,7 @@ GARBAGE = read_script("malformed/sleeve_datagrams")
 
 @pytest.fixture(scope="module")
 def net() -> Iterator[World]:
-    with fresh("sleeve") as made:
+    with sleeve_only("sleeve") as made:
         made.lab.up(3, options=SECRET)
         made.connected(*HOSTS)
         for number in (1, 2, 3):
@@ -166,7 +167,7 @@ def test_status_shows_the_path_and_the_reason_for_fallback(net: World) -> None:
     for word in (
         "sleeve",
         "198.51.100.2:6783",
-        "mtu=1450",
+        f"mtu={mtu_with_password()}",
         "rtt_ms=",
         "loss=",
         "sent=",

@@ -20,7 +20,7 @@ from tests.lab.datapath.test_sleeve import (
     sleeved,
 )
 from tests.lab.pings import pinging
-from tests.lab.world import LAB, SECRET, World, names_of, world
+from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only
 from weave.lab import kernel
 from weave.lab.names import namespace
 
@@ -31,7 +31,9 @@ END_S = 10.0
 
 @pytest.fixture(scope="module")
 def net() -> Iterator[World]:
-    with world("apart", 2, (*SECRET, "--sleeve-apart")) as made:
+    with sleeve_only("apart") as made:
+        made.lab.up(2, options=(*SECRET, "--sleeve-apart"))
+        made.connected("h1", "h2")
         for number in (1, 2):
             made.container(f"h{number}", f"c{number}")
         yield made

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.lab.stock import encrypted_link_mode, mtu_with_password
 from tests.lab.underlay import UNDERLAY6, connect6, move_to_ipv6
 from tests.lab.world import LAB, SECRET, World, names_of, world
 from weave.lab import probes
@@ -33,15 +34,17 @@ def moved(name: str, options: tuple[str, ...]) -> Iterator[World]:
 
 
 @pytest.mark.parametrize(
-    ("options", "mode", "mtu"),
+    ("options", "is_encrypted"),
     [
-        ((), "vxlan", 1430),
-        pytest.param((*SECRET, f"--trusted-subnets={UNDERLAY6}"), "vxlan", 1430, marks=pytest.mark.exhaustive),
-        (SECRET, "sleeve", 1430),
+        ((), False),
+        pytest.param((*SECRET, f"--trusted-subnets={UNDERLAY6}"), False, marks=pytest.mark.exhaustive),
+        (SECRET, True),
     ],
     ids=["open", "trusted", "sealed"],
 )
-def test_containers_communicate_over_an_ipv6_underlay(options: tuple[str, ...], mode: str, mtu: int) -> None:
+def test_containers_communicate_over_an_ipv6_underlay(options: tuple[str, ...], is_encrypted: bool) -> None:
+    mode = encrypted_link_mode() if is_encrypted else "vxlan"
+    mtu = mtu_with_password(1430) if options else 1430
     with moved("under6", options) as net:
         for host in HOSTS:
             net.wait(

@@ -9,16 +9,17 @@ from pathlib import Path
 import pytest
 
 from tests.lab.releases import install_dependencies, weave_release
+from tests.lab.stock import encrypted_link_mode
 from tests.lab.traffic import talking
 from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of, own_name
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.timeout(600)]
 HOSTS = ("h1", "h2", "h3")
-LAST_RELEASE = "66ec85b"
-RELEASES = ("eff6820", "c5849d0", "447b88c", "8397dc9", LAST_RELEASE)
-RELEASES_WITH_SERVICES = ("447b88c", "8397dc9", LAST_RELEASE)
+LAST_RELEASE = "da07c15"
+RELEASES = ("eff6820", "c5849d0", "447b88c", "8397dc9", "66ec85b", LAST_RELEASE)
+RELEASES_WITH_SERVICES = ("447b88c", "8397dc9", "66ec85b", LAST_RELEASE)
 RELEASES_WITH_OTHER_DEPENDENCIES = ("eff6820", "c5849d0")
-TRANSPORTS = {"vxlan": TRUSTED, "sleeve": SECRET}
+TRANSPORTS = {"vxlan": TRUSTED, "encrypted": SECRET}
 CASES = [
     pytest.param(*case, marks=[] if case == (LAST_RELEASE, "vxlan") else [pytest.mark.variant])
     for case in product(RELEASES, TRANSPORTS)
@@ -48,9 +49,11 @@ def test_rolling_upgrade_and_rollback_under_traffic(commit: str, transport: str,
                         containers[name] = net.container(host, name)
                         if commit in RELEASES_WITH_SERVICES:
                             assert "shop" in net.weave(host, "service", "ls")
-                    assert ("State" in net.report(host)["Router"]["Peers"][0]) == (source == checkout)
+                    assert Path(f"/proc/{net.pid(host)}/cwd").samefile(source)
+                    if transport == "encrypted" and commit == LAST_RELEASE:
+                        net.wait_for_link("h2", "h3", encrypted_link_mode())
                     wait_for_containers(net, containers)
-                    if (source, host) == (checkout, "h2"):
+                    if (source, host) == (checkout, "h2") and commit != LAST_RELEASE:
                         add = ("service", "add", "nas", "445", "--to=192.0.2.20", "--via=h1")
                         assert "the weave version on h3 is too old" in net.refused(host, *add)
         assert len(set(containers.values())) == len(containers)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.lab.world import LAB, SECRET, World, names_of, world
+from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only, world
 from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import underlay_address
@@ -127,7 +127,8 @@ def test_a_port_scan_affects_nothing_else(net: World) -> None:
 @pytest.mark.exhaustive
 def test_connections_through_another_host_are_counted_once() -> None:
     """h1 and h2 exchange no datagrams, so h3 passes on what their containers send."""
-    with world("flowsvia", 3, (*SECRET, f"--ipalloc-range={RANGES}")) as made:
+    with sleeve_only("flowsvia") as made:
+        made.lab.up(3, options=(*SECRET, f"--ipalloc-range={RANGES}"))
         made.container("h1", "web")
         made.container("h2", "db")
         made.agreed("h1", "h2", "h3")

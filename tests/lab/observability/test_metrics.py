@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.lab.stock import mtu_with_password
 from tests.lab.world import LAB, World
 from tests.scripts import read_script
 
@@ -33,7 +34,7 @@ def test_metrics_are_present_and_correct(shared: World) -> None:
         assert seen["weave_dns_entries_cluster"] == 3
         assert seen['weave_links{mode="vxlan"}'] == 2
         assert seen['weave_endpoints{origin="local"}'] == 3
-        assert seen["weave_bridge_mtu_bytes"] == 1450
+        assert seen["weave_bridge_mtu_bytes"] == mtu_with_password()
         assert seen["process_resident_memory_bytes"] < 128 << 20
     shared.until(
         lambda: scrape(shared, "h2")["weave_dns_entries_cluster"],

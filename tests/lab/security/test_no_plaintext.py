@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.datapath.test_sleeve import sleeve_pid, sleeved
-from tests.lab.world import LAB, SECRET, World, fresh, names_of
+from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only
 from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
@@ -66,7 +66,7 @@ def packets(path: Path, expression: str) -> int:
 @pytest.fixture
 def net() -> Iterator[World]:
     """One host with a container; the others come later."""
-    with fresh("plaintext") as made:
+    with sleeve_only("plaintext") as made:
         made.lab.up(1, options=(*SECRET, "--ipalloc-init=consensus=1"))
         made.container("h1", "c1")
         yield made

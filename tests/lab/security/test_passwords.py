@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.datapath.test_sleeve import command_of
+from tests.lab.stock import encrypted_link_mode
 from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of
 from tests.scripts import read_script
 from weave.lab import kernel, probes
@@ -85,18 +86,21 @@ def test_a_router_without_a_password_refuses_a_peer_with_one(net: World) -> None
 
 def test_links_follow_the_trust_of_both_ends(net: World) -> None:
     net.connected("h1", "h2", "h3")
+    mode = encrypted_link_mode()
+    for host in ("h1", "h2"):
+        net.wait_for_link(host, "h3", mode)
     links = {row["NickName"]: row for row in net.report("h1")["Links"]}
     assert links["h2"]["Mode"] == "vxlan"
-    assert (links["h3"]["Mode"], "of that peer" in links["h3"]["Reason"]) == ("sleeve", True)
+    assert (links["h3"]["Mode"], "of that peer" in links["h3"]["Reason"]) == (mode, True)
     for row in net.report("h3")["Links"]:
         if row["NickName"] in ("h1", "h2"):
-            assert (row["Mode"], "of this host" in row["Reason"]) == ("sleeve", True)
-    assert " sleeve " in net.weave("h3", "status", "connections")
+            assert (row["Mode"], "of this host" in row["Reason"]) == (mode, True)
+    assert f" {mode} " in net.weave("h3", "status", "connections")
 
 
 def test_container_frames_are_encrypted_unless_both_ends_trust_the_link(net: World) -> None:
     addresses = names_of(net.report("h1"))
-    plain = "udp and not port 6783"
+    plain = "udp and not port 6783 and not port 6785"
     with (
         probes.capture_packets(net.lab, "h1", "eth0", plain) as here,
         probes.capture_packets(net.lab, "h3", "eth0", plain) as there,

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.mesh.test_rolling_upgrade import LAST_RELEASE
 from tests.lab.releases import weave_release
 from tests.lab.services.test_egress import probing
 from tests.lab.world import LAB, world
@@ -14,10 +13,11 @@ from weave.lab.names import underlay_address
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.timeout(300)]
 VIA = ("egress", "add", "--via=h1", "--from=label:app=mail")
+RELEASE_WITHOUT_VIA = "66ec85b"
 
 
 def test_an_older_router_is_named_and_sends_nothing_directly(tmp_path: Path) -> None:
-    release, via_ip = weave_release(LAST_RELEASE, tmp_path), str(underlay_address(1))
+    release, via_ip = weave_release(RELEASE_WITHOUT_VIA, tmp_path), str(underlay_address(1))
     with world("rollback", 2) as net, probing(net) as outside:
         net.weave("h2", "expose")
         net.weave("h2", *VIA)
