@@ -24,6 +24,8 @@ from weave.features.external_ips.ruleset import ReturnPathConfig, return_path_ta
 from weave.features.external_ips.uplinks import Uplink, uplink_fwmark_table
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.podman.ruleset import published_ports_table
+from weave.features.policy_set.hold.ruleset import hold_table
+from weave.features.policy_set.hold.state import HeldAddress
 from weave.features.services.publish.ruleset import PublishedAddress, reply_source_table
 from weave.features.via.ruleset import host_table
 from weave.features.vip.eligibility import Nic
@@ -92,6 +94,7 @@ TABLES = [
         proved_interfaces=dict.fromkeys([FIRST, SIX], frozenset({"tailscale0"})),
     ),
     nat_table([V4, V6], bridge="weave", local=frozenset([FIRST, SIX])),
+    hold_table([HeldAddress(FIRST, is_ingress=True), HeldAddress(SIX, is_ingress=False)], lease_number=1),
     encryption_filter_table([FIRST], [SIX], port=6784, probe_port=6786),
     dns_forwarding_table([FIRST, SECOND], [FIRST, SECOND]),
     port_rewrite_table([FIRST, SIX]),

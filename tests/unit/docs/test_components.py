@@ -66,7 +66,7 @@ def test_the_wire_formats_list_exactly_the_advertised_capabilities() -> None:
     advertised = {
         BOOT_FEATURE,
         removal.FEATURE,
-        *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}))),
+        *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}), receives_probes_in_vxlan=True)),
     }
     for path in modules("weave/router", "weave/controllers", "weave/features"):
         advertised.update(capabilities_in(path))
