@@ -23,6 +23,7 @@ from weave.net.host_firewall.rules import (
     forwarding_rules,
     input_rules,
     plan_edits,
+    plan_jump_corrections,
     rules_for_versions,
 )
 from weave.net.model import RequiredInboundPort
@@ -296,3 +297,13 @@ def test_rules_to_add_by_hand_are_printed_for_each_firewall():
     assert "    ufw allow in on weave to any port 53 proto udp" in lines
     assert "    ufw route allow in on weave from 10.32.0.0/12    (exposed)" in lines
     assert "    firewall-cmd --permanent --policy=mesh --add-protocol=esp" in lines
+
+
+def test_only_a_new_jump_that_landed_behind_a_concurrent_drop_is_moved() -> None:
+    reject = DropOrJumpRule("FORWARD", 6, DROP, is_catch_all=True)
+    appended = [AddJump("FORWARD", 0, JUMP.target)]
+    raced = FilterTable(DROPPING, (reject, JUMP), {})
+    assert plan_jump_corrections(raced, appended) == [RemoveJump(JUMP), AddJump("FORWARD", 6, JUMP.target)]
+    assert plan_jump_corrections(raced, []) == []
+    for steps in ((JUMP,), (JUMP, reject)):
+        assert plan_jump_corrections(FilterTable(DROPPING, steps, {}), appended) == []

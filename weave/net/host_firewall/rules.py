@@ -209,6 +209,22 @@ def plan_guest_edits(table: FilterTable, desired: tuple[HostRule, ...], written:
     return edits
 
 
+def plan_jump_corrections(table: FilterTable, applied: Iterable[Edit]) -> list[Edit]:
+    """Return the edits that move the jumps that were just added, if they have landed behind the default drop.
+
+    A firewall that reloads can append its drop between the router's read of the table and the router's write.
+    """
+    added = {(edit.chain, edit.target) for edit in applied if isinstance(edit, AddJump)}
+    edits: list[Edit] = []
+    for hook in NetfilterHook:
+        drops = default_drop_chains(table, hook)
+        for jump in table.jumps_to_weave(hook):
+            position = drops.get(jump.chain, 0)
+            if (jump.chain, jump.target) in added and jump not in _steps_before(table, jump.chain, position):
+                edits += [RemoveJump(jump), AddJump(jump.chain, position, jump.target)]
+    return edits
+
+
 def _steps_before(table: FilterTable, chain: str, rule_id: int) -> list[DropOrJumpRule]:
     steps = (step for step in table.drops_and_jumps if step.chain == chain)
     return list(takewhile(lambda step: step.rule_id != rule_id, steps))

@@ -34,6 +34,7 @@ from weave.net.host_firewall.rules import (
     input_rules,
     plan_edits,
     plan_guest_edits,
+    plan_jump_corrections,
     rules_for_versions,
 )
 from weave.net.model import DatapathConfig
@@ -221,6 +222,9 @@ class HostFirewall:
                     f"{chains} in {table} dropped packets of containers; the router added rules that accept them",
                     trio.current_time(),
                 )
+            actual = await table.read()
+        if corrections := plan_jump_corrections(actual, edits):
+            await table.apply_edits(corrections)
             actual = await table.read()
         self._last_written_rules |= {
             (str(table), hook): LastWrittenRules(desired[hook], actual.weave_chains.get(hook.weave_chain))
