@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from weave.mesh.gossip.entries import ChannelChange
     from weave.names import PeerName
 
-SERVICES = "services"
+SERVICES = "service_ips"
 """In the simulator, the key of an entry is the owner id of a service, and the value its IP."""
 
 
