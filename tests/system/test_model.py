@@ -10,7 +10,7 @@ from tests.system.known_failures import KnownFailure
 from tests.system.matrix import Case, Cell, Client, Event, Phase, Setup, Target, Traffic
 from tests.system.model import Outcome, Source, expect
 from tests.system.replies import Reply
-from tests.system.verdict import Verdict, disagreement, evaluate, evaluate_check, mismatch
+from tests.system.verdict import Verdict, disagreement, evaluate, evaluate_check, may_retry, mismatch
 
 RIGHT = Reply("web2", Source.CLIENT)
 TIMEOUT = Reply(error="timeout")
@@ -117,6 +117,22 @@ def test_a_failure_names_its_cell_and_a_known_failure_is_strict() -> None:
         "lan → external IP by ARP, backend on h2, short TCP, IPv4, docker on: expected an answer, got a timeout"
     )
     assert "passes, so narrow or remove" in found.failures[1]
+
+
+@pytest.mark.parametrize(
+    ("client", "reply", "is_retried"),
+    [
+        pytest.param(Client.C1, TIMEOUT, True, id="no answer"),
+        pytest.param(Client.C1, RIGHT, True, id="the draining backend"),
+        pytest.param(Client.C1, Reply("web1", Source.CLIENT), False, id="another service's backend"),
+        pytest.param(Client.C1, Reply("web2", Source.BRIDGE), False, id="a wrong source"),
+        pytest.param(Client.C2, RIGHT, False, id="a denied client"),
+    ],
+)
+def test_only_a_missing_or_late_answer_is_retried(client: Client, reply: Reply, is_retried: bool) -> None:
+    drained = case(client, Target.SERVICE, event=Event.DRAIN, policy=True)
+    assert mismatch(drained, (reply,))
+    assert may_retry(drained, (reply,)) == is_retried
 
 
 def test_plain_weave_check_is_ok_exactly_when_all_cells_are_right() -> None:

@@ -100,12 +100,18 @@ def evaluate(results: Mapping[Case, Result], verdict: Verdict) -> None:
 
 
 def violations(results: Mapping[Case, Result]) -> list[str]:
-    """Return the answers that are wrong even during a fault: a denied connection, a wrong server or a wrong source."""
-    return [
-        f"{case}: {wrong}"
-        for case, result in results.items()
-        if (wrong := mismatch(case, tuple(reply for reply in result if not reply.error)))
-    ]
+    """Return the answers that are wrong even during a fault: a denied connection, a wrong server or a wrong source.
+
+    An answer that was right before the event is only late: a draining backend gets new connections until every
+    kernel has the update, and the report shows the update earlier.
+    """
+    lines = []
+    for case, result in results.items():
+        before = Case(case.setup, Event.NONE, replace(case.cell, phase=Phase.NEW))
+        unexplained = tuple(reply for reply in result if not reply.error and mismatch(before, (reply,)))
+        if wrong := mismatch(case, unexplained):
+            lines.append(f"{case}: {wrong}")
+    return lines
 
 
 def may_retry(case: Case, result: Result) -> bool:
