@@ -24,6 +24,7 @@ from weave.netlink.nftables import (
     NFTA_SET_ELEM_LIST_TABLE,
 )
 
+NFTA_SET_ELEM_FLAGS = 3
 NFTA_SET_ELEM_EXPR = 7
 
 
@@ -54,8 +55,10 @@ def read_expiring_map_elements(body: bytes) -> Iterator[tuple[bytes, bytes, int]
 
 def has_repeated_element(bodies: Iterable[bytes]) -> bool:
     """Return whether the replies to `dump_elements` list an element twice. Such a dump lacks other elements."""
-    elements = [encoded for body in bodies for encoded in _split_elements(body)]
-    return len(set(elements)) < len(elements)
+    elements = (read_attributes(encoded) for body in bodies for encoded in _split_elements(body))
+    # Counters and lifetimes change during a dump. The end of an interval can have the key of the next start.
+    keys = [(element.get(NFTA_SET_ELEM_KEY), element.get(NFTA_SET_ELEM_FLAGS)) for element in elements]
+    return len(set(keys)) < len(keys)
 
 
 def _split_elements(body: bytes) -> Iterable[bytes]:
@@ -74,8 +77,7 @@ def dump_elements(family: int, table: str, name: str) -> Message:
 
 def read_elements(body: bytes) -> Iterator[ElementWithCounters]:
     """Decode one reply to `dump_elements`. An element without a counter reports a count of 0."""
-    attributes = read_attributes(body, GENERIC.size)
-    for encoded in read_attribute_list(attributes.get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
+    for encoded in _split_elements(body):
         element = read_attributes(encoded)
         key = read_attributes(element.get(NFTA_SET_ELEM_KEY, b"")).get(NFTA_DATA_VALUE, b"")
         expression = read_attributes(element.get(NFTA_SET_ELEM_EXPR, b""))

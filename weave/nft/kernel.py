@@ -27,10 +27,11 @@ from weave.netlink.nftables import (
     read_rule,
     read_set_name,
 )
-from weave.netlink.set_elements import dump_elements, has_repeated_element, read_map_elements
+from weave.netlink.set_elements import read_map_elements
 from weave.nft import runner as nft
 from weave.nft.hooks import TableName
 from weave.nft.presence import FAMILIES, has_table
+from weave.nft.set_dump import dump_set
 from weave.nft.table import (
     REVISION,
     NftSet,
@@ -45,8 +46,6 @@ BATCH_S = 0.05
 """The minimum interval between two reads of notifications, so that a burst of changes costs few wake-ups."""
 LARGE_TRANSACTION_BYTES = 1 << 14
 """The notifications of a larger transaction may overflow the listening socket."""
-SET_DUMP_ATTEMPTS = 5
-"""A resize disturbs one or two dumps. Only a set that packets keep changing, and that has no snapshot, needs more."""
 
 T = TypeVar("T")
 Watcher = Callable[[Sequence[KernelReply] | None], None]
@@ -221,17 +220,14 @@ class Nftables:
         return [key for key, _ in self.raw_elements(table, name)]
 
     def raw_elements(self, table: TableName, name: str) -> list[tuple[bytes, bytes]]:
-        """Read the keys and values of a set or map in the kernel's encoding. A missing set has no elements.
-
-        The kernel resizes a hash set in the background after a large change, and resumes a dump by position. A dump
-        that overlaps the resize repeats some elements and omits others, without NLM_F_DUMP_INTR.
-        """
-        request = dump_elements(FAMILIES[table.family], table.name, name)
+        """Read the keys and values of a set or map in the kernel's encoding. A missing set has no elements."""
         with self.keep_socket_open() as netlink:
-            for _ in range(SET_DUMP_ATTEMPTS):
-                bodies = _dump(netlink, request, f"read the set {name} of the nftables table {table}")
-                if not has_repeated_element(bodies):
-                    break
+            try:
+                bodies = dump_set(netlink, table, name)
+            except NetlinkFailure as exc:
+                if exc.code in NOT_FOUND:
+                    return []
+                raise
         return [element for body in bodies for element in read_map_elements(body)]
 
     async def elements(self, table: TableName, nft_set: NftSet, name: str) -> list[str]:

@@ -39,9 +39,10 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import FiveTuple
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import NFPROTO_BRIDGE, NOT_FOUND, NftSetElement, element_transaction
-from weave.netlink.set_elements import dump_elements, read_elements
+from weave.netlink.set_elements import read_elements
 from weave.nft.hooks import FLOWS, TableName
 from weave.nft.managed import ManagedTable
+from weave.nft.set_dump import dump_set
 from weave.nft.table import table_deletion_script
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import replace_file
@@ -347,13 +348,7 @@ def read_counters() -> Totals | None:
             return {
                 name: read_counter_totals(
                     name,
-                    (
-                        element
-                        for body in netlink.dump(
-                            dump_elements(NFPROTO_BRIDGE, FLOWS.name, name), f"read the flow counters in the set {name}"
-                        )
-                        for element in read_elements(body)
-                    ),
+                    (element for body in dump_set(netlink, FLOWS, name) for element in read_elements(body)),
                     interned_keys,
                 )
                 for name in SETS

@@ -15,14 +15,16 @@ import trio
 from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.netlink import nftables
-from weave.netlink.codec import Message, attribute, nested, read_attribute_list, read_attributes, string_attribute
+from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER, NFNLGRP_NFTABLES, NLM_F_CREATE
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.nftables import TableFingerprint
+from weave.netlink.set_elements import read_map_elements
 from weave.nft.foreign_ports import UNRELATED_PORTS, encode_ifindex
 from weave.nft.hooks import ADMISSION, POLICY, TableName
 from weave.nft.presence import FAMILIES
+from weave.nft.set_dump import dump_set
 from weave.npc.ruleset.changes import RulesetChange, SetElement
 from weave.npc.ruleset.model import SetType
 from weave.npc.ruleset.nft_text import DELAYING, DELAYING_S
@@ -73,16 +75,13 @@ class PolicyNetlink:
 
     def read_set_addresses(self, name: str) -> list[IPAddress] | None:
         """Return the addresses in a set of the policy table; None if the set does not exist."""
-        request = Message(
-            nftables.NFNL_SUBSYS_NFTABLES << 8 | nftables.NFT_MSG_GETSETELEM, 0, _encode_set_header(POLICY, name)
-        )
         try:
-            bodies = self._netlink.dump(request, f"read the nftables set {name}")
+            bodies = dump_set(self._netlink, POLICY, name)
         except NetlinkFailure as exc:
             if exc.code == errno.ENOENT:
                 return None
             raise
-        return [address for body in bodies for address in _read_addresses(body)]
+        return [ip_address(key) for body in bodies for key, _ in read_map_elements(body) if len(key) in (4, 16)]
 
     def table_fingerprint(self, table: TableName) -> TableFingerprint | None:
         """Return the handle and the object count of an nftables table; None if the table does not exist."""
@@ -211,15 +210,3 @@ def _encode_dns_diversion_update(removed: Sequence[int], added: Sequence[int]) -
         if protocols
     ]
     return [first, *middle, last]
-
-
-def _read_addresses(body: bytes) -> list[IPAddress]:
-    """Parse the addresses in one message of a set's dump."""
-    listed = read_attributes(body, nftables.GENERIC.size).get(nftables.NFTA_SET_ELEM_LIST_ELEMENTS, b"")
-    keys = [
-        read_attributes(read_attributes(element).get(nftables.NFTA_SET_ELEM_KEY, b"")).get(
-            nftables.NFTA_DATA_VALUE, b""
-        )
-        for element in read_attribute_list(listed)
-    ]
-    return [ip_address(key) for key in keys if len(key) in (4, 16)]
