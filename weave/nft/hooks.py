@@ -216,8 +216,9 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(EGRESS, "snat_egress", 85, "nat"),  # before anything masquerades
         BaseChain(PUBLISHED, "snat_postrouting", 88, "nat"),  # before weave's masquerading
         BaseChain(NAT, "keep_source", 90, "nat"),  # before other programs masquerade packets between containers
-        BaseChain(NAT, "source_nat", 100, "nat"),
+        BaseChain(NAT, "snat_inbound", 95, "nat"),  # before a VPN masquerades to an IP of the wrong container network
         BaseChain(PROXY, "leaving", 100, "nat"),
+        BaseChain(NAT, "source_nat", 105, "nat"),  # after the host's own SNAT rules
         BaseChain(EGRESS, "check_source", 200),  # after NAT
         BaseChain(VIA, "drop_routed", 200),  # after NAT
         BaseChain(VIP_SNAT, "mark_snat", 210),  # after NAT

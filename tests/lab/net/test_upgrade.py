@@ -42,7 +42,14 @@ async def test_datapath_replaces_its_tables_without_a_gap(host: Host) -> None:
     async with Datapath.open(host.config, netns=host.place.descriptor):
         assert generation(host) == before + 2, "one transaction for guard and NAT, and one for the port guard"
     assert chains(host, "weave") == {"guard", "untracked", "forward", "revision"}
-    assert chains(host, "weave_nat") == {"keep_source", "source_nat", "set_snat_ttl", "mark_snat", "revision"}
+    assert chains(host, "weave_nat") == {
+        "keep_source",
+        "snat_inbound",
+        "source_nat",
+        "set_snat_ttl",
+        "mark_snat",
+        "revision",
+    }
     assert chains(host, "weave_ports") == {"guard", "advertised", "revision"}
     assert "192.0.2.2" in host.place.run("nft", "list", "set", "inet", "weave", "vteps4")
     nat = host.place.run("nft", "list", "table", "inet", "weave_nat")

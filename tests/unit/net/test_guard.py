@@ -67,7 +67,7 @@ def test_no_exposed_subnet_means_no_nat_table() -> None:
 
 
 def test_masqueraded_subnets_are_read_back_from_comments() -> None:
-    found = rules(nat_table([SUBNET, ip_network("fd00::/64")], bridge="weave"), "source_nat")
+    found = rules(nat_table([SUBNET, ip_network("fd00::/64")], bridge="weave"), "snat_inbound", "source_nat")
     assert parse_masqueraded_subnets(comment for _, comment in found) == {SUBNET, ip_network("fd00::/64")}
     assert {flag for flag, _ in found} == {"fully-random"}
     assert parse_masqueraded_subnets([f"masquerade {SUBNET} in, ports at random 0a1b2c3d"]) == {SUBNET}, (
@@ -78,7 +78,7 @@ def test_masqueraded_subnets_are_read_back_from_comments() -> None:
 
 def test_local_containers_are_exempt_before_masquerading() -> None:
     table, more = (nat_table([SUBNET], bridge="weave", local=frozenset(local)) for local in ([ONE], [ONE, TWO]))
-    comments = [comment for _, comment in rules(table, "keep_source", "source_nat")]
+    comments = [comment for _, comment in rules(table, "keep_source", "snat_inbound", "source_nat")]
     assert [comment.split(" ")[0] for comment in comments] == ["keep", "keep", "keep", "masquerade", "masquerade"]
     assert parse_masqueraded_subnets(comments) == {SUBNET}
     assert table is not None
@@ -89,7 +89,7 @@ def test_local_containers_are_exempt_before_masquerading() -> None:
 def test_containers_of_a_covering_subnet_are_not_masqueraded() -> None:
     inner, *others = map(ip_network, ("10.33.1.0/24", "10.32.0.0/12", "10.0.0.0/16", "fd00::/16"))
     addresses = [ip_interface(f"{subnet[1]}/{subnet.prefixlen}") for subnet in (inner, *others)]
-    chain = rules(nat_table([inner], bridge="weave", bridge_addresses=addresses), "source_nat")
+    chain = rules(nat_table([inner], bridge="weave", bridge_addresses=addresses), "snat_inbound", "source_nat")
     assert chain[0] == ("accept", "keep sources within 10.32.0.0/12")
     assert [verdict for verdict, _ in chain[1:]] == ["snat_to_host", "fully-random"]
 

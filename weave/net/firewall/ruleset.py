@@ -12,7 +12,8 @@
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
       chain keep_source     from a container to a container on another host or in another cluster: no SNAT
-      chain source_nat      to local4, local6: no SNAT · between a subnet and external hosts: masquerade
+      chain snat_inbound    to local4, local6: no SNAT · from external hosts to a subnet: SNAT to the host's IP in it
+      chain source_nat      from a subnet to external hosts: masquerade
       chain mark_snat       masqueraded to a container: set the TTL that identifies an unknown client
 
 The second table exists only while a subnet is masqueraded, because a NAT chain enables conntrack for the whole host.
@@ -215,14 +216,15 @@ def nat_table(
     if not ordered:
         return None
     snat = host_snat(bridge_addresses)
-    masquerading = [
+    inbound = [
         *_joined_cluster_exemptions(bridge, joined),
         *_covering_subnet_exemptions(bridge, ordered, _sort_subnets({address.network for address in bridge_addresses})),
-        *_masquerade_rules(bridge, ordered, snat.statement),
+        *_inbound_snat_rules(bridge, ordered, snat.statement),
     ]
+    outbound = base_chain(NAT, SOURCE_CHAIN, [*_masquerade_rules(bridge, ordered)])
     marking = [marker_chain(), base_chain(NAT, "mark_snat", [mark_forwarded_rule(bridge)])]
     if local is None:
-        return Table(NAT, [], [*snat.chains, base_chain(NAT, SOURCE_CHAIN, masquerading), *marking])
+        return Table(NAT, [], [*snat.chains, base_chain(NAT, "snat_inbound", inbound), outbound, *marking])
     exempt = [
         commented_rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
         for version, ip in IP.items()
@@ -234,7 +236,8 @@ def nat_table(
         [
             *snat.chains,
             base_chain(NAT, "keep_source", identity_snat),
-            base_chain(NAT, SOURCE_CHAIN, [*exempt, *masquerading]),
+            base_chain(NAT, "snat_inbound", [*exempt, *inbound]),
+            outbound,
             *marking,
         ],
     )
@@ -262,15 +265,21 @@ def _covering_subnet_exemptions(
                 )
 
 
-def _masquerade_rules(bridge: str, subnets: Sequence[IPNetwork], snat_to_host: str) -> Iterator[str]:
+def _inbound_snat_rules(bridge: str, subnets: Sequence[IPNetwork], snat_to_host: str) -> Iterator[str]:
     for subnet in subnets:
         ip = IP[subnet.version]
-        comment = f"{MASQUERADE_COMMENT} {subnet}"
         yield commented_rule(
-            f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {snat_to_host}', f"{comment} in"
+            f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {snat_to_host}',
+            f"{MASQUERADE_COMMENT} {subnet} in",
         )
+
+
+def _masquerade_rules(bridge: str, subnets: Sequence[IPNetwork]) -> Iterator[str]:
+    for subnet in subnets:
+        ip = IP[subnet.version]
         yield commented_rule(
-            f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}', f"{comment} out"
+            f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}',
+            f"{MASQUERADE_COMMENT} {subnet} out",
         )
 
 
