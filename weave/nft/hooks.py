@@ -250,10 +250,6 @@ REROUTE_EXEMPT_SET = "exempt"
 """The set of the table `EGRESS_REROUTE` with the destinations that keep their route, which `weave check` reads."""
 DNS_DENIED_SETS = {4: "dns_denied4", 6: "dns_denied6"}
 """The sets of the table `ADMISSION` with the IPs whose egress policies allow no DNS, which the router reads."""
-POLICY_REPORTS = 6781
-"""NFLOG group for denied packets, which weave-npc reads."""
-NAME_REPLIES = 6782
-"""NFLOG group for replies of name servers, which weave-npc reads."""
 TUNNELS = 6784
 """Device group of the tunnels to other hosts. nftables compares a number faster than a name."""
 INGRESS_ZONE = 0x5747

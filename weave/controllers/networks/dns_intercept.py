@@ -17,8 +17,6 @@ import trio
 from weave.addresses import IPAddress
 from weave.controllers.networks.dns_ruleset import (
     DNS_PORT,
-    QUEUE,
-    STANDBY_QUEUE,
     build_reply_packet,
     dns_intercept_transaction,
     extract_query,
@@ -36,6 +34,7 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER, NLMSG_ERROR
 from weave.netlink.messages import set_link_up
 from weave.netlink.packet_queue import accept_packet, bind_queue, read_queued_packets, replace_packet
+from weave.nft.routing import DNS_FALLBACK_PRIORITY, DNS_FALLBACK_TABLE, DNS_QUEUE, STANDBY_QUEUE
 
 COPIED_BYTES = 2048
 """The copy range of the queue, which exceeds the size of any DNS query."""
@@ -44,9 +43,6 @@ MAX_QUEUED = 256
 RECEIVE_BYTES = 1 << 16
 _UNSUPPORTED = frozenset({errno.ENOENT, errno.EOPNOTSUPP})
 """The errors of a kernel that was built without one of the required nftables expressions."""
-FALLBACK_TABLE = 6753
-FALLBACK_PRIORITY = 40000
-"""The priority of the ip rule for unroutable queries. The kernel tries the main table first, at 32766."""
 PURPOSE = "answer a container's DNS queries"
 BUSY_QUEUE_TIMEOUT_S = 2.0
 """The time in which the previous standby must close its queues, if the router stops right after it took them over."""
@@ -66,8 +62,10 @@ async def open_dns_nfqueue(
 
     def intercept(_cleanup: ExitStack) -> socket.socket:
         with ExitStack() as on_failure:
-            queue_socket = on_failure.enter_context(_bind_nfqueue(QUEUE))  # first, so that no query bypasses the queue
-            _redirect_queries(name_server, QUEUE, is_handover=is_handover)
+            queue_socket = on_failure.enter_context(
+                _bind_nfqueue(DNS_QUEUE)
+            )  # first, so that no query bypasses the queue
+            _redirect_queries(name_server, DNS_QUEUE, is_handover=is_handover)
             if name_server is not None and (is_blocked or is_handover):
                 _load_resolver_block(name_server, is_blocked=is_blocked)
             on_failure.pop_all()
@@ -109,7 +107,7 @@ async def redirect_to_standby(namespace: int, name_server: IPAddress | None) -> 
     )
 
 
-async def serve_queries(queue_socket: socket.socket, answer: Answer, queue: int = QUEUE) -> None:
+async def serve_queries(queue_socket: socket.socket, answer: Answer, queue: int = DNS_QUEUE) -> None:
     """Answer the queued DNS queries until cancelled; raise `EnvironmentFailure` if the queue fails."""
     while True:
         await trio.lowlevel.wait_readable(queue_socket)
@@ -170,8 +168,8 @@ def _add_dns_fallback_route(version: int) -> None:
         for error in netlink.run_collecting_errors(
             [
                 set_link_up(LOOPBACK),
-                policy_routing.set_local_default_route(version, FALLBACK_TABLE, LOOPBACK),
-                policy_routing.add_udp_port_rule(version, FALLBACK_PRIORITY, FALLBACK_TABLE, DNS_PORT),
+                policy_routing.set_local_default_route(version, DNS_FALLBACK_TABLE, LOOPBACK),
+                policy_routing.add_udp_port_rule(version, DNS_FALLBACK_PRIORITY, DNS_FALLBACK_TABLE, DNS_PORT),
             ]
         ):
             if error.code != errno.EEXIST and version == 4:  # a container may have IPv6 disabled

@@ -35,15 +35,12 @@ from weave.netlink.nftables import (
     wrap_in_batch,
 )
 from weave.nft.hooks import QUERIES, lookup_base_chain
+from weave.nft.routing import DNS_QUEUE
 from weave.system.checksum import checksum, with_checksum
 
 CHAIN = "queries"
 BLOCK_CHAIN = "block_resolver"
 DNS_PORT = 53
-QUEUE = 6783
-"""The NFQUEUE number in the container's namespace. Processes in the container may use the low numbers."""
-STANDBY_QUEUE = 6784
-"""The NFQUEUE that `dns_standby` serves while the router restarts."""
 _NFPROTO = {4: 2, 6: 10}
 _HOOK_NUMBERS = {"input": 1, "output": 3}
 _NFT_MSG_DELCHAIN = 5
@@ -71,7 +68,7 @@ _PORT = Struct(">H")
 
 
 def dns_intercept_transaction(
-    version: int, name_server: IPAddress | None, *, by_iptables: bool, queue: int = QUEUE, is_handover: bool = False
+    version: int, name_server: IPAddress | None, *, by_iptables: bool, queue: int = DNS_QUEUE, is_handover: bool = False
 ) -> Sequence[Message]:
     """Return the nftables transaction that sends DNS queries to the NFQUEUE, replacing an earlier router's rules.
 

@@ -37,10 +37,9 @@ from weave.nft.conntrack import StaleEntryFilter, delete_stale
 from weave.nft.hooks import EGRESS_REROUTE, VIA_EGRESS_IP
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
+from weave.nft.routing import REROUTE_PRIORITY, REROUTE_TABLE
 from weave.nft.table import Table, TableSchema, table_deletion_script, table_replacement_script
 
-TABLE = 6785
-RULE_PRIORITY = 6785
 EXTERNAL_ADDRESS = ip_address("192.0.2.1")
 """The destination of the route lookup that finds the default route. No packet is sent."""
 
@@ -180,9 +179,11 @@ def _add_routes(link: NetworkDevice, gateway: IPAddress) -> TableSchema | None:
     """Add the missing routes and the ip rule; return the schema of the nftables table, if it exists."""
     batch = [
         policy_routing.set_loose_rp_filter(link.index),
-        messages.add_route(link.index, ip_network(gateway), None, {"table": TABLE}),
-        policy_routing.set_default_route(4, TABLE, link.index, gateway),
-        policy_routing.add_fwmark_rule(4, RULE_PRIORITY, TABLE, mark=VIA_EGRESS_IP, mask=VIA_EGRESS_IP, iif="lo"),
+        messages.add_route(link.index, ip_network(gateway), None, {"table": REROUTE_TABLE}),
+        policy_routing.set_default_route(4, REROUTE_TABLE, link.index, gateway),
+        policy_routing.add_fwmark_rule(
+            4, REROUTE_PRIORITY, REROUTE_TABLE, mark=VIA_EGRESS_IP, mask=VIA_EGRESS_IP, iif="lo"
+        ),
     ]
     with Netlink() as netlink:
         for error in netlink.run_collecting_errors(batch):
@@ -195,11 +196,12 @@ def _remove_routes() -> None:
     """Remove the ip rule and the routes, and the conntrack entries that would keep their SNAT."""
     with Netlink() as netlink:
         routes = map(read_route, netlink.dump(messages.dump_routes(4), "list routes"))
-        added = [route for route in routes if route is not None and route.table == TABLE]
+        added = [route for route in routes if route is not None and route.table == REROUTE_TABLE]
         deletions = [
-            messages.delete_route(route.ifindex, route.destination, route.gateway, {"table": TABLE}) for route in added
+            messages.delete_route(route.ifindex, route.destination, route.gateway, {"table": REROUTE_TABLE})
+            for route in added
         ]
-        rule = policy_routing.delete_rule(4, RULE_PRIORITY, TABLE, iif="lo")
+        rule = policy_routing.delete_rule(4, REROUTE_PRIORITY, REROUTE_TABLE, iif="lo")
         for error in netlink.run_collecting_errors([rule, *deletions]):
             if error.code not in (errno.ENOENT, errno.ESRCH):
                 raise NetlinkFailure("remove the route for outbound connections", error.code, error.reason)

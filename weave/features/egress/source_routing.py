@@ -9,12 +9,12 @@ For `ip rule add from SUBNET table 102` and an egress IP in that subnet, the egr
 from collections.abc import Collection
 
 from weave.features.egress.state import SourceRoute
-from weave.features.vip.lan import RULE_PRIORITY
 from weave.net.host.inspection import read_ip_rules
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink
 from weave.nft.hooks import SOURCE_ROUTE_MASK
+from weave.nft.routing import VIP_PRIORITY
 
 
 def sync_source_routing_rules(routes: Collection[SourceRoute], bridge: str) -> None:
@@ -26,14 +26,14 @@ def sync_source_routing_rules(routes: Collection[SourceRoute], bridge: str) -> N
             (version, rule.table, rule.fwmark, rule.iif)
             for version in enabled_ip_versions()
             for rule in read_ip_rules(netlink, version)
-            if (rule.priority, rule.fwmask) == (RULE_PRIORITY, SOURCE_ROUTE_MASK)
+            if (rule.priority, rule.fwmask) == (VIP_PRIORITY, SOURCE_ROUTE_MASK)
         }
         deletions = [
-            policy_routing.delete_rule(version, RULE_PRIORITY, table, iif=iif)
+            policy_routing.delete_rule(version, VIP_PRIORITY, table, iif=iif)
             for version, table, _, iif in sorted(present - desired)
         ]
         additions = [
-            policy_routing.add_fwmark_rule(version, RULE_PRIORITY, table, mark=mark, mask=SOURCE_ROUTE_MASK, iif=iif)
+            policy_routing.add_fwmark_rule(version, VIP_PRIORITY, table, mark=mark, mask=SOURCE_ROUTE_MASK, iif=iif)
             for version, table, mark, iif in sorted(desired - present)
         ]
         netlink.run([*deletions, *additions], "update the ip rules of the egress IPs")

@@ -9,14 +9,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.controllers.component import Component
-from weave.features.external_ips.uplinks import (
-    MAX_UPLINKS,
-    Uplink,
-    find_secondary_uplinks,
-    is_routing_change,
-    uplink_fwmark_table,
-)
-from weave.features.vip.lan import FIRST_TABLE, RULE_PRIORITY
+from weave.features.external_ips.uplinks import Uplink, find_secondary_uplinks, is_routing_change, uplink_fwmark_table
 from weave.net.host import inspection
 from weave.netlink import constants as nl
 from weave.netlink import messages, policy_routing
@@ -26,6 +19,7 @@ from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.replies import read_neighbour, read_route
 from weave.nft.hooks import UPLINK_MASK, UPLINKS
 from weave.nft.managed import ManagedTable
+from weave.nft.routing import FIRST_UPLINK_TABLE, MAX_UPLINKS, VIP_PRIORITY
 from weave.nft.table import IP, Table
 from weave.system.reconciler import Reconciler
 
@@ -157,11 +151,11 @@ def remove_reply_routes(bridge: str) -> None:
 
 
 def _routing_table_key(uplink: Uplink) -> tuple[int, int]:
-    return uplink.ip_version, FIRST_TABLE + uplink.fwmark_index
+    return uplink.ip_version, FIRST_UPLINK_TABLE + uplink.fwmark_index - 1
 
 
 def _all_routing_table_keys() -> list[tuple[int, int]]:
-    return [(version, FIRST_TABLE + number) for version in IP for number in range(1, MAX_UPLINKS + 1)]
+    return [(version, FIRST_UPLINK_TABLE + number) for version in IP for number in range(MAX_UPLINKS)]
 
 
 def _sync_rules_and_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], bridge: str) -> None:
@@ -173,7 +167,7 @@ def _sync_rules_and_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int
                 message
                 for version, table in obsolete
                 for message in (  # most of them do not exist
-                    *(policy_routing.delete_rule(version, RULE_PRIORITY, table, iif=iif) for iif in (bridge, "lo")),
+                    *(policy_routing.delete_rule(version, VIP_PRIORITY, table, iif=iif) for iif in (bridge, "lo")),
                     policy_routing.delete_default_route(version, table),
                 )
             ]
@@ -193,6 +187,6 @@ def _rule_and_route_messages(uplink: Uplink, bridge: str) -> Iterator[Message]:
         yield policy_routing.set_src_valid_mark(uplink.ifindex)
     for iif in (bridge, "lo"):
         yield policy_routing.add_fwmark_rule(
-            version, RULE_PRIORITY, table, mark=uplink.fwmark, mask=UPLINK_MASK, iif=iif
+            version, VIP_PRIORITY, table, mark=uplink.fwmark, mask=UPLINK_MASK, iif=iif
         )
     yield policy_routing.set_default_route(version, table, uplink.ifindex, uplink.gateway)

@@ -14,16 +14,14 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.features.vip.lan import FIRST_TABLE
 from weave.netlink import constants as nl
 from weave.netlink.codec import KernelReply, read_fixed_header
 from weave.netlink.messages import ROUTE
 from weave.netlink.replies import Address, KernelRoute
 from weave.nft.hooks import UPLINK_MASK, UPLINKS, is_quotable_ifname, quote_ifname
+from weave.nft.routing import FIRST_UPLINK_TABLE, MAX_UPLINKS
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, address_sets, base_chain
 
-MAX_UPLINKS = 15
-"""The number of nonzero values of `UPLINK_MASK`."""
 ROUTER_TIMEOUT = "10m"
 MAX_ROUTERS = 16
 
@@ -82,7 +80,7 @@ def find_secondary_uplinks(
                     for route in routes
                     if route.gateway is not None
                     and (route.ifindex, route.gateway.version) == key
-                    and not 0 < route.table - FIRST_TABLE <= MAX_UPLINKS
+                    and not 0 <= route.table - FIRST_UPLINK_TABLE < MAX_UPLINKS
                 ),
                 key=lambda route: route.destination.prefixlen,
             )

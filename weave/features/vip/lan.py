@@ -34,14 +34,11 @@ from weave.netlink.codec import KernelReply, Message, read_fixed_header
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.replies import Address, KernelRoute, read_address, read_neighbour, read_route
+from weave.nft.routing import VIP_PRIORITY
 
 LEASE_ADDRESS = IPv4Address("169.254.67.83")
 RESTART_LEASE_S = 60
 """The time for a restart or an upgrade. The DNAT rules are not updated in the meantime, so the time is limited."""
-RULE_PRIORITY = 6790
-"""The priority of the ip rules for VIPs."""
-FIRST_TABLE = 6790
-"""The routing table for reverse path filters. The table of a secondary uplink is this number plus the uplink's."""
 _INTERNET: Mapping[int, IPAddress] = {4: IPv4Address("192.88.99.1"), 6: IPv6Address("2001:2::1")}
 """Reserved global addresses, which only a default route covers. They are looked up, and never sent to."""
 _MAIN_RULE_PRIORITY = 32766
@@ -123,7 +120,7 @@ def requires_resync(notification: KernelReply) -> bool:
         return notification.message_type == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
     if notification.message_type == nl.RTM_NEWRULE:
         rule = policy_routing.read_rule(notification.body)
-        return not rule.is_added_by_weave and rule.priority != RULE_PRIORITY
+        return not rule.is_added_by_weave and rule.priority != VIP_PRIORITY
     return notification.message_type != nl.RTM_NEWADDR or LEASE_ADDRESS.packed not in notification.body
 
 
@@ -266,7 +263,7 @@ def sync_lookup_main_rules(
             rule.priority
             for rule in rules
             if not rule.is_added_by_weave
-            and rule.priority not in (0, RULE_PRIORITY)
+            and rule.priority not in (0, VIP_PRIORITY)
             and rule.priority < _MAIN_RULE_PRIORITY
         ]
         desired = {(min(foreign) - 1, network) for network in destinations if foreign and network.version == version}

@@ -26,11 +26,12 @@ from weave.addresses import IPNetwork
 from weave.controllers.component import Component
 from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.features.vip.controller import ADOPTION_S, VipController
-from weave.features.vip.lan import FIRST_TABLE, RULE_PRIORITY, sync_lookup_main_rules
+from weave.features.vip.lan import sync_lookup_main_rules
 from weave.net.host import inspection
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.nft.hooks import RP_FILTER_MARKS
+from weave.nft.routing import RP_FILTER_TABLE, VIP_PRIORITY
 from weave.system.reconciler import Reconciler
 
 RESYNC_S = 30.0
@@ -92,7 +93,7 @@ class RpFilterRuleController:
 def _add_rules_and_route(bridge: str, version: int, ranges: Sequence[IPNetwork]) -> None:
     rules = [
         policy_routing.add_fwmark_rule(
-            version, RULE_PRIORITY, FIRST_TABLE, mark=mark, mask=mark, iif="lo", source=network
+            version, VIP_PRIORITY, RP_FILTER_TABLE, mark=mark, mask=mark, iif="lo", source=network
         )
         for network in ranges
         for mark in RP_FILTER_MARKS[version]
@@ -103,7 +104,7 @@ def _add_rules_and_route(bridge: str, version: int, ranges: Sequence[IPNetwork])
         if all(error.code == errno.EEXIST for error in errors):
             errors = netlink.run_collecting_errors(
                 [
-                    policy_routing.set_default_route(version, FIRST_TABLE, link.index, None)
+                    policy_routing.set_default_route(version, RP_FILTER_TABLE, link.index, None)
                     for link in inspection.list_links(netlink)
                     if link.name == bridge
                 ]
@@ -115,12 +116,12 @@ def _add_rules_and_route(bridge: str, version: int, ranges: Sequence[IPNetwork])
 
 
 def _remove_rules_and_route(version: int) -> None:
-    deletion = policy_routing.delete_rule(version, RULE_PRIORITY, FIRST_TABLE, iif="lo")
+    deletion = policy_routing.delete_rule(version, VIP_PRIORITY, RP_FILTER_TABLE, iif="lo")
     with Netlink() as netlink:
         while not (errors := netlink.run_collecting_errors([deletion])):  # each request deletes one rule
             pass
         if errors[0].code == errno.ENOENT:  # a kernel without ip rules would delete the route of the main table
-            netlink.run_collecting_errors([policy_routing.delete_default_route(version, FIRST_TABLE)])
+            netlink.run_collecting_errors([policy_routing.delete_default_route(version, RP_FILTER_TABLE)])
 
 
 def remove_rp_filter_rules() -> None:

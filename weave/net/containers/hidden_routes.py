@@ -15,10 +15,8 @@ from weave.netlink.codec import Message, u32
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import AF_INET, AF_INET6, NLM_F_CREATE, NLM_F_EXCL, RT_TABLE_MAIN, RTA_TABLE, RTM_NEWROUTE
 from weave.netlink.replies import read_route
+from weave.nft.routing import HIDDEN_ROUTES_PRIORITY, HIDDEN_ROUTES_TABLE
 
-TABLE = 6784
-PRIORITY = 100
-"""Priority of the routing rule for this table. The rule for the main table has 32766, so the kernel uses it later."""
 _FAMILY = {4: AF_INET, 6: AF_INET6}
 _RTM_NEWRULE = 32
 _RTM_DELRULE = 33
@@ -59,15 +57,19 @@ def _move_routes(container_netlink: Netlink, steps: Sequence[tuple[Message, Mess
 
 def plan_move_to_temporary_table(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:
     """Return netlink message pairs (add, delete) that move the routes overlapping `subnet` to a temporary table."""
-    return [_route_move_messages(body, RT_TABLE_MAIN, TABLE) for body in bodies if _route_overlaps_subnet(body, subnet)]
+    return [
+        _route_move_messages(body, RT_TABLE_MAIN, HIDDEN_ROUTES_TABLE)
+        for body in bodies
+        if _route_overlaps_subnet(body, subnet)
+    ]
 
 
 def plan_route_restore(bodies: Iterable[bytes]) -> list[tuple[Message, Message]]:
     """Return the netlink messages that move routes from the temporary table back to the main table."""
     return [
-        _route_move_messages(body, TABLE, RT_TABLE_MAIN)
+        _route_move_messages(body, HIDDEN_ROUTES_TABLE, RT_TABLE_MAIN)
         for body in bodies
-        if (route := read_route(body)) is not None and route.table == TABLE
+        if (route := read_route(body)) is not None and route.table == HIDDEN_ROUTES_TABLE
     ]
 
 
@@ -92,4 +94,6 @@ def _ip_rule_message(kind: int, version: int) -> Message:
     """Return the netlink message that adds or deletes the `ip rule` for the temporary routing table."""
     header = messages.ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
     flags = NLM_F_CREATE | NLM_F_EXCL if kind == _RTM_NEWRULE else 0
-    return Message(kind, flags, header + u32(_FRA_PRIORITY, PRIORITY) + u32(RTA_TABLE, TABLE))
+    return Message(
+        kind, flags, header + u32(_FRA_PRIORITY, HIDDEN_ROUTES_PRIORITY) + u32(RTA_TABLE, HIDDEN_ROUTES_TABLE)
+    )

@@ -26,7 +26,8 @@ from weave.netlink.codec import Message, read_attributes
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import GENERIC
-from weave.nft.hooks import NAME_REPLIES, RESENT
+from weave.nft.hooks import RESENT
+from weave.nft.routing import NAME_REPLIES
 from weave.npc.domains.addresses import LearnedAddressCache, Patterns, collect_domain_patterns
 from weave.npc.domains.journal import LearnedAddressJournal, uptime
 from weave.npc.domains.message import parse_dns_reply

@@ -19,7 +19,7 @@ from weave.errors import EnvironmentFailure
 from weave.netlink.codec import Message, attribute, encode_message, read_attributes, read_error, split_datagram
 from weave.netlink.constants import NETLINK_NETFILTER, NLM_F_ACK, NLM_F_REQUEST, NLMSG_ERROR
 from weave.netlink.nftables import GENERIC
-from weave.nft.hooks import POLICY_REPORTS
+from weave.nft.routing import POLICY_REPORTS
 from weave.npc.ruleset.nft_text import REPORT_BYTES
 
 ULOG_PACKET = 4 << 8

@@ -17,18 +17,8 @@ from dataclasses import replace
 from typing import assert_never
 
 from weave.foreign_interfaces import PORT_PREFIX
-from weave.nft.hooks import (
-    ADMISSION,
-    DIVERTED,
-    FROM_PROXY,
-    NAME_REPLIES,
-    POLICY,
-    POLICY_REPORTS,
-    PROXY_TO_LOCAL,
-    RESENT,
-    TableName,
-    hook_declaration,
-)
+from weave.nft.hooks import ADMISSION, DIVERTED, FROM_PROXY, POLICY, PROXY_TO_LOCAL, RESENT, TableName, hook_declaration
+from weave.nft.routing import NAME_REPLIES, POLICY_REPORTS
 from weave.npc.policy.model import Direction
 from weave.npc.ruleset.blocks import format_nft_range
 from weave.npc.ruleset.changes import RulesetChange, SetElement, hairpin_elements

@@ -4,8 +4,8 @@ import pytest
 
 from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.features.external_ips.uplinks import Uplink, find_secondary_uplinks, uplink_fwmark_table
-from weave.features.vip.lan import FIRST_TABLE
 from weave.netlink.replies import Address, KernelRoute
+from weave.nft.routing import FIRST_UPLINK_TABLE
 
 MAIN = 254
 ADDRESSES = [Address(2, parse_ip_interface("198.51.100.1/24"), 0), Address(3, parse_ip_interface("203.0.113.1/24"), 0)]
@@ -23,7 +23,7 @@ def test_the_nic_of_the_default_route_needs_no_rules() -> None:
     assert uplinks("198.51.100.50") == []
 
 
-@pytest.mark.parametrize(("table", "gateway"), [(MAIN, ROUTER), (100, ROUTER), (FIRST_TABLE + 1, None)])
+@pytest.mark.parametrize(("table", "gateway"), [(MAIN, ROUTER), (100, ROUTER), (FIRST_UPLINK_TABLE, None)])
 def test_the_gateway_comes_from_any_route_that_weave_has_not_added(table: int, gateway: object) -> None:
     route = KernelRoute(table, parse_network("10.9.0.0/16"), ROUTER, 3, 0)
     assert uplinks(routes=(route,)) == [Uplink(1, "eth1", 3, 4, gateway)]

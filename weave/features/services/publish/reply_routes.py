@@ -18,7 +18,6 @@ from weave.api.text.ids import short_id
 from weave.controllers.containers.leases import read_netns_inode
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.services.publish.ruleset import (
-    FIRST_TABLE,
     PRIORITIES,
     PublishedAddress,
     TargetPorts,
@@ -35,6 +34,7 @@ from weave.nft import runner as nft
 from weave.nft.hooks import REPLY_SOURCE
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
+from weave.nft.routing import FIRST_REPLY_TABLE
 from weave.nft.table import table_deletion_script, table_replacement_script
 from weave.system.reconciler import Reconciler
 from weave.ticks import ALIGNMENT_S
@@ -167,14 +167,14 @@ def _sync_routing(backends: Sequence[PublishedAddress], container_ranges: Collec
             for body in netlink.dump(policy_routing.dump_rules(version), "list ip rules")
             if (rule := policy_routing.read_socket_rule(version, body)) is not None and rule.priority in PRIORITIES
         ]
-        unused_tables = {(rule.version, rule.table) for rule in actual if rule.table >= FIRST_TABLE}
+        unused_tables = {(rule.version, rule.table) for rule in actual if rule.table >= FIRST_REPLY_TABLE}
         unused_tables -= {(rule.version, rule.table) for rule in desired}
         batch = [
             *(
                 policy_routing.set_default_route(
                     backend.address.version, table, indexes[backend.mac], backend.gateway, is_on_link=True
                 )
-                for table, backend in enumerate(backends, FIRST_TABLE)
+                for table, backend in enumerate(backends, FIRST_REPLY_TABLE)
             ),
             *(policy_routing.add_socket_rule(rule) for rule in desired if rule not in actual),
             *(policy_routing.delete_socket_rule(rule) for rule in actual if rule not in desired),

@@ -25,15 +25,10 @@ from weave.netlink.constants import RT_TABLE_MAIN
 from weave.netlink.policy_routing import SocketRule
 from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import REPLY_SOURCE
+from weave.nft.routing import FIRST_REPLY_TABLE, OVERLAY_PRIORITY, REPLY_FALLBACK_PRIORITY, REPLY_PRIORITY
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, base_chain
 
-OVERLAY_PRIORITY = 6786
-REPLY_PRIORITY = 6787
-FALLBACK_PRIORITY = 32787
-"""After the rule of the main table."""
-PRIORITIES = (OVERLAY_PRIORITY, REPLY_PRIORITY, FALLBACK_PRIORITY)
-FIRST_TABLE = 6786
-"""The routing table of a container's first published address. Each further address has the next table."""
+PRIORITIES = (OVERLAY_PRIORITY, REPLY_PRIORITY, REPLY_FALLBACK_PRIORITY)
 _ICMP = {4: 1, 6: 58}
 
 TargetPorts = tuple[str, int, int]
@@ -59,7 +54,7 @@ def choose_gateway(address: IPInterface, bridge_addresses: Collection[IPInterfac
 
 def reply_rules(backends: Sequence[PublishedAddress], container_ranges: Collection[IPNetwork]) -> Iterator[SocketRule]:
     """Yield the ip rules of one container."""
-    for table, backend in enumerate(backends, FIRST_TABLE):
+    for table, backend in enumerate(backends, FIRST_REPLY_TABLE):
         version, source, subnet = backend.address.version, backend.address.ip, backend.address.network
         ranges = [network for network in container_ranges if network.version == version]
         for network in ranges if any(is_subnet_of(subnet, network) for network in ranges) else [*ranges, subnet]:
@@ -70,7 +65,7 @@ def reply_rules(backends: Sequence[PublishedAddress], container_ranges: Collecti
             yield SocketRule(version, REPLY_PRIORITY, table, source, None, PROTOCOL_NUMBERS[protocol], ports)
             if protocol == "udp" and first < MAX_PORT:
                 ports = (first, min(last, MAX_PORT - 1))
-                yield SocketRule(version, FALLBACK_PRIORITY, table, None, None, PROTOCOL_NUMBERS[protocol], ports)
+                yield SocketRule(version, REPLY_FALLBACK_PRIORITY, table, None, None, PROTOCOL_NUMBERS[protocol], ports)
 
 
 def reply_source_table(backends: Sequence[PublishedAddress]) -> Table | None:
