@@ -4,8 +4,8 @@ At each hook, the kernel calls chains by priority, lowest first. Every new base 
 sees which chains run before it. conntrack has the priority -200, DNAT -100 and SNAT 100. The filters of iptables, ufw
 and Docker have 0, and firewalld has 10. For bridged packets, the host's own firewall has -200.
 
-This module also lists the packet marks, conntrack zones, NFLOG groups and device groups, whose numbers must be unique
-among weave's features.
+This module also lists the conntrack zones, device groups and TTL codes. The rest of the registry is in `stages`,
+`marks` and `routing`. A further table or mark bit needs a decision record.
 """
 
 from collections.abc import Sequence
@@ -95,6 +95,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(PORTS, "guard", -300),
         BaseChain(EGRESS_REDIRECT, "redirect_egress", -290),
         BaseChain(VIP_RETURN_PATH, "redirect_replies", -280),
+        BaseChain(BRIDGED_ISOLATION, "validate_mark", -270),
         BaseChain(EGRESS_REDIRECT, "redirect_dnat", 10),  # after br_netfilter, which does DNAT at priority 0
     ),
     "bridge input": (BaseChain(FLOWS, "input", 100),),
@@ -107,6 +108,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(ADMISSION, "drop_diverted", -310),
         BaseChain(VIP_RETURN_PATH, "clear_next_hop", 0),
         BaseChain(FLOWS, "output", 100),
+        BaseChain(PORTS, "unmark_tunnel", 110),
     ),
     "bridge postrouting": (
         BaseChain(ADMISSION, "delivering", -315),
@@ -127,6 +129,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     ),
     # packets that the host receives, routes or sends
     "inet prerouting": (
+        BaseChain(GUARD, "save_mark", -390),
         BaseChain(OWN, "untracked", -305),
         BaseChain(GUARD, "untracked", -300),  # before connection tracking
         BaseChain(PUBLISHED, "guard_loopback", -300),  # before NAT restores the loopback address in replies
@@ -136,7 +139,8 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(INBOUND, "set_zone", -285),
         BaseChain(DNS_PORT_REWRITE, "before_dnat_prerouting", -190, "nat"),
         BaseChain(POLICY_HOLD, "hold_clients", -160),  # after connection tracking
-        BaseChain(OWN, "proxied", -150),  # after connection tracking, before NAT
+        BaseChain(GUARD, "restore_mark", -142),  # after the mangle chains of other programs
+        BaseChain(OWN, "proxied", -141),  # after connection tracking, before NAT
         BaseChain(VIP_DNAT, "dnat_prerouting", -110, "nat"),  # before kube-proxy
         BaseChain(FORWARDER, "dnat_clients", -110, "nat"),
         BaseChain(PUBLISHED, "dnat_prerouting", -105, "nat"),  # before netavark: replies take weave's default route
@@ -166,6 +170,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(REPLY_SOURCE, "learn_clients", 0),  # only in containers
         BaseChain(POLICY, "receiving", 300),  # after the host's firewall and NAT
         BaseChain(DNS_PORT_REWRITE, "queries", 1000),  # after all firewalls
+        BaseChain(GUARD, "unmark_input", 1100),
     ),
     "inet forward": (
         BaseChain(OWN, "unmark", -30),  # before policies
@@ -184,6 +189,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(FORWARDER, "filter_forward", 0),
     ),
     "inet output": (
+        BaseChain(GUARD, "unmark_output", -390),
         BaseChain(DNS_PORT_REWRITE, "replies", -350),  # before connection tracking
         BaseChain(REPLY_SOURCE, "set_source", -320, "route"),  # only in containers; before connection tracking
         BaseChain(POLICY, "resent", -310),  # before connection tracking
@@ -225,6 +231,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(NAT, "mark_snat", 210),
         BaseChain(OWN, "restore_source", 290),  # after NAT
         BaseChain(POLICY, "sending", 300),  # after NAT
+        BaseChain(GUARD, "unmark_postrouting", 310),
     ),
     "ip prerouting": (
         BaseChain(RELAYS[4], "relay", -140),  # after connection tracking, before NAT
@@ -259,55 +266,16 @@ TRANSIT_ZONE = 6784
 NAT entries from a time when this host was the owner."""
 HANDOVER_ZONE = 6785
 """Conntrack zone for the tuples of a masqueraded connection that must not match after a handover to another host."""
-UPLINK_MASK = 0x0F000000
-"""Bits of the packet mark and the conntrack mark for the secondary uplink on which a request arrived."""
-SOURCE_ROUTE_MASK = 0x00F00000
-"""Bits of the packet mark for the routing table that the host's source routing selects for an egress IP."""
-RP_FILTER_BYPASS = 0x40000000
-"""Mark bit for a bridged frame that must pass a reverse path filter: an IPv4 frame from a tunnel to the client of an
-egress IP, or an IPv6 frame while its source, an address of this host, is hidden."""
-MAY_RETRY = 0x100
-"""Conntrack mark bit for load-balanced connections that can be retried at another backend."""
-FROM_HOST = 0x200
-"""Mark bit for packets that bypass the HTTP proxy, such as those that the host itself sends to containers."""
-FROM_EXTERNAL = 0x400
-"""Mark bit for frames between a container and an external client whose connection enters at another host."""
-FROM_PROXY = 0x800
-"""Mark bit for the HTTP proxy's own connections, and for the connections to external servers that it filters."""
-PROXY_TO_LOCAL = FROM_HOST | FROM_PROXY
-"""Mark bits for both directions of the HTTP proxy's connections to local containers, which bypass conntrack."""
-MASQUERADED = 0x10000
-"""Mark bit for masqueraded packets and connections whose source address was restored for the HTTP proxy."""
-SYN_PROBE = 0x20000
-"""Mark bit for the copy of a SYN that tests whether a server behind the HTTP proxy listens."""
-VIA_PUBLISHED_PORT = 0x40000
-"""Mark bit for packets between containers that the host DNATs at a published port or at an external IP. These packets
-are exempt from network isolation."""
-VIA_EGRESS_IP = 0x1000
-"""Mark bit for packets that must be SNATed to an egress IP."""
-RP_FILTER_MARKS = {4: (FROM_EXTERNAL, RP_FILTER_BYPASS), 6: (FROM_EXTERNAL, VIA_EGRESS_IP, RP_FILTER_BYPASS)}
-"""The mark bits with which a bridged frame passes a reverse path filter, for each IP version."""
-INBOUND_REPLY = 0x10000000
-"""Mark bit for packets that are allowed only as replies on an inbound connection. It must differ from 0x2000, which
-netavark and the CNI plugin portmap set on requests to published ports."""
-LAN_PROBE = 0x20000000
-"""Packet mark of the probes that `weave check` sends as an external client. The sending host does not DNAT them."""
 PROBE_TTLS = range(196, 200)
 """The TTLs of the probes of `weave check`, which start at the highest. A mark would not survive a veth or a tunnel."""
 SNAT_TTL = 195
 """The TTL of a packet to a container whose source a host has replaced with its own IP (`weave.nft.snat_marker`)."""
 SNAT_PROBE_TTL = PROBE_TTLS[0]
 """The TTL of such a packet if it is a probe."""
-SNAT_CLIENT = 0x80000
-"""Conntrack mark bit for connections whose packets have arrived with one of these two TTLs."""
 HTTP_PROXY = "weave-http"
 """The bridge port of the proxy for HTTP rules."""
 HTTP_PROXY_GROUP = 6785
 """The device group of the HTTP proxy's port."""
-RESENT = 0x57E
-"""Packet mark of replies from name servers that weave-npc sends again. It is below the bits that Kubernetes uses."""
-DIVERTED = 0x57D
-"""Packet mark of the TCP segments of a local DNS server that weave-npc has copied, and that the bridge must drop."""
 
 _BY_NAME = {
     (entry.table, entry.name): (hook.partition(" ")[2], entry)

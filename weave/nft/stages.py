@@ -37,6 +37,7 @@ STAGES = (
         "learn and select the host that does the NAT for a connection",
     ),
     Stage("accounting", _BRIDGE, range(100, 101), "count the flows that policy has allowed"),
+    Stage("to tunnel", ("bridge output",), range(101, 200), "clear foreign marks before encapsulation"),
     Stage("raw", _BEFORE_ROUTING, range(-399, -200), "before conntrack: select a zone, or skip tracking"),
     Stage("mangle", _BEFORE_ROUTING, range(-199, -100), "after conntrack, with the original destination"),
     Stage("DNAT", _BEFORE_ROUTING, range(-100, -99), "select a backend; the first DNAT wins"),

@@ -13,6 +13,7 @@ from weave.net.firewall.tables import nftables_for_netns
 from weave.netlink.nftables import get_generation, read_generation
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION
 from weave.nft.managed import ManagedTable
+from weave.nft.mark_boundary import ip_boundary_chains
 
 from .hosts import LAB, Host, underlay
 
@@ -41,7 +42,8 @@ async def test_datapath_replaces_its_tables_without_a_gap(host: Host) -> None:
     before = generation(host)
     async with Datapath.open(host.config, netns=host.place.descriptor):
         assert generation(host) == before + 2, "one transaction for guard and NAT, and one for the port guard"
-    assert chains(host, "weave") == {"guard", "untracked", "forward", "revision"}
+    boundary = {chain.name for chain in ip_boundary_chains("weave", 6784)}
+    assert chains(host, "weave") == {"guard", "untracked", "forward", "revision", *boundary}
     assert chains(host, "weave_nat") == {
         "keep_source",
         "snat_inbound",
@@ -50,7 +52,7 @@ async def test_datapath_replaces_its_tables_without_a_gap(host: Host) -> None:
         "mark_snat",
         "revision",
     }
-    assert chains(host, "weave_ports") == {"guard", "advertised", "revision"}
+    assert chains(host, "weave_ports") == {"guard", "advertised", "unmark_tunnel", "revision"}
     assert "192.0.2.2" in host.place.run("nft", "list", "set", "inet", "weave", "vteps4")
     nat = host.place.run("nft", "list", "table", "inet", "weave_nat")
     assert "masquerade 10.32.0.0/12 out" in nat
@@ -70,4 +72,4 @@ async def test_docker_isolation_replaces_both_tables_in_one_transaction(host: Ho
         kernel=nftables_for_netns(host.place.descriptor),
     ).apply()
     assert generation(host) == before + 1
-    assert chains(host, "weave_walls") == {"from_10-40-1-0_24", "forward", "revision"}
+    assert chains(host, "weave_walls") == {"from_10-40-1-0_24", "forward", "validate_mark", "revision"}

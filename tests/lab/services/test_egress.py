@@ -158,6 +158,37 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
     net.until(lambda: {probe.sees("b1"), probe.sees("b2")}, lambda seen: seen == own, "still leave by the address")
 
 
+NEIGHBOUR_RULES = f"""table inet neighbour {{
+    counter leaked {{ }}
+    chain overwrite {{ type filter hook prerouting priority -150; iifname "weave" meta mark set ct mark; }}
+    chain nic {{ type filter hook postrouting priority 2000; oifname "eth0" ip protocol != icmp jump count; }}
+    chain count {{ meta mark & 0x80001000 != 0 counter name leaked; }}
+    chain ping {{ type filter hook postrouting priority 2000; icmp type echo-request ip daddr {OUTSIDE} jump intact; }}
+    chain intact {{ meta mark != {{ 0x1bd00, 0xca6c, 0xffffffff }} drop; }}
+}}"""
+"""`overwrite` does to all packets of containers what wg-quick does to UDP."""
+
+
+def test_the_marks_of_weave_and_of_a_vpn_do_not_affect_each_other(net: World, probe: Probe) -> None:
+    with ExitStack() as stack:
+        net.weave("h1", "egress", "add", str(FIXED), "--from", "label:app=bank")
+        stack.callback(
+            net.until,
+            lambda: {probe.sees("b1"), probe.sees("b2")} - {"", str(FIXED)},
+            lambda seen: len(seen) == len(HOSTS),
+            "the rule stays",
+        )
+        stack.callback(net.weave, "h1", "egress", "rm", str(FIXED))
+        for host in HOSTS:
+            net.inside(host, "nft", NEIGHBOUR_RULES)
+            stack.callback(net.inside, host, "nft", "delete table inet neighbour")
+        net.until(lambda: {probe.sees("b1"), probe.sees("b2")}, {str(FIXED)}.__eq__, "the egress IP is bypassed")
+        for host in HOSTS:
+            for mark in (0x1BD00, 0xCA6C, 0xFFFFFFFF):
+                net.inside(host, "ping", "-c1", "-w20", f"-m{mark}", str(OUTSIDE))
+            assert "packets 0 " in net.inside(host, "nft", "list counter inet neighbour leaked")
+
+
 def test_connections_that_the_host_dnats_survive_every_change_of_the_egress_ip(net: World) -> None:
     """A DNAT rule stands in for kube-proxy. Each step opens a connection to a new port, and tests all connections."""
     backend = json.loads(net.inside("b2", "ip", "-j", "-4", "address", "show", "ethwe"))[0]["addr_info"][0]["local"]

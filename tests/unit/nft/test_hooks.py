@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from weave.nft import hooks
 from weave.nft.hooks import (
     BASE_CHAINS,
     GUARD,
@@ -34,35 +33,6 @@ def test_a_chain_declares_its_hook_and_priority() -> None:
     )
     with pytest.raises(KeyError):
         hook_declaration(PORTS, "unknown")
-
-
-@pytest.mark.parametrize(
-    "foreign",
-    [0x2000, 0x4000, 0x8000, 0x40000, 0x80000],
-    ids=[
-        "netavark and portmap",
-        "kube-proxy masquerade",
-        "kube-proxy drop",
-        "Tailscale masquerade",
-        "Tailscale bypass",
-    ],
-)
-def test_packet_marks_avoid_the_bits_of_other_programs(foreign: int) -> None:
-    marks = (
-        hooks.UPLINK_MASK,
-        hooks.SOURCE_ROUTE_MASK,
-        hooks.RP_FILTER_BYPASS,
-        hooks.FROM_HOST,
-        hooks.FROM_EXTERNAL,
-        hooks.FROM_PROXY,
-        hooks.MASQUERADED,
-        hooks.SYN_PROBE,
-        hooks.VIA_EGRESS_IP,
-        hooks.INBOUND_REPLY,
-        hooks.RESENT,
-        hooks.DIVERTED,
-    )
-    assert [hex(mark) for mark in marks if mark & foreign] == []
 
 
 @pytest.mark.slow

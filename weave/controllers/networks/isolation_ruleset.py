@@ -18,14 +18,9 @@ from weave.addresses import IPNetwork, is_subnet_of
 from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.naming import HOST_PREFIX
 from weave.networks import outermost_subnets
-from weave.nft.hooks import (
-    BRIDGED_ISOLATION,
-    FROM_EXTERNAL,
-    HTTP_PROXY_GROUP,
-    ROUTED_ISOLATION,
-    VIA_EGRESS_IP,
-    VIA_PUBLISHED_PORT,
-)
+from weave.nft.hooks import BRIDGED_ISOLATION, HTTP_PROXY_GROUP, ROUTED_ISOLATION
+from weave.nft.mark_boundary import older_tables_chain
+from weave.nft.marks import FROM_EXTERNAL, VIA_EGRESS_IP, VIA_PUBLISHED_PORT
 from weave.nft.table import IP, Chain, Table, anonymous_set, base_chain, commented_rule
 
 DOCKER_BRIDGES = ("docker0", DOCKER_GATEWAY)
@@ -80,6 +75,7 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
             [
                 *chains,
                 base_chain(BRIDGED_ISOLATION, "forward", _bridge_isolation_rules(ports_of, host.container_ranges)),
+                older_tables_chain(HOST_PREFIX),
             ],
         ),
         routed,
@@ -88,8 +84,9 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
 
 def _bridge_isolation_rules(ports_of: Ports, container_ranges: Collection[IPNetwork]) -> Iterator[str]:
     """Yield the network isolation rules for frames that the bridge forwards."""
-    yield commented_rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
-    yield commented_rule(f"meta mark & {FROM_EXTERNAL | VIA_EGRESS_IP:#x} != 0 accept", "through a VIP of another host")
+    yield commented_rule(f"{VIA_PUBLISHED_PORT.match()} accept", "through a published port")
+    for mark in (FROM_EXTERNAL, VIA_EGRESS_IP):
+        yield commented_rule(f"{mark.match()} accept", "through a VIP of another host")
     for version, family in IP.items():
         of_family = [subnet for subnet in ports_of if subnet.version == version]
         if not of_family:
@@ -156,7 +153,7 @@ def _routed_isolation_rules(isolated: Collection[IPNetwork], host: HostIsolation
     yield commented_rule(f'iifname "{host.bridge}" ether daddr != {host.bridge_mac} accept', "bridged, not routed")
     yield "ct state established,related accept"
     yield commented_rule(
-        f'iifname "{DOCKER_GATEWAY}" meta mark & {VIA_PUBLISHED_PORT:#x} == 0 counter drop',
+        f'iifname "{DOCKER_GATEWAY}" {VIA_PUBLISHED_PORT.mismatch()} counter drop',
         "from a Docker container that is not in this network",
     )
     closed = [

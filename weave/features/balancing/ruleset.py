@@ -47,7 +47,8 @@ from weave.features.balancing.slots import (
     STICKY_ONLY,
     HashSlotAssignment,
 )
-from weave.nft.hooks import HANDOVER_ZONE, HOST_PORTS, INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
+from weave.nft.hooks import HANDOVER_ZONE, HOST_PORTS, INBOUND, SERVICES, VIP_DNAT, TableName
+from weave.nft.marks import CT_MAY_RETRY, LAN_PROBE
 from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, anonymous_set, base_chain
 
 SEED = 0x5747
@@ -182,7 +183,7 @@ def _expand_for_ip_versions(*rules: str) -> list[str]:
     return [rule.format(ip=ip, v=version) for version, ip in IP.items() for rule in rules]
 
 
-_SKIP_PROBE = f"meta mark {LAN_PROBE:#x} accept"
+_SKIP_PROBE = f"{LAN_PROBE.match()} accept"
 _IS_BALANCED = "ct status dnat ct original {ip} daddr @vips{v}"
 _DNAT = _expand_for_ip_versions("{ip} daddr @vips{v} jump balance")
 _RETRY = "tcp flags & (rst | ack) == rst | ack tcp sequence 0 jump retry_refused"  # the reset that answers a SYN
@@ -205,14 +206,14 @@ _AFFINITY_CHAIN = Chain(
         *_expand_for_ip_versions(f"delete {_AFFINITY_ENTRY}"),
     ],
 )
-_ALLOW_RETRY = f"ct mark set ct mark | {MAY_RETRY}"
+_ALLOW_RETRY = CT_MAY_RETRY.set()
 _BALANCE_STICKY = "jump balance_sticky"
 """Each path has this rule twice. The second rule places a client whose stale entry the first rule has deleted."""
 _RETRY_CHAINS = [
     Chain(
         "retry_refused",
         [
-            f"ct mark & {MAY_RETRY} == 0 return",
+            f"{CT_MAY_RETRY.mismatch()} return",
             *_expand_for_ip_versions(
                 _IS_BALANCED + " {ip} daddr . th dport != @refused{v} add @refused{v} {{ {ip} daddr . th dport }} "
                 "add @retrying{v} {{ {ip} daddr . th dport }}",

@@ -72,7 +72,8 @@ from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import TracedFlow
 from weave.labels import pod_key_of
 from weave.netlink.conntrack import NatEntry
-from weave.nft.hooks import HTTP_PROXY, LAN_PROBE
+from weave.nft.hooks import HTTP_PROXY
+from weave.nft.marks import LAN_PROBE
 from weave.system.concurrency import gather
 
 TIMEOUT_S = 1.5
@@ -438,7 +439,7 @@ class ContainerProber:
             packets = replace(packets, verdict=fault)
         elif size and packets.answered_count and flow.runs_extra_tests and not is_overlay:
             test = await trio.to_thread.run_sync(
-                probe_large_segments, route.source, dst.address, flow.port, size, LAN_PROBE
+                probe_large_segments, route.source, dst.address, flow.port, size, LAN_PROBE.value
             )
             fault = _segment_test_finding(test, flow, (host, dst.display_name), size)
             if fault and (test is SegmentTest.LOST or packets.has_passed):

@@ -4,7 +4,7 @@ A Docker container has its default route and its published ports on `docker_gwbr
 replies of published ports must use it. The router adds this to the container's network namespace:
 
     table ip weave_reroute     marks the connections that the container opens, and SNATs them to its weave IP
-    ip rule add fwmark 0x1000/0x1000 iif lo lookup 6785
+    ip rule add fwmark 0x80001000/0x80001000 iif lo lookup 6785
     ip route add default via BRIDGE_IP dev ethwe0 table 6785
 
 Docker's bridges have only IPv4. A default route through a VPN or a NIC is the user's choice, and stays in use.
@@ -26,6 +26,7 @@ from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.ruleset import reroute_table
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S
 from weave.net.host import inspection
+from weave.net.host.former_rules import delete_former_rules
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink import messages, policy_routing
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -34,9 +35,10 @@ from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.replies import NetworkDevice, read_route
 from weave.nft import runner as nft
 from weave.nft.conntrack import StaleEntryFilter, delete_stale
-from weave.nft.hooks import EGRESS_REROUTE, VIA_EGRESS_IP
+from weave.nft.hooks import EGRESS_REROUTE
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
+from weave.nft.marks import VIA_EGRESS_IP
 from weave.nft.routing import REROUTE_PRIORITY, REROUTE_TABLE
 from weave.nft.table import Table, TableSchema, table_deletion_script, table_replacement_script
 
@@ -145,6 +147,7 @@ class ContainerRerouter:
             before = self._reroutes.get(container)
             if schema is None or not schema.matches(table) or before is None or before.table != table:
                 await nft.load(table_replacement_script(table), descriptor, "reroute outbound connections", ADVICE)
+                await run_in_netns_async(descriptor, lambda _: delete_former_rules(REROUTE_PRIORITY, [VIA_EGRESS_IP]))
             if schema is None:
                 is_stale = partial(_bypasses_weave, route.source, exempt_networks)
                 await run_in_netns_async(descriptor, lambda _: _delete_conntrack_entries(is_stale))
@@ -182,7 +185,7 @@ def _add_routes(link: NetworkDevice, gateway: IPAddress) -> TableSchema | None:
         messages.add_route(link.index, ip_network(gateway), None, {"table": REROUTE_TABLE}),
         policy_routing.set_default_route(4, REROUTE_TABLE, link.index, gateway),
         policy_routing.add_fwmark_rule(
-            4, REROUTE_PRIORITY, REROUTE_TABLE, mark=VIA_EGRESS_IP, mask=VIA_EGRESS_IP, iif="lo"
+            4, REROUTE_PRIORITY, REROUTE_TABLE, mark=VIA_EGRESS_IP.value, mask=VIA_EGRESS_IP.value, iif="lo"
         ),
     ]
     with Netlink() as netlink:
@@ -194,6 +197,7 @@ def _add_routes(link: NetworkDevice, gateway: IPAddress) -> TableSchema | None:
 
 def _remove_routes() -> None:
     """Remove the ip rule and the routes, and the conntrack entries that would keep their SNAT."""
+    delete_former_rules(REROUTE_PRIORITY, [VIA_EGRESS_IP])
     with Netlink() as netlink:
         routes = map(read_route, netlink.dump(messages.dump_routes(4), "list routes"))
         added = [route for route in routes if route is not None and route.table == REROUTE_TABLE]

@@ -44,17 +44,20 @@ from weave.nft.hooks import (
     EGRESS,
     EGRESS_REDIRECT,
     EGRESS_REROUTE,
-    FROM_EXTERNAL,
-    FROM_PROXY,
     HTTP_PROXY,
-    INBOUND_REPLY,
     REROUTE_EXEMPT_SET,
-    RP_FILTER_BYPASS,
-    SOURCE_ROUTE_MASK,
     TRANSIT_ZONE,
     TUNNELS,
-    VIA_EGRESS_IP,
     quote_ifname,
+)
+from weave.nft.marks import (
+    CT_REROUTED,
+    FROM_EXTERNAL,
+    FROM_PROXY,
+    INBOUND_REPLY,
+    RP_FILTER_BYPASS,
+    SOURCE_ROUTE,
+    VIA_EGRESS_IP,
 )
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, base_chain, element_command
 
@@ -70,9 +73,9 @@ _DNAT_TIMEOUT = "1d"
 _TCP_IPV4_HEADER_BYTES = 40
 _DNAT_PROTOCOLS = ("tcp", "udp", "sctp")
 _ECHO_REPLY = {4: "icmp type echo-reply", 6: "icmpv6 type echo-reply"}
-_MARK_EGRESS = f"meta mark set meta mark | {VIA_EGRESS_IP:#x}"
-_MARK_REPLY = f"meta mark set meta mark | {INBOUND_REPLY:#x}"
-_IS_UNMARKED = f"meta mark & {VIA_EGRESS_IP:#x} == 0"
+_MARK_EGRESS = VIA_EGRESS_IP.set()
+_MARK_REPLY = INBOUND_REPLY.set()
+_IS_UNMARKED = VIA_EGRESS_IP.mismatch()
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +164,7 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
                 *_hold_sets(state),
                 *_source_route_sets(state),
             ],
-            [*_snat_chains(bridge), *_source_route_chains(state)],
+            [*_snat_chains(bridge), *_source_route_chains(state, bridge.name)],
         ),
     ]
 
@@ -182,11 +185,12 @@ def reroute_table(interface: str, mtu: int, gateway: IPAddress, exempt_networks:
     The socket has chosen its MSS for the default route, whose MTU is larger.
     """
     networks = [network for network in (*NOT_ROUTABLE, *exempt_networks, ip_network(gateway)) if network.version == 4]
-    is_marked = f"ct direction original ct mark & {VIA_EGRESS_IP:#x} != 0"
+    is_marked = f"ct direction original {CT_REROUTED.match()}"
     is_new = f"ct state new rt ip nexthop {gateway} ip daddr != @{REROUTE_EXEMPT_SET}"
-    mark_connection = f"ct mark set ct mark | {VIA_EGRESS_IP:#x}"
+    mark_connection = CT_REROUTED.set()
     clamp_mss = f"tcp flags & syn != 0 tcp option maxseg size set {mtu - _TCP_IPV4_HEADER_BYTES}"
     outbound = [
+        CT_REROUTED.upgrade_rule("ct status snat"),
         f"{is_new} meta l4proto != tcp {mark_connection}",
         f"{is_new} tcp flags & syn != 0 {mark_connection}",
         f"{is_marked} {_MARK_EGRESS} {clamp_mss}",
@@ -196,7 +200,7 @@ def reroute_table(interface: str, mtu: int, gateway: IPAddress, exempt_networks:
         [_build_set(REROUTE_EXEMPT_SET, "type ipv4_addr; flags interval;", outermost_subnets(networks))],
         [
             base_chain(EGRESS_REROUTE, "mark_outbound", outbound),
-            base_chain(EGRESS_REROUTE, "clamp_mss", [f"ct mark & {VIA_EGRESS_IP:#x} != 0 {clamp_mss}"]),
+            base_chain(EGRESS_REROUTE, "clamp_mss", [f"{CT_REROUTED.match()} {clamp_mss}"]),
             base_chain(EGRESS_REROUTE, "snat_outbound", [f"{is_marked} oifname {quote_ifname(interface)} masquerade"]),
         ],
     )
@@ -308,7 +312,7 @@ def _egress_redirect_chains(bridge: EgressBridge) -> list[Chain]:
             EGRESS_REDIRECT,
             "redirect_egress",
             [
-                f'iifname {ports} meta mark & {FROM_PROXY:#x} != 0 accept comment "goes to the HTTP proxy first"',
+                f'iifname {ports} {FROM_PROXY.match_at_port()} accept comment "goes to the HTTP proxy first"',
                 *_expand_for_ip_versions(
                     *(
                         f"iifname {port} ether type {{ip}} jump from_container{{v}}"
@@ -316,8 +320,7 @@ def _egress_redirect_chains(bridge: EgressBridge) -> list[Chain]:
                     ),
                     f"meta iifgroup {TUNNELS} {{ip}} saddr != @internal{{v}} {_MARK_EGRESS}",
                 ),
-                f"meta iifgroup {TUNNELS} ip saddr != @internal4 ip daddr @clients4 "
-                f"meta mark set meta mark | {RP_FILTER_BYPASS:#x}",
+                f"meta iifgroup {TUNNELS} ip saddr != @internal4 ip daddr @clients4 {RP_FILTER_BYPASS.set()}",
                 f"ether daddr {bridge.egress_mac} ether daddr set {bridge.mac} meta pkttype set host {_MARK_EGRESS}",
             ],
         ),
@@ -367,28 +370,29 @@ def _client_set_name(route: SourceRoute) -> str:
     return f"routed{route.ip_version}_{route.table}"
 
 
-def _source_route_chains(state: EgressTableContents) -> list[Chain]:
+def _source_route_chains(state: EgressTableContents, bridge: str) -> list[Chain]:
     """Return the chains that mark outbound packets and ICMP errors for routing, and replies for `rp_filter`."""
-    clear_mark = f"meta mark set meta mark & {~SOURCE_ROUTE_MASK & 0xFFFFFFFF:#x}"
-    rules: dict[str, list[str]] = {"mark_outbound": [], "mark_inbound": [], "mark_output": []}
+    rules: dict[str, list[str]] = {"mark_outbound": [], "mark_inbound": [], "mark_output": [], "clear_mark": []}
     for route in state.source_routes:
         ip = IP[route.ip_version]
-        set_mark = f"{clear_mark} | {route.fwmark:#x}"
         has_egress_ip = f"ct reply {ip} daddr {{ {', '.join(map(str, sorted(route.nic_by_egress_ip)))} }}"
         rules["mark_outbound"].append(
-            f"meta mark & {VIA_EGRESS_IP:#x} != 0 {ip} saddr @{_client_set_name(route)} "
-            f"{ip} daddr != @internal{route.ip_version} {set_mark}"
+            f"{VIA_EGRESS_IP.match()} {ip} saddr @{_client_set_name(route)} "
+            f"{ip} daddr != @internal{route.ip_version} {SOURCE_ROUTE.set(route.fwmark)}"
         )
-        rules["mark_inbound"].append(f"ct direction reply {has_egress_ip} {set_mark}")
-        rules["mark_output"].append(f"ct direction original {has_egress_ip} {set_mark}")
-    rules["clear_mark"] = [clear_mark]  # a tunnel would route its own packet by the mark
+        rules["mark_inbound"] += SOURCE_ROUTE.claim_rules(
+            f"ct direction reply {has_egress_ip}", route.fwmark, keep=FROM_PROXY.bits
+        )
+        rules["mark_output"] += SOURCE_ROUTE.claim_rules(f"ct direction original {has_egress_ip}", route.fwmark)
+        # A tunnel would route its own packet by the mark.
+        rules["clear_mark"].append(f'{SOURCE_ROUTE.match(route.fwmark)} oifname "{bridge}" {SOURCE_ROUTE.clear()}')
     return [base_chain(EGRESS, chain, body) for chain, body in rules.items() if state.source_routes]
 
 
 def _learn_dnat_rules() -> list[str]:
     """Return the rules that record DNATed destinations. If the set is full, `update` fails and nothing is dropped."""
     in_transit = f"ct original zone {TRANSIT_ZONE}"
-    rules = [f"{_IS_UNMARKED} accept", "ct direction reply accept", "ct status & dnat == 0 accept"]
+    rules = ["ct direction reply accept", "ct status & dnat == 0 accept"]
     for version, ip in IP.items():
         key = f"ct original {ip} daddr . meta l4proto . ct original proto-dst"
         learn = f"update @dnat_destinations{version} {{ {key} }}"
@@ -401,28 +405,32 @@ def _learn_dnat_rules() -> list[str]:
 
 def _snat_chains(bridge: EgressBridge) -> list[Chain]:
     name = f'"{bridge.name}"'
+    skip_foreign = f"iifname != {name} accept"
     to_internal = "{ip} daddr @internal{v} accept"
     return [
         base_chain(EGRESS, chain, rules)
         for chain, rules in {
             "set_zone": [
-                f"meta mark & {VIA_EGRESS_IP | FROM_EXTERNAL:#x} != {VIA_EGRESS_IP:#x} accept",
+                f"{_IS_UNMARKED} accept",
+                f"{FROM_EXTERNAL.match()} accept",
                 *_expand_for_ip_versions("{ip} daddr . meta l4proto . th dport @dnat_destinations{v} accept"),
                 f"iifname {name} ether daddr != {bridge.mac} ct original zone set {TRANSIT_ZONE}",
             ],
-            "learn_dnat": _learn_dnat_rules(),
+            "learn_dnat": [f"{_IS_UNMARKED} accept", skip_foreign, *_learn_dnat_rules()],
             "snat_egress": [
                 f"{_IS_UNMARKED} accept",
                 *_expand_for_ip_versions(f"oifname {name} ct status dnat {to_internal}"),
                 *(f'oifname {name} snat {ip} to {ip} saddr comment "in transit"' for ip in IP.values()),
+                skip_foreign,
                 # The client's host decides which destinations are exempt. A server may need the source port kept.
                 *_expand_for_ip_versions("{ip} saddr @masqueraded{v} masquerade"),
                 *_expand_for_ip_versions(to_internal, "snat {ip} to {ip} saddr map @snat_to{v}"),
             ],
             "check_source": [
-                f"meta mark & {VIA_EGRESS_IP | INBOUND_REPLY:#x} == 0 accept",
+                f"{_IS_UNMARKED} {INBOUND_REPLY.mismatch()} accept",
+                skip_foreign,
                 f'oifname {{ "lo", {name} }} accept',
-                f"meta mark & {INBOUND_REPLY:#x} != 0 ct direction reply accept",
+                f"{INBOUND_REPLY.match()} ct direction reply accept",
                 *_expand_for_ip_versions(to_internal, "ct original {ip} saddr . {ip} saddr @allowed{v} accept"),
                 *_expand_for_ip_versions("ct original {ip} saddr @masqueraded{v} fib saddr type local accept"),
                 'counter drop comment "source is not the egress IP"',

@@ -9,11 +9,12 @@ For `ip rule add from SUBNET table 102` and an egress IP in that subnet, the egr
 from collections.abc import Collection
 
 from weave.features.egress.state import SourceRoute
+from weave.net.host.former_rules import delete_former_rules
 from weave.net.host.inspection import read_ip_rules
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink
-from weave.nft.hooks import SOURCE_ROUTE_MASK
+from weave.nft.marks import SOURCE_ROUTE
 from weave.nft.routing import VIP_PRIORITY
 
 
@@ -21,19 +22,20 @@ def sync_source_routing_rules(routes: Collection[SourceRoute], bridge: str) -> N
     """Add the ip rules of these routes, and delete the rules of all other routes."""
     desired = {(route.ip_version, route.table, route.fwmark, iif) for route in routes for iif in (bridge, "lo")}
     nics = {nic.ifindex for route in routes if route.ip_version == 4 for nic in route.nic_by_egress_ip.values()}
+    delete_former_rules(VIP_PRIORITY, [SOURCE_ROUTE])
     with Netlink() as netlink:
         present = {
             (version, rule.table, rule.fwmark, rule.iif)
             for version in enabled_ip_versions()
             for rule in read_ip_rules(netlink, version)
-            if (rule.priority, rule.fwmask) == (VIP_PRIORITY, SOURCE_ROUTE_MASK)
+            if rule.priority == VIP_PRIORITY and rule.fwmark in SOURCE_ROUTE.values
         }
         deletions = [
             policy_routing.delete_rule(version, VIP_PRIORITY, table, iif=iif)
             for version, table, _, iif in sorted(present - desired)
         ]
         additions = [
-            policy_routing.add_fwmark_rule(version, VIP_PRIORITY, table, mark=mark, mask=SOURCE_ROUTE_MASK, iif=iif)
+            policy_routing.add_fwmark_rule(version, VIP_PRIORITY, table, mark=mark, mask=SOURCE_ROUTE.mask, iif=iif)
             for version, table, mark, iif in sorted(desired - present)
         ]
         netlink.run([*deletions, *additions], "update the ip rules of the egress IPs")

@@ -13,12 +13,12 @@ from weave.labels import LABELS_UNKNOWN
 from weave.mesh.views import ConnectionView, PeerView
 from weave.names import PeerName
 from weave.net import Endpoint
-from weave.nft.hooks import SOURCE_ROUTE_MASK
+from weave.nft.marks import SOURCE_ROUTE
 
 _REQUEST = VipRequest("what containers send outside", allows_bgp=False)
 """The purpose is a released value of the report."""
-MAX_SOURCE_ROUTES = 15
-"""The number of nonzero values of `SOURCE_ROUTE_MASK`, which each IP version has to itself."""
+MAX_SOURCE_ROUTES = SOURCE_ROUTE.count
+"""Each IP version has all values of the mark to itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class SourceRoute:
 def find_source_routes(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> list[SourceRoute]:
     """Return a route for each of the first `MAX_SOURCE_ROUTES` routing tables that egress IPs of an IP version use."""
     return [
-        SourceRoute(version, table, number * (SOURCE_ROUTE_MASK // MAX_SOURCE_ROUTES), tables[table])
+        SourceRoute(version, table, fwmark, tables[table])
         for version, tables in _group_by_routing_table(egress_ips, lan).items()
-        for number, table in enumerate(sorted(tables)[:MAX_SOURCE_ROUTES], 1)
+        for fwmark, table in zip(SOURCE_ROUTE.values, sorted(tables), strict=False)
     ]
 
 

@@ -18,7 +18,8 @@ from types import MappingProxyType
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.features.balancing.pools import BackendAddress, Frontend
-from weave.nft.hooks import FROM_EXTERNAL, RELAYS
+from weave.nft.hooks import RELAYS
+from weave.nft.marks import FROM_EXTERNAL
 from weave.nft.table import IP, Table, anonymous_set, base_chain
 
 MAX_INGRESS_HOSTS = 32
@@ -52,7 +53,7 @@ def ingress_relay_tables(
         rules = [
             "ct state established,related,untracked accept",
             *_icmp_error_relay_rules(own, version, bridge),
-            f"meta mark & {FROM_EXTERNAL} != 0 accept",
+            f"{FROM_EXTERNAL.match()} accept",
             f"{IP[version]} daddr {internal} accept",
             "tcp flags & (syn | ack) == syn accept",
             *_reply_relay_rules(own, version, bridge),

@@ -11,14 +11,16 @@ from weave.addresses import IPAddress
 from weave.controllers.component import Component
 from weave.features.external_ips.uplinks import Uplink, find_secondary_uplinks, is_routing_change, uplink_fwmark_table
 from weave.net.host import inspection
+from weave.net.host.former_rules import delete_former_rules
 from weave.netlink import constants as nl
 from weave.netlink import messages, policy_routing
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.replies import read_neighbour, read_route
-from weave.nft.hooks import UPLINK_MASK, UPLINKS
+from weave.nft.hooks import UPLINKS
 from weave.nft.managed import ManagedTable
+from weave.nft.marks import UPLINK
 from weave.nft.routing import FIRST_UPLINK_TABLE, MAX_UPLINKS, VIP_PRIORITY
 from weave.nft.table import IP, Table
 from weave.system.reconciler import Reconciler
@@ -161,6 +163,8 @@ def _all_routing_table_keys() -> list[tuple[int, int]]:
 def _sync_rules_and_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], bridge: str) -> None:
     """Add the ip rules and routes that send replies out through `uplinks`, and delete the obsolete ones."""
     obsolete = sorted({*before}.difference(map(_routing_table_key, uplinks)))
+    if uplinks or obsolete:
+        delete_former_rules(VIP_PRIORITY, [UPLINK])
     with Netlink() as netlink:
         netlink.run_collecting_errors(
             [
@@ -187,6 +191,6 @@ def _rule_and_route_messages(uplink: Uplink, bridge: str) -> Iterator[Message]:
         yield policy_routing.set_src_valid_mark(uplink.ifindex)
     for iif in (bridge, "lo"):
         yield policy_routing.add_fwmark_rule(
-            version, VIP_PRIORITY, table, mark=uplink.fwmark, mask=UPLINK_MASK, iif=iif
+            version, VIP_PRIORITY, table, mark=uplink.fwmark, mask=UPLINK.mask, iif=iif
         )
     yield policy_routing.set_default_route(version, table, uplink.ifindex, uplink.gateway)

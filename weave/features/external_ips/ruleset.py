@@ -29,18 +29,9 @@ from weave.features.balancing.ruleset import SEED, SET_HANDOVER_ZONE
 from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
-from weave.nft.hooks import (
-    FROM_EXTERNAL,
-    FROM_HOST,
-    FROM_PROXY,
-    INGRESS_ZONE,
-    RP_FILTER_BYPASS,
-    TUNNELS,
-    VIA_PUBLISHED_PORT,
-    VIP_RETURN_PATH,
-    VIP_SNAT,
-)
+from weave.nft.hooks import INGRESS_ZONE, TUNNELS, VIP_RETURN_PATH, VIP_SNAT
 from weave.nft.host_snat import host_snat
+from weave.nft.marks import FROM_EXTERNAL, PROXY_TO_LOCAL, RP_FILTER_BYPASS, VIA_PUBLISHED_PORT
 from weave.nft.snat_marker import IS_SNATED, MARKER_CHAIN, mark_forwarded_rule, marker_chain
 from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, anonymous_set, base_chain
 
@@ -56,10 +47,9 @@ LEARNED_TIMEOUT = "10s"
 element, and the kernel keeps deleted elements for a second. One rewrite per packet would slow and break a transfer."""
 RECENT_TIMEOUT = "2s"
 """How long the next hop is remembered for packets without ports: later fragments, and ICMP errors."""
-_IS_MARKED = f"meta mark & {FROM_EXTERNAL} == {FROM_EXTERNAL}"
-_MARK = f"meta mark set meta mark | {FROM_EXTERNAL}"
-_IS_HAIRPIN = f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0"
-_UNMARK_HAIRPIN = f"meta mark set meta mark ^ {VIA_PUBLISHED_PORT:#x}"
+_IS_MARKED = FROM_EXTERNAL.match()
+_MARK = FROM_EXTERNAL.set()
+_IS_HAIRPIN = VIA_PUBLISHED_PORT.match()
 _FROM_TUNNEL = f"meta iifgroup {TUNNELS}"
 _NOT_FROM_TUNNEL = f"meta iifgroup != {TUNNELS}"
 _HASH_RANGE = "mod 4294967295"
@@ -201,9 +191,7 @@ def _snat_table(path: ReturnPathConfig) -> Table:
                 f"to_backend{version}",
                 [
                     f"fib saddr type local {snat.statement}",
-                    # The mark alone is not enough: Tailscale sets the same bit on the packets of its clients.
-                    f"{_IS_HAIRPIN} {ip} saddr {internal} {snat.statement}",
-                    f'{_IS_HAIRPIN} iifname "{DOCKER_GATEWAY}" {snat.statement}',
+                    f"{_IS_HAIRPIN} {snat.statement}",
                     # A container's replies pass conntrack only if br_netfilter bridged the request,
                     # which then has no iif.
                     f'{ip} saddr {internal} iifname "{path.bridge}" {snat.statement}',
@@ -226,9 +214,10 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             *chains,
             base_chain(VIP_SNAT, "snat_postrouting", postrouting),
             base_chain(VIP_SNAT, "mark_hairpin", [*_hairpin_rules(path.bridge)]),
+            Chain("set_mark", VIA_PUBLISHED_PORT.claim_rules("")),
             marker_chain(),
             base_chain(VIP_SNAT, "mark_snat", [*_snat_marker_rules(path.bridge)]),
-            base_chain(VIP_SNAT, "set_zone", [*_zone_rules()]),
+            base_chain(VIP_SNAT, "set_zone", [*_zone_rules(path.bridge)]),
             *(_rp_filter_bypass_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
         ],
     )
@@ -252,16 +241,15 @@ def _published_port_matches(path: ReturnPathConfig, version: int) -> Iterator[st
 def _hairpin_rules(bridge: str) -> Iterator[str]:
     """Yield the rules that exempt the containers' connections to external IPs from network isolation."""
     yield "ct status & dnat == 0 accept"
-    mark = f"meta mark set meta mark | {VIA_PUBLISHED_PORT:#x}"
     for version, ip in IP.items():
         to_vip = f"ct original {ip} daddr @hairpin_vips{version}"
-        yield f'iifname "{DOCKER_GATEWAY}" {to_vip} {mark}'
-        yield f'iifname "{bridge}" ct original {ip} saddr @internal{version} {to_vip} {mark}'
+        yield f'iifname "{DOCKER_GATEWAY}" {to_vip} goto set_mark'
+        yield f'iifname "{bridge}" ct original {ip} saddr @internal{version} {to_vip} goto set_mark'
 
 
-def _zone_rules() -> Iterator[str]:
+def _zone_rules(bridge: str) -> Iterator[str]:
     """Yield the rules that keep bridged frames from matching this host's own NAT entries."""
-    yield f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"
+    yield f'{_IS_MARKED} iifname "{bridge}" ct zone set {INGRESS_ZONE}'
     for version, ip in IP.items():
         yield f"{ip} daddr @backend_ips{version} {SET_HANDOVER_ZONE}"
 
@@ -269,9 +257,8 @@ def _zone_rules() -> Iterator[str]:
 def _snat_marker_rules(bridge: str) -> Iterator[str]:
     """Yield the rules that mark the requests of SNATed clients, except those of this host's own processes."""
     for version, ip in IP.items():
-        # A tunnel's packet would inherit the packet mark, and Tailscale masquerades packets with that bit.
         is_hairpin = f"{_IS_HAIRPIN} ct original {ip} daddr @hairpin_vips{version}"
-        yield f"{is_hairpin} {_UNMARK_HAIRPIN} {IS_SNATED} goto {MARKER_CHAIN}"
+        yield f"{is_hairpin} {IS_SNATED} goto {MARKER_CHAIN}"
     yield mark_forwarded_rule(bridge)
     for version, ip in IP.items():
         to_masqueraded = f'{IS_SNATED} ct status dnat {ip} daddr @masqueraded{version} oifname "{bridge}"'
@@ -288,13 +275,16 @@ def _rp_filter_bypass_chains(bridge: str) -> list[Chain]:
     the requests to a local backend, and no ip rule can make it accept a local source. So the chain before the filter
     flips some bits of the source, and the chain after the filter flips them back.
     """
-    flip = f"ip6 saddr set ip6 saddr ^ 0:ffff:: meta mark set meta mark ^ {RP_FILTER_BYPASS:#x}"
+    flip = "ip6 saddr set ip6 saddr ^ 0:ffff::"
+    to_backend = f'ip6 daddr @backend_ips6 iifname "{bridge}"'
     return [
         base_chain(
-            VIP_SNAT, "hide_source", [f'ip6 daddr @backend_ips6 iifname "{bridge}" fib saddr type local {flip}']
+            VIP_SNAT,
+            "hide_source",
+            RP_FILTER_BYPASS.claim_rules(f"{to_backend} fib saddr type local", keep=PROXY_TO_LOCAL.bits, then=flip),
         ),
         base_chain(
-            VIP_SNAT, "restore_source", [f"meta mark & {RP_FILTER_BYPASS:#x} != 0 ip6 daddr @backend_ips6 {flip}"]
+            VIP_SNAT, "restore_source", [f"{RP_FILTER_BYPASS.match()} {to_backend} {flip} {RP_FILTER_BYPASS.clear()}"]
         ),
     ]
 
@@ -355,8 +345,7 @@ def _reply_redirect_table(path: ReturnPathConfig) -> Table:
             update_method=SetUpdateMethod.DYNAMIC,
         )
     )
-    is_proxied = FROM_HOST | FROM_PROXY
-    redirect = [f'meta mark & {is_proxied} == {is_proxied} accept comment "between the HTTP proxy and a server"']
+    redirect = [f'{PROXY_TO_LOCAL.match_at_port()} accept comment "between the HTTP proxy and a server"']
     clear = list[str]()
     for version, ip in IP.items():
         dynamic = f"flags dynamic,timeout; size {MAX_NEXT_HOPS}; timeout"
@@ -392,7 +381,7 @@ def _reply_redirect_table(path: ReturnPathConfig) -> Table:
         ]
     redirect.append(
         f"{_IS_MARKED} ether daddr @dead_hosts ether daddr set {path.bridge_mac} meta pkttype set host "
-        f"meta mark set meta mark ^ {FROM_EXTERNAL}"
+        f"{FROM_EXTERNAL.clear()}"
     )
     return Table(
         VIP_RETURN_PATH,
@@ -457,7 +446,7 @@ def _next_hop_chains(version: int) -> list[Chain]:
             [
                 f"meta priority set jhash {_FRAGMENT_ID[version]} {_HASH_RANGE} seed {SEED}",
                 f"{_IS_MARKED} update {recent} {{ {datagram} : ether daddr }}",
-                f"meta mark & {FROM_EXTERNAL} == 0 ether daddr set {datagram} map {recent} {_MARK}",
+                f"{FROM_EXTERNAL.mismatch()} ether daddr set {datagram} map {recent} {_MARK}",
                 "meta priority set none",
             ],
         ),

@@ -18,7 +18,8 @@ from weave.netlink import constants as nl
 from weave.netlink.codec import KernelReply, read_fixed_header
 from weave.netlink.messages import ROUTE
 from weave.netlink.replies import Address, KernelRoute
-from weave.nft.hooks import UPLINK_MASK, UPLINKS, is_quotable_ifname, quote_ifname
+from weave.nft.hooks import UPLINKS, is_quotable_ifname, quote_ifname
+from weave.nft.marks import CT_UPLINK, UPLINK
 from weave.nft.routing import FIRST_UPLINK_TABLE, MAX_UPLINKS
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, address_sets, base_chain
 
@@ -38,8 +39,8 @@ class Uplink:
 
     @property
     def fwmark(self) -> int:
-        """Return the value that marks this uplink's packets and conntrack entries."""
-        return self.fwmark_index * (UPLINK_MASK // MAX_UPLINKS)
+        """Return the value that marks this uplink's packets."""
+        return UPLINK.values[self.fwmark_index - 1]
 
     @property
     def gateway_mac_set_name(self) -> str:
@@ -125,13 +126,14 @@ def is_routing_change(notification: KernelReply) -> bool:
 
 def uplink_fwmark_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
     """Return the nftables table that sets an fwmark on requests that arrive on these uplinks, and on their replies."""
-    others = ~UPLINK_MASK & 0xFFFFFFFF
     sets = address_sets("vips", vips)
     requests = list[str]()
     replies = list[str]()
+    clearing = list[str]()
     for uplink in uplinks:
         ip = IP[uplink.ip_version]
-        set_mark = f"meta mark set meta mark & {others:#x} | {uplink.fwmark:#x}"
+        ct_value = CT_UPLINK.values[uplink.fwmark_index - 1]
+        to_vip = f"ct original {ip} daddr @vips{uplink.ip_version}"
         sets.append(
             NftSet(
                 uplink.gateway_mac_set_name,
@@ -139,19 +141,14 @@ def uplink_fwmark_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) ->
                 update_method=SetUpdateMethod.DYNAMIC,
             )
         )
-        is_routed = (
-            f"iifname {quote_ifname(uplink.device)} ct direction original "
-            f"ct original {ip} daddr @vips{uplink.ip_version} fib saddr . iif oif missing"
-        )
+        is_routed = f"iifname {quote_ifname(uplink.device)} ct direction original {to_vip} fib saddr . iif oif missing"
         requests += [
-            f"{is_routed} {set_mark} ct mark set ct mark & {others:#x} | {uplink.fwmark:#x}",
+            *UPLINK.claim_rules(is_routed, uplink.fwmark, then=CT_UPLINK.set(ct_value)),
             f"ct state new {is_routed} update @{uplink.gateway_mac_set_name} {{ ether saddr }}",
         ]
         if uplink.gateway is not None:
-            replies.append(
-                f"meta nfproto ipv{uplink.ip_version} ct direction reply "
-                f"ct mark & {UPLINK_MASK:#x} == {uplink.fwmark:#x} {set_mark}"
-            )
+            replies += UPLINK.claim_rules(f"{CT_UPLINK.match(ct_value)} ct direction reply {to_vip}", uplink.fwmark)
+        clearing.append(f"{UPLINK.match(uplink.fwmark)} ct direction original {to_vip} {UPLINK.clear()}")
     return Table(
         UPLINKS,
         sets,
@@ -160,10 +157,6 @@ def uplink_fwmark_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) ->
             base_chain(UPLINKS, "mark_replies", replies),
             base_chain(UPLINKS, "mark_output", replies),
             # A tunnel would route its own packet by the mark of the encapsulated request.
-            base_chain(
-                UPLINKS,
-                "clear_mark",
-                [f"meta mark & {UPLINK_MASK:#x} != 0 ct direction original meta mark set meta mark & {others:#x}"],
-            ),
+            base_chain(UPLINKS, "clear_mark", clearing),
         ],
     )

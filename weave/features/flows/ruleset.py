@@ -22,7 +22,8 @@ from weave.net.naming import HOST_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.netlink.set_elements import ElementWithCounters
 from weave.nft.foreign_ports import encode_ifindex
-from weave.nft.hooks import FLOWS, FROM_PROXY, HTTP_PROXY_GROUP, PROBE_TTLS, TUNNELS
+from weave.nft.hooks import FLOWS, HTTP_PROXY_GROUP, PROBE_TTLS, TUNNELS
+from weave.nft.marks import FROM_PROXY
 from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain
 
 SETS = ("opened4", "opened6", "carried4", "carried6", "served4", "served6")
@@ -105,11 +106,7 @@ _HOOKS = {
         f"iif @{FOREIGN_PORTS} goto outbound",
         f'iifname "{PROXY_PORT_PREFIX}*" goto outbound',
     ),
-    "output": (
-        f'oifname != "{HOST_PREFIX}*" goto to_foreign_port',
-        f"meta mark & {FROM_PROXY} == {FROM_PROXY} accept",
-        *_ARRIVING,
-    ),
+    "output": (f'oifname != "{HOST_PREFIX}*" goto to_foreign_port', f"{FROM_PROXY.match()} accept", *_ARRIVING),
 }
 """`forward` sees what a bridge forwards: packets to other hosts, between containers of this host, and from other hosts.
 The HTTP proxy makes two connections of one; only that with the client is counted. `input` sees what the host receives,

@@ -18,8 +18,9 @@ from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.cni.netavark import PROTOCOLS, PortMapping
 from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.netlink.conntrack import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP, NatEntry
-from weave.nft.hooks import PUBLISHED, VIA_PUBLISHED_PORT
+from weave.nft.hooks import PUBLISHED
 from weave.nft.host_snat import host_snat
+from weave.nft.marks import VIA_PUBLISHED_PORT
 from weave.nft.table import IP, Chain, NftSet, Table, base_chain, commented_rule
 
 KINDS = tuple((protocol, version) for protocol in PROTOCOLS for version in IP)
@@ -51,6 +52,7 @@ def published_ports_table(
                 ),
             ),
             *snat.chains,
+            Chain("set_mark", VIA_PUBLISHED_PORT.claim_rules("")),
             Chain(
                 "select_source",
                 (
@@ -145,7 +147,7 @@ def _hairpin_rules(bridge: str, ranges: Sequence[IPNetwork]) -> Iterator[str]:
     for protocol, version in KINDS:
         for side in ("d", "s"):
             endpoint = f"{IP[version]} {side}addr . {protocol} {side}port"
-            yield f"{endpoint} @targets_{protocol}{version} meta mark set meta mark | {VIA_PUBLISHED_PORT:#x}"
+            yield f"{endpoint} @targets_{protocol}{version} goto set_mark"
 
 
 def _dnat_rules(protocol: str, version: int) -> Iterator[str]:

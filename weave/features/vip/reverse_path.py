@@ -28,9 +28,10 @@ from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.features.vip.controller import ADOPTION_S, VipController
 from weave.features.vip.lan import sync_lookup_main_rules
 from weave.net.host import inspection
+from weave.net.host.former_rules import delete_former_rules
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.nft.hooks import RP_FILTER_MARKS
+from weave.nft.marks import RP_FILTER_MARKS
 from weave.nft.routing import RP_FILTER_TABLE, VIP_PRIORITY
 from weave.system.reconciler import Reconciler
 
@@ -49,6 +50,7 @@ class RpFilterRuleController:
         self._gateways = gateways
         self._ranges_with_rules: set[IPNetwork] = set()
         """The container ranges that may have rules. The rules of other ranges are left unchanged."""
+        self._has_adopted = False
         self._reconciler = Reconciler(
             "reverse-path",
             self._reconcile,
@@ -71,6 +73,7 @@ class RpFilterRuleController:
         """Remove the unneeded rules of the previous router process, once the features have requested their VIPs."""
         task_status.started()
         await trio.sleep(ADOPTION_S)
+        self._has_adopted = True
         self._ranges_with_rules.update(self._container_ranges)
         self._reconciler.trigger()
 
@@ -87,13 +90,15 @@ class RpFilterRuleController:
                 self._reconciler.trigger_at(ceil(trio.current_time() + RESYNC_S))
             elif any(network.version == version for network in self._ranges_with_rules):
                 _remove_rules_and_route(version)
+        if needed and self._has_adopted:
+            delete_former_rules(VIP_PRIORITY, [*RP_FILTER_MARKS[4], *RP_FILTER_MARKS[6]])
         self._ranges_with_rules = needed
 
 
 def _add_rules_and_route(bridge: str, version: int, ranges: Sequence[IPNetwork]) -> None:
     rules = [
         policy_routing.add_fwmark_rule(
-            version, VIP_PRIORITY, RP_FILTER_TABLE, mark=mark, mask=mark, iif="lo", source=network
+            version, VIP_PRIORITY, RP_FILTER_TABLE, mark=mark.value, mask=mark.mask, iif="lo", source=network
         )
         for network in ranges
         for mark in RP_FILTER_MARKS[version]

@@ -21,6 +21,7 @@ from weave.net.model import Attachment, Mac, Packed
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.hooks import PORTS, TUNNELS
+from weave.nft.mark_boundary import tunnel_boundary_chain
 from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 SENDERS4 = "senders4"
@@ -151,6 +152,7 @@ def anti_spoofing_table(ports: Iterable[GuardedPort], *, match_nd_target: bool =
         [
             Chain("advertised", advertised),
             base_chain(PORTS, GUARD, (commented_rule(text, comment) for comment, text in _RULES)),
+            tunnel_boundary_chain(),
         ],
     )
 

@@ -9,6 +9,7 @@
                             packets that the host routes from one container subnet to another: drop,
                             except through an external IP or a published port
       chain redirects       (output) ICMP redirects to containers: drop
+      further chains        see `weave.nft.mark_boundary`
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
       chain keep_source     from a container to a container on another host or in another cluster: no SNAT
@@ -26,8 +27,10 @@ from contextlib import suppress
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network
 from weave.netlink.conntrack import NatEntry
-from weave.nft.hooks import GUARD, NAT, VIA_PUBLISHED_PORT
+from weave.nft.hooks import GUARD, NAT
 from weave.nft.host_snat import host_snat
+from weave.nft.mark_boundary import ip_boundary_chains
+from weave.nft.marks import VIA_PUBLISHED_PORT
 from weave.nft.snat_marker import mark_forwarded_rule, marker_chain
 from weave.nft.table import (
     IP,
@@ -125,6 +128,7 @@ def vxlan_filter_table(
             ),
             *([_drop_redirects_chain(bridge)] if isolated else ()),
             *([pin_output] if proved_interfaces else ()),
+            *ip_boundary_chains(bridge, port),
         ],
     )
 
@@ -176,7 +180,7 @@ def _subnet_isolation_rules(ordered: Sequence[IPNetwork], bridge: str, mac: str)
     for subnet in ordered:
         ip = IP[subnet.version]
         yield commented_rule(f"{ip} saddr {subnet} {ip} daddr {subnet} accept", f"within {subnet}")
-    yield commented_rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
+    yield commented_rule(f"{VIA_PUBLISHED_PORT.match()} accept", "through a published port")
     yield commented_rule(f'iifname "{bridge}" oifname "{bridge}" ether daddr {mac} drop', "between subnets")
     for version, ip in IP.items():
         if sum(subnet.version == version for subnet in ordered) > 1:

@@ -26,7 +26,7 @@ from weave.netlink.codec import Message, read_attributes
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import GENERIC
-from weave.nft.hooks import RESENT
+from weave.nft.marks import RESENT
 from weave.nft.routing import NAME_REPLIES
 from weave.npc.domains.addresses import LearnedAddressCache, Patterns, collect_domain_patterns
 from weave.npc.domains.journal import LearnedAddressJournal, uptime
@@ -72,7 +72,7 @@ class DnsReplySender:
                 opened = self._sockets[version] = socket.socket(
                     family, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW
                 )
-                opened.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESENT)
+                opened.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESENT.value)
                 if not is_routed:
                     opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, bridge.encode())
         except OSError as exc:

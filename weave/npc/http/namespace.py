@@ -14,6 +14,7 @@ from subprocess import DEVNULL
 import trio
 
 from weave.nft.hooks import HTTP_PROXY, HTTP_PROXY_GROUP, PROXY, hook_declaration
+from weave.nft.marks import TPROXY
 from weave.nft.routing import TPROXY_TABLE
 from weave.npc.http.config import CONFIGURATION, DENIAL_LOG_FD, FILES, FILES_FD, PORTS
 from weave.npc.ruleset.steering import LISTENER_TAGS, PORT_INVERSION_MASK
@@ -39,7 +40,7 @@ FILES_DIRECTORY = "haproxy"
 
 _TPROXY = "\n        ".join(
     f"{f'ether saddr {LISTENER_TAGS[kind]} ' if kind in LISTENER_TAGS else ''}meta l4proto tcp tproxy {to}:{port} "
-    "meta mark set 1 accept"
+    f"{TPROXY.set()} accept"
     for kind, port in sorted(PORTS.items(), reverse=True)
     for to in ("ip to 127.0.0.1", "ip6 to [::1]")
 )
@@ -54,12 +55,12 @@ host ip link delete {HTTP_PROXY} 2>/dev/null || true
 ip link add eth0 mtu "$mtu" address "$mac" type veth peer name {HTTP_PROXY} mtu "$mtu" netns "$owner"
 ip link set lo up
 ip link set eth0 up
-ip rule add fwmark 1 lookup {TPROXY_TABLE}
+ip rule add fwmark {TPROXY.value} lookup {TPROXY_TABLE}
 ip route add local default dev lo table {TPROXY_TABLE}
 ip neigh add 169.254.1.1 lladdr "$gateway" dev eth0 nud permanent
 ip route add default via 169.254.1.1 dev eth0 onlink
 if [ -e /proc/net/if_inet6 ]; then
-    ip -6 rule add fwmark 1 lookup {TPROXY_TABLE}
+    ip -6 rule add fwmark {TPROXY.value} lookup {TPROXY_TABLE}
     ip -6 route add local default dev lo table {TPROXY_TABLE}
     ip -6 neigh add fe80::1 lladdr "$gateway" dev eth0 nud permanent
     ip -6 route add default via fe80::1 dev eth0
@@ -77,7 +78,7 @@ table {PROXY} {{
     chain arriving {{
         {hook_declaration(PROXY, "arriving")}
         iifname lo accept
-        meta l4proto tcp socket transparent 1 meta mark set 1 accept
+        meta l4proto tcp socket transparent 1 {TPROXY.set()} accept
         {_TPROXY}
         drop
     }}

@@ -17,7 +17,8 @@ from dataclasses import replace
 from typing import assert_never
 
 from weave.foreign_interfaces import PORT_PREFIX
-from weave.nft.hooks import ADMISSION, DIVERTED, FROM_PROXY, POLICY, PROXY_TO_LOCAL, RESENT, TableName, hook_declaration
+from weave.nft.hooks import ADMISSION, POLICY, TableName, hook_declaration
+from weave.nft.marks import DIVERTED, FROM_PROXY, PROXY_TO_LOCAL, RESENT
 from weave.nft.routing import NAME_REPLIES, POLICY_REPORTS
 from weave.npc.policy.model import Direction
 from weave.npc.ruleset.blocks import format_nft_range
@@ -164,7 +165,7 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
         for name in list_dispatch_map_names(family):
             yield f"add map {at} {name} {{ type {ADDRESS[family].value} : verdict; }}"
     yield f"add chain {at} strays"
-    yield f"add rule {at} strays meta mark & {PROXY_TO_LOCAL} == {PROXY_TO_LOCAL} accept"
+    yield f"add rule {at} strays {PROXY_TO_LOCAL.match()} accept"
     for protocol in ("ip", "ip6"):
         family = 4 if protocol == "ip" else 6
         for end in ("saddr", "daddr"):
@@ -226,13 +227,13 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
     if is_reading_dns_replies:
         yield f"add element {at} {DELAYING} {{ tcp timeout {DELAYING_S}s, udp timeout {DELAYING_S}s }}"
     yield _render_base_chain(POLICY, "resent")
-    yield f"add rule {at} resent meta mark {RESENT} notrack"
+    yield f"add rule {at} resent {RESENT.match()} notrack"
     yield f"add chain {at} delay"
     yield f"add rule {at} delay log group {NAME_REPLIES}"
-    yield f"add rule {at} delay meta l4proto tcp fib saddr type local meta mark set {DIVERTED} accept"
+    yield f"add rule {at} delay meta l4proto tcp fib saddr type local {DIVERTED.set()} accept"
     yield f"add rule {at} delay drop"
     yield _render_base_chain(ADMISSION, "drop_diverted")
-    yield f"add rule {ADMISSION} drop_diverted meta mark {DIVERTED} drop"
+    yield f"add rule {ADMISSION} drop_diverted {DIVERTED.match()} drop"
     yield f"add chain {at} host-replies"
     yield f"add chain {at} replies"
     for family in FAMILIES:
@@ -335,11 +336,11 @@ def _render_match(match: Match, family: int) -> str:
         case AddressInSetMatch(end, name):
             return f"{_conntrack_address_template(end).format(_PROTOCOL[family])} @{name}"
         case HttpProxyMarkMatch():  # unless the host has applied DNAT after the proxy
-            return f"meta mark & {FROM_PROXY} == {FROM_PROXY} ct status & dnat != dnat"
+            return f"{FROM_PROXY.match()} ct status & dnat != dnat"
         case NotMasqueradedMatch(
             pods
         ):  # not `ct status snat`, which is also set when NAT changes only a clashing source port
-            return f"meta mark & {FROM_PROXY} == 0 ct reply {_PROTOCOL[family]} daddr @{pods}"
+            return f"{FROM_PROXY.mismatch()} ct reply {_PROTOCOL[family]} daddr @{pods}"
         case NotInSet(end, name):
             return f"{_conntrack_address_template(end).format(_PROTOCOL[family])} != @{name}"
         case PortRangeMatch(protocol, None):

@@ -6,7 +6,8 @@ replies. The marker counts only in packets from a host IP, so a container cannot
 
 from collections.abc import Iterator
 
-from weave.nft.hooks import POLICY, SNAT_CLIENT
+from weave.nft.hooks import POLICY
+from weave.nft.marks import CT_SNAT_CLIENT
 from weave.nft.snat_marker import TTL_FIELD, has_snat_marker
 from weave.nft.table import IP
 from weave.npc.ruleset.model import snat_client_map_name, snat_source_set_name
@@ -20,9 +21,11 @@ def snat_client_dispatch_lines() -> Iterator[str]:
     for family, ip in IP.items():
         yield (
             f"{rule} {has_snat_marker(family)} ct direction original {ip} saddr @{snat_source_set_name(family)} "
-            f"ct mark set ct mark | {SNAT_CLIENT}"
+            f"{CT_SNAT_CLIENT.set()}"
         )
-        yield f"{rule} ct mark & {SNAT_CLIENT} != 0 ct reply {ip} saddr vmap @{snat_client_map_name(family)}"
+        from_host_ip = f"ct original {ip} saddr @{snat_source_set_name(family)}"
+        yield f"{rule} {CT_SNAT_CLIENT.upgrade_rule(from_host_ip)}"
+        yield f"{rule} {CT_SNAT_CLIENT.match()} {from_host_ip} ct reply {ip} saddr vmap @{snat_client_map_name(family)}"
 
 
 def clear_own_marker_lines(bridge: str) -> Iterator[str]:

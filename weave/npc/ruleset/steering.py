@@ -37,27 +37,15 @@ device disappears and the packets are dropped. `steering_support` generates the 
 from collections.abc import Iterator, Mapping
 
 from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
-from weave.nft.hooks import (
-    FROM_HOST,
-    FROM_PROXY,
-    HTTP_PROXY,
-    MASQUERADED,
-    OWN,
-    PROXY_TO_LOCAL,
-    STEERING,
-    SYN_PROBE,
-    UNSTEERED,
-    hook_declaration,
-)
+from weave.nft.hooks import HTTP_PROXY, OWN, STEERING, UNSTEERED, hook_declaration
+from weave.nft.marks import FROM_HOST, FROM_PROXY, MASQUERADED, PROXY_TO_LOCAL
 from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, FAMILIES, ProxyRedirects, short_hash
 from weave.npc.ruleset.steering_support import (
     PROTOCOL,
     create_set_or_map_commands,
     family_of,
-    fwmark_match,
     proxy_bypass_guard_commands,
     proxy_mark_table_commands,
-    set_fwmark_statement,
 )
 
 MAX_PORTS_PER_CHAIN = 255
@@ -289,12 +277,12 @@ def _rules_for_frames_to_containers() -> list[str]:
     """Return the rules for frames that leave the bridge for a container or a tunnel."""
     return [
         "meta l4proto != tcp accept",
-        *_format_rules_per_family(f"{fwmark_match(FROM_PROXY)} {{request}} @back{{v}} goto to_proxy"),
-        f"{fwmark_match(FROM_HOST)} accept",
-        f"{fwmark_match(SYN_PROBE)} goto deliver_probe",
+        *_format_rules_per_family(f"{FROM_PROXY.match()} {{request}} @back{{v}} goto to_proxy"),
+        f"{FROM_HOST.match()} {MASQUERADED.match()} goto masquerade_probe",
+        f"{FROM_HOST.match()} accept",
         *_format_rules_per_family("{request} @towards{v} goto steer", "{ip} daddr . tcp dport vmap @servers{v}"),
-        *_format_rules_per_family(f"meta mark & {FROM_PROXY} == 0 {{ip}} saddr . tcp dport vmap @clients{{v}}"),
-        f"{fwmark_match(MASQUERADED)} goto masquerade_again",
+        *_format_rules_per_family(f"{FROM_PROXY.mismatch()} {{ip}} saddr . tcp dport vmap @clients{{v}}"),
+        f"{MASQUERADED.match()} goto masquerade_again",
     ]
 
 
@@ -305,7 +293,7 @@ def _rules_for_frames_from_containers(new: ProxyRedirects) -> list[str]:
         *_format_rules_per_family(
             # This precedes `back`: a masqueraded client may get the port of one of the proxy's recent connections.
             f"{_RST} tcp sequence 0 {{reply}} @probed{{v}} delete @towards{{v}} {{{{ {{reply}} }}}} accept",
-            f"{{request}} @back{{v}} {set_fwmark_statement(PROXY_TO_LOCAL)} ether daddr set {new.proxy_mac} accept",
+            f"{{request}} @back{{v}} {PROXY_TO_LOCAL.set()} ether daddr set {new.proxy_mac} accept",
             # The proxy has no socket for the SYN-ACK, so its kernel resets the server's half-open connection.
             f"{_SYN_ACK} {{reply}} @probed{{v}} goto to_proxy",
         ),
@@ -331,7 +319,7 @@ def _foreign_chains() -> dict[str, list[str]]:
     return {
         "foreign_out": [*_format_rules_per_family("update @outward{v} {{ {request} }}"), "goto to_proxy"],
         "to_foreign_port": _format_rules_per_family(
-            f"{set_fwmark_statement(PROXY_TO_LOCAL)} ether daddr set {{ip}} daddr map @foreign_macs{{v}} "
+            f"{PROXY_TO_LOCAL.set()} ether daddr set {{ip}} daddr map @foreign_macs{{v}} "
             "fwd to {ip} daddr map @foreign_ports{v}"
         ),
         "to_foreign_bridge": _format_rules_per_family(
@@ -346,14 +334,14 @@ def _redirect_chains(new: ProxyRedirects) -> dict[str, list[str]]:
         "steer": [
             *_format_rules_per_family(
                 "update @towards{v} {{ {request} }}",
-                f"{fwmark_match(MASQUERADED)} update @masqueraded{{v}} {{{{ {{request}} }}}}",
+                f"{MASQUERADED.match()} update @masqueraded{{v}} {{{{ {{request}} }}}}",
                 f"{_SYN} {{ip}} daddr @local{{v}} jump probe_if_empty",
             ),
             "goto to_proxy",
         ],
         "out": [
             *_format_rules_per_family("update @outward{v} {{ {request} }}"),
-            f"{set_fwmark_statement(FROM_PROXY)} ether daddr set {new.proxy_mac} accept",
+            f"{FROM_PROXY.set()} ether daddr set {new.proxy_mac} accept",
         ],
         "masquerade_again": _format_rules_per_family("{ip} saddr set {ip} daddr map @host_ips{v}"),
     }
@@ -367,11 +355,11 @@ def _syn_probe_chains() -> dict[str, list[str]]:
             for words in _TCP_HEADER_WORDS
             for ip, header in (("ip", 20), ("ip6", 0))
         ],
-        "probe": [f"{set_fwmark_statement(SYN_PROBE)} dup to meta oif"],
-        "deliver_probe": [
-            f"{fwmark_match(MASQUERADED)} jump masquerade_again",
-            *_format_rules_per_family("update @probed{v} {{ {request} }}"),
+        "probe": [
+            *_format_rules_per_family(f"{MASQUERADED.mismatch()} update @probed{{v}} {{{{ {{request}} }}}}"),
+            *FROM_HOST.claim_rules("", then="dup to meta oif"),
         ],
+        "masquerade_probe": ["jump masquerade_again", *_format_rules_per_family("update @probed{v} {{ {request} }}")],
     }
 
 
@@ -391,11 +379,11 @@ def _proxy_bridge_port_chains(new: ProxyRedirects) -> dict[str, list[str]]:
             f"{_SYN_ACK} drop",  # the server has refused the probe
             *_format_rules_per_family(
                 "tcp flags & rst == 0 update @back{v} {{ {reply} }}",
-                f"{{ip}} daddr @local{{v}} {set_fwmark_statement(PROXY_TO_LOCAL)} tcp flags & syn == 0 "
+                f"{{ip}} daddr @local{{v}} {PROXY_TO_LOCAL.set()} tcp flags & syn == 0 "
                 "fwd to {ip} daddr . tcp dport map @server_ports{v}",
                 "{ip} daddr @foreign{v} goto to_foreign_port",
             ),
-            set_fwmark_statement(FROM_PROXY),
+            FROM_PROXY.set(),
             *_format_rules_per_family("{ip} saddr @foreign{v} {ip} daddr != @local{v} goto to_foreign_bridge"),
         ],
         "proxy_input": [
@@ -406,7 +394,7 @@ def _proxy_bridge_port_chains(new: ProxyRedirects) -> dict[str, list[str]]:
                 f"{_RST} {{request}} @finished{{v}} drop",
             ),
             *(
-                f"{'tcp dport @tls_ports ' * is_tls}{(fwmark_match(MASQUERADED) + ' ') * is_masqueraded}"
+                f"{'tcp dport @tls_ports ' * is_tls}{(MASQUERADED.match() + ' ') * is_masqueraded}"
                 f"ether saddr set {tag} accept"
                 for (is_tls, is_masqueraded), tag in LISTENER_TAGS.items()
             ),

@@ -10,30 +10,21 @@ replies.
 
 from collections.abc import Iterable, Iterator
 
-from weave.nft.hooks import (
+from weave.nft.hooks import HTTP_PROXY, OWN, UNSTEERED, TableName, hook_declaration
+from weave.nft.marks import (
+    CT_MASQUERADED,
+    CT_PROXIED,
+    FROM_EXTERNAL,
     FROM_HOST,
     FROM_PROXY,
-    HTTP_PROXY,
     MASQUERADED,
-    OWN,
     PROXY_TO_LOCAL,
-    UNSTEERED,
-    TableName,
-    hook_declaration,
+    RP_FILTER_BYPASS,
+    VIA_EGRESS_IP,
 )
 from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, PAIR, ProxyRedirects
 
 PROTOCOL = {4: "ip", 6: "ip6"}
-
-
-def fwmark_match(bits: int) -> str:
-    """Return the match for packets that have all of these mark bits."""
-    return f"meta mark & {bits} == {bits}"
-
-
-def set_fwmark_statement(bits: int) -> str:
-    """Return the statement that sets mark bits."""
-    return f"meta mark set meta mark | {bits}"
 
 
 def family_of(element: str) -> int:
@@ -56,25 +47,9 @@ def _recreate_table(table: TableName, *chains: str) -> Iterator[str]:
 def proxy_mark_table_commands(new: ProxyRedirects) -> Iterator[str]:
     """Yield the nft commands that replace the `inet` table, which marks packets for the HTTP proxy's redirect rules."""
     yield from _recreate_table(OWN, "untracked", "proxied", "unmark", "own", "restore_source")
-    yield f"add rule {OWN} untracked {fwmark_match(PROXY_TO_LOCAL)} notrack"
-    yield f"add rule {OWN} proxied {fwmark_match(FROM_PROXY)} ct mark set ct mark | {FROM_PROXY}"
-    for chain in ("proxied", "own"):
-        yield (
-            f"add rule {OWN} {chain} ct direction reply ct mark & {FROM_PROXY} == {FROM_PROXY} "
-            f"{set_fwmark_statement(FROM_PROXY)}"
-        )
-    # DNAT has replaced the proxy's MAC with a backend's. Without the mark, the packet is redirected at that port.
-    yield f"add rule {OWN} unmark {fwmark_match(FROM_PROXY)} ct status dnat meta mark set meta mark ^ {FROM_PROXY}"
-    # A node always reaches its own pods. Its address does not identify it, because masqueraded clients have it too.
-    yield f'add rule {OWN} own oifname "{new.bridge}" meta l4proto tcp {set_fwmark_statement(FROM_HOST)}'
-    # After DNAT of a published port, the output hook still reports the interface of the original destination.
-    yield f'add rule {OWN} own oifname "lo" ct status dnat meta l4proto tcp {set_fwmark_statement(FROM_HOST)}'
     yield f"add chain {OWN} after_snat"
-    yield (
-        f"add rule {OWN} restore_source ct status snat ct direction original meta l4proto tcp "
-        f"meta mark & {FROM_HOST} == 0 goto after_snat"
-    )
-    for family, ip in PROTOCOL.items():
+    containers = sorted({*new.local_container_ips, *new.foreign_redirect_by_ip})
+    for family in PROTOCOL:
         yield from create_set_or_map_commands(
             OWN,
             f"itself{family}",
@@ -93,18 +68,50 @@ def proxy_mark_table_commands(new: ProxyRedirects) -> Iterator[str]:
             ADDRESS[family].value,
             (address for address in new.foreign_redirect_by_ip if family_of(address) == family),
         )
-        # Without DNAT, a connection from the host to a foreign interface may be that of docker-proxy.
-        yield f"add rule {OWN} own ct status dnat {ip} daddr @foreign{family} {set_fwmark_statement(FROM_HOST)}"
-        yield from (
-            f"add rule {OWN} after_snat {rule}"
-            for rule in (
-                # hairpin
-                f"ct original {ip} saddr . {ip} daddr @itself{family} {set_fwmark_statement(FROM_HOST)} accept",
-                f"{ip} saddr . {ip} daddr . tcp dport @masquerading{family} ct mark set ct mark | {MASQUERADED}",
-                f"ct mark & {MASQUERADED} != 0 {ip} saddr set ct original {ip} saddr "
-                f"{set_fwmark_statement(MASQUERADED)}",
-            )
+        yield from create_set_or_map_commands(
+            OWN,
+            f"containers{family}",
+            ADDRESS[family].value,
+            (address for address in containers if family_of(address) == family),
         )
+    yield from (f"add rule {OWN} {chain} {rule}" for chain, rules in _mark_rules(new.bridge).items() for rule in rules)
+
+
+def _mark_rules(bridge: str) -> dict[str, list[str]]:
+    from_bridge = 'meta iifkind "bridge"'
+    rules = {
+        "untracked": [f"{PROXY_TO_LOCAL.match()} {from_bridge} notrack"],
+        "proxied": [f"{FROM_PROXY.match()} {from_bridge} {CT_PROXIED.set()}"],
+        # DNAT has replaced the proxy's MAC with a backend's. Without the mark, the packet is redirected at that port.
+        "unmark": [f"{FROM_PROXY.match()} {CT_PROXIED.match()} ct status dnat {FROM_PROXY.clear()}"],
+        # A node always reaches its own pods. Its address does not identify it, because masqueraded clients have it too.
+        "own": FROM_HOST.claim_rules(f'oifname "{bridge}" meta l4proto tcp'),
+        "restore_source": [
+            f"ct status snat ct direction original meta l4proto tcp {FROM_HOST.mismatch()} goto after_snat"
+        ],
+        "after_snat": [],
+    }
+    router_bits = FROM_EXTERNAL.bits | VIA_EGRESS_IP.bits | RP_FILTER_BYPASS.bits
+    for family, ip in PROTOCOL.items():
+        to_container = f"{ip} daddr @containers{family}"
+        is_reply = f"{CT_PROXIED.match()} ct direction reply ct original {ip} saddr @containers{family}"
+        rules["proxied"] += FROM_PROXY.claim_rules(is_reply, keep=router_bits)
+        rules["own"] += [
+            *FROM_PROXY.claim_rules(is_reply),
+            # After DNAT of a published port, the output hook still reports the interface of the original destination.
+            *FROM_HOST.claim_rules(f'oifname "lo" ct status dnat meta l4proto tcp {to_container}'),
+            # Without DNAT, a connection from the host to a foreign interface may be that of docker-proxy.
+            *FROM_HOST.claim_rules(f"ct status dnat {ip} daddr @foreign{family}"),
+        ]
+        rules["after_snat"] += [
+            *FROM_HOST.claim_rules(f"ct original {ip} saddr . {ip} daddr @itself{family}", then="accept"),  # hairpin
+            CT_MASQUERADED.upgrade_rule(to_container),
+            f"{ip} saddr . {ip} daddr . tcp dport @masquerading{family} {CT_MASQUERADED.set()}",
+            *MASQUERADED.claim_rules(
+                f"{CT_MASQUERADED.match()} {to_container}", then=f"{ip} saddr set ct original {ip} saddr"
+            ),
+        ]
+    return rules
 
 
 def _masquerade_elements(new: ProxyRedirects, family: int) -> Iterator[str]:

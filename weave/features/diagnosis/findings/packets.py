@@ -20,7 +20,7 @@ from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at
 from weave.features.diagnosis.trace.path import TracedFlow
 from weave.labels import pod_key_of
-from weave.nft.hooks import VIA_EGRESS_IP
+from weave.nft.marks import VIA_EGRESS_IP
 
 ANSWERED, REFUSED, UNROUTABLE = "answered", "refused", "no route"
 """The outcomes of a probe that are evaluated. Any other outcome is an error message, or empty without a reply."""
@@ -188,10 +188,10 @@ def egress_ip_findings(
         if not captures:
             reason = f"the packet capture on {owner} failed or timed out"
             return [codes.ADDRESS_NOT_TESTED.finding(target=f"the egress IP {egress_ip}", error=reason)]
-        return [codes.EGRESS_IP_NOT_SEEN.finding(address=egress_ip, source=name, owner=owner, mark=VIA_EGRESS_IP)]
+        return [codes.EGRESS_IP_NOT_SEEN.finding(address=egress_ip, source=name, owner=owner, mark=VIA_EGRESS_IP.value)]
     return [
         codes.EGRESS_IP_BYPASSED.finding(
-            address=egress_ip, host=source.host, source=name, actual=snat_address, mark=VIA_EGRESS_IP
+            address=egress_ip, host=source.host, source=name, actual=snat_address, mark=VIA_EGRESS_IP.value
         )
     ]
 

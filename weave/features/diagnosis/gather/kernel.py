@@ -41,8 +41,9 @@ from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
 from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
-from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET, VIA_EGRESS_IP
+from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET
 from weave.nft.kernel import Nftables
+from weave.nft.marks import VIA_EGRESS_IP
 from weave.nft.presence import list_tables
 from weave.nft.runner import strip_warnings
 from weave.system.proc_net import parse_counters, parse_socket_address
@@ -84,7 +85,7 @@ def read_netns_facts_for_destination(
     with Netlink() as netlink:
         lookup = _build_flow_lookup(destination, protocol, port)
         if _is_rerouted(netlink, lookup, destination):
-            lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP)
+            lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP.value)
         return NetnsFactsForDestination(
             _look_up_route(netlink, lookup),
             read_ruleset() if reads_rules else FirewallRuleset(),

@@ -21,7 +21,8 @@ import trio
 from weave.addresses import IPAddress, ip_address
 from weave.features.diagnosis.findings.packets import ANSWERED, REFUSED, STALLED, UNROUTABLE
 from weave.netlink.conntrack import FiveTuple
-from weave.nft.hooks import LAN_PROBE, PROBE_TTLS
+from weave.nft.hooks import PROBE_TTLS
+from weave.nft.marks import LAN_PROBE
 from weave.system.checksum import with_checksum
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_HALF, RETURN, attach_filter
 
@@ -92,7 +93,7 @@ class ConnectivityProbe:
 
     def bypass_load_balancer(self, device: str) -> None:
         """Make the probe bypass this host's load balancer. With `device`, send it through that interface."""
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE.value)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
 
     async def send(self, padding: int = 0) -> ProbeOutcome:

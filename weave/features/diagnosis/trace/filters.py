@@ -37,7 +37,8 @@ from weave.features.diagnosis.firewall.required_flows import (
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.features.diagnosis.trace.endpoints import underlay_ip_of
 from weave.features.diagnosis.trace.path import TraceContext
-from weave.nft.hooks import EGRESS, RP_FILTER_MARKS, VIP_DNAT, VIP_SNAT, priority_of
+from weave.nft.hooks import EGRESS, VIP_DNAT, VIP_SNAT, priority_of
+from weave.nft.marks import RP_FILTER_MARKS
 
 ABOVE_ALL_PRIORITIES = 1 << 31
 HTTPS_PORT = 443
@@ -136,7 +137,7 @@ def _reverse_path_steps(path: TraceContext, host: HostNetnsFacts, uplink: str) -
             f"the reverse path filter {describe_rule(rule)} ignores the packet mark, and drops "
             f"{packet.display_name} from {packet.source} that another host forwards"
         )
-        command = build_mark_accept_command(rule, sum(RP_FILTER_MARKS[version]), path.bridge_name)
+        command = build_mark_accept_command(rule, sum(mark.bits for mark in RP_FILTER_MARKS[version]), path.bridge_name)
         return [codes.FIREWALL_MAY_DROP.finding(cause=cause, command=command)]
     rule = find_unevaluated_rule(host.firewall_ruleset, packet, [hook], is_reverse_path_match)
     if rule is None or uplink != "lo":
