@@ -36,7 +36,7 @@ from weave.controllers.containers.records import (
 )
 from weave.controllers.containers.recovery import ContainerRecovery
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
-from weave.controllers.containers.rollback import rollback_on_error, run_concurrently, shield_from_cancellation
+from weave.controllers.containers.rollback import rollback_on_error, shield_from_cancellation
 from weave.controllers.runtime_table import RuntimeTable
 from weave.ipam import Reservation
 from weave.labels import LABELS_UNKNOWN, Labels
@@ -44,6 +44,7 @@ from weave.logs import fields
 from weave.net import Attachment as KernelAttachment
 from weave.net import AttachRequest, Datapath, Route, in_order
 from weave.policy_labels import override_labels
+from weave.system.concurrency import run_concurrently
 from weave.system.reconciler import Reconciler
 from weave.withheld_labels import check_container_labels
 

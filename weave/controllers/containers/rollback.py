@@ -1,10 +1,9 @@
 """Helpers for multi-step requests: rollback on failure or cancellation, and shielding from cancellation."""
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 
-import outcome
 import trio
 
 from weave.errors import EnvironmentFailure, WeaveError
@@ -15,26 +14,6 @@ log = logging.getLogger("weave.router")
 UNDO_DEADLINE_S = 10.0
 FINISH_DEADLINE_S = 10.0
 """The steps normally take a few milliseconds. After this timeout, the caller must retry the request."""
-
-
-async def run_concurrently(*jobs: Callable[[], Awaitable[object]]) -> None:
-    """Run jobs concurrently and wait for all of them; then raise the first error, if any.
-
-    The last job may be CPU-bound, so it starts after the other jobs have started their I/O.
-    """
-    ended: list[outcome.Value[object] | outcome.Error] = []
-
-    async def run(job: Callable[[], Awaitable[object]]) -> None:
-        ended.append(await outcome.acapture(job))
-
-    *first, last = jobs
-    async with trio.open_nursery() as nursery:
-        for job in first:
-            nursery.start_soon(run, job)
-        await trio.lowlevel.checkpoint()
-        await run(last)
-    for end in ended:
-        end.unwrap()
 
 
 @asynccontextmanager

@@ -5,10 +5,10 @@ from typing import Protocol
 
 from weave.addresses import IPAddress
 from weave.features.bgp.anycast import AnycastAddressTracker
-from weave.features.vip.controller import poll_until
 from weave.features.vip.election import VipRequest
 from weave.features.vip.reasons import NO_INTERFACE, IneligibilityReason
 from weave.names import PeerName
+from weave.system.concurrency import poll_until
 
 
 class VipClaims(Protocol):

@@ -40,7 +40,7 @@ from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostGossipEntry
 from weave.features.vip.handover import ConnectionHandover
 from weave.features.vip.layer2 import Layer2Announcer
 from weave.features.vip.lifecycle import Phase
-from weave.features.vip.limits import PROBE_TIMEOUT_S, RENEWAL_S
+from weave.features.vip.limits import RENEWAL_S
 from weave.features.vip.nic_health import NicHealthMonitor
 from weave.features.vip.reasons import DRAINED, EXCLUDED, NO_INTERFACE, IneligibilityCode, IneligibilityReason
 from weave.features.vip.report import explain_ownerless_vip, vip_report
@@ -50,6 +50,7 @@ from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net.host.sysctl import is_forwarding
+from weave.system.concurrency import poll_until
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.vip")
@@ -572,9 +573,3 @@ class VipController:
         if late_successors := find_successors():
             self._driver.finish_handover(late_successors)
         await poll_until(lambda: not self._driver.running_handover_count, HANDOVER_POLL_S)
-
-
-async def poll_until(condition: Callable[[], bool], interval_s: float = PROBE_TIMEOUT_S) -> None:
-    """Poll until a condition is true. Intended for short waits on the VIP election."""
-    while not condition():  # noqa: ASYNC110
-        await trio.sleep(interval_s)

@@ -7,6 +7,7 @@ would lose rules.
 import logging
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -31,6 +32,7 @@ from weave.net.host_firewall.firewalld import (
 from weave.net.limits import SLOW_PROGRAM_DEADLINE_S
 from weave.net.model import RequiredInboundPort
 from weave.system.commands import first_line, run_program
+from weave.system.concurrency import run_concurrently
 
 log = logging.getLogger("weave.net")
 
@@ -168,21 +170,7 @@ class FirewalldConfigManager:
 
     async def _run_firewall_cmd_queries(self, queries: Sequence[Sequence[str]]) -> list[str]:
         """Run the `firewall-cmd` queries concurrently, because the command starts slowly; return each output."""
-        outputs: dict[int, str | EnvironmentFailure] = {}
-
-        async def query_one(number: int) -> None:
-            try:
-                outputs[number] = await self._firewall_cmd(*queries[number])
-            except EnvironmentFailure as exc:
-                outputs[number] = exc
-
-        async with trio.open_nursery() as nursery:
-            for number in range(len(queries)):
-                nursery.start_soon(query_one, number)
-        for output in outputs.values():
-            if isinstance(output, EnvironmentFailure):
-                raise output
-        return [str(outputs[number]) for number in range(len(queries))]
+        return await run_concurrently(*(partial(self._firewall_cmd, *query) for query in queries))
 
     async def _firewall_cmd(self, *options: str) -> str:
         done = await run_program(["firewall-cmd", *options], b"", self._netns_fd, ADVICE, SLOW_PROGRAM_DEADLINE_S)

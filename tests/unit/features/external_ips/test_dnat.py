@@ -16,7 +16,7 @@ from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.external_ips import dnat
 from weave.features.external_ips.dnat import DnatController
 from weave.features.external_ips.former_backends import local_ports_of_connections
-from weave.features.vip.controller import VipController, poll_until
+from weave.features.vip.controller import VipController
 from weave.features.vip.election import VipClaim
 from weave.features.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
@@ -27,6 +27,7 @@ from weave.nft import conntrack as nft_conntrack
 from weave.nft import managed
 from weave.nft.hooks import VIP_DNAT
 from weave.nft.table import TableSchema, table_deletion_script
+from weave.system.concurrency import poll_until
 from weave.system.tcp_sockets import parse_tcp_sockets
 
 OWNER, FORMER = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")

@@ -20,7 +20,6 @@ from typing import Any
 import trio
 
 from weave.addresses import IPNetwork
-from weave.controllers.containers.rollback import run_concurrently
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry
 from weave.controllers.networks.spec import NetworkSpec, parse_options
@@ -30,6 +29,7 @@ from weave.features.docker.daemon import DockerContainerInfo, DockerDaemon, Dock
 from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
 from weave.logs import fields
+from weave.system.concurrency import run_concurrently
 
 log = logging.getLogger("weave.docker")
 

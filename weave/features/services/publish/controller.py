@@ -44,13 +44,13 @@ from weave.features.services.publish.ports import (
 )
 from weave.features.services.publish.reply_routes import ReplyRouteController
 from weave.features.services.state import ServiceState
-from weave.features.vip.controller import poll_until
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net.host import sysctl
 from weave.netlink.conntrack import IPPROTO_UDP, NatEntry
 from weave.nft.conntrack import StaleEntryFilter, delete_stale_on_host
+from weave.system.concurrency import poll_until
 from weave.system.reconciler import Reconciler
 from weave.ticks import next_tick
 
