@@ -12,6 +12,7 @@ from types import MappingProxyType
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.controllers.links.underlay import LinkDecision
+from weave.mesh.limits import FORGET_AFTER_S
 from weave.names import PeerName
 from weave.net import Endpoint, Remote
 
@@ -19,7 +20,7 @@ ANNOUNCE_S = 5.0
 """How long a newly connected peer has to announce its endpoints. It takes a few round trips."""
 Destination = IPAddress | PeerName
 """The destination of an entry: an underlay address for VXLAN, a peer name for the sleeve."""
-EXPIRY_S = 1800.0
+EXPIRY_S = FORGET_AFTER_S
 """How long entries of an unknown peer are kept: as long as the mesh remembers an unreachable peer."""
 
 

@@ -20,6 +20,11 @@ class Frontend(NamedTuple):
     """The last port of a range; 0 for a single port. DNAT keeps the ports of a range."""
 
     @property
+    def is_remote_published_port(self) -> bool:
+        """Return whether this is a port that another host publishes. Only that host knows the port's addresses."""
+        return self.address.is_unspecified
+
+    @property
     def port_range_text(self) -> str:
         """Return the port or the range in nft's syntax."""
         return f"{self.port}-{self.last_port}" if self.last_port else str(self.port)

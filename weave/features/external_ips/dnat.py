@@ -452,7 +452,7 @@ def _host_port_changes(changes: PoolChanges) -> PoolChanges:
     return {
         frontend: pool if pool is not None and pool.active_backends else None
         for frontend, pool in changes.items()
-        if not frontend.address.is_unspecified
+        if not frontend.is_remote_published_port
     }
 
 

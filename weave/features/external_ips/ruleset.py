@@ -74,7 +74,7 @@ class ReturnPathConfig:
     """The ingress hosts that have failed. Their replies go to the local bridge instead."""
     bridge_addresses: frozenset[IPInterface] = frozenset()
     published_frontends: frozenset[Frontend] = frozenset()
-    """The frontends that are ports on a host's own addresses. Those of other hosts have the unspecified address."""
+    """The frontends that are ports on the own addresses of this host or of another host."""
     hairpin_vips: frozenset[IPAddress] = frozenset()
     """The external IPs at which this host treats containers as external clients."""
 
@@ -228,7 +228,7 @@ def _published_port_matches(path: ReturnPathConfig, version: int) -> Iterator[st
     local = [
         frontend
         for frontend in path.published_frontends
-        if frontend.address.version == version and not frontend.address.is_unspecified
+        if frontend.address.version == version and not frontend.is_remote_published_port
     ]
     addresses = ", ".join(map(str, sorted({frontend.address for frontend in local})))
     for protocol, ports in sorted({(frontend.protocol, frontend.port_range_text) for frontend in local}):

@@ -7,6 +7,7 @@ would lose rules.
 import logging
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
+from enum import Enum, auto
 from functools import partial
 from pathlib import Path
 
@@ -56,14 +57,23 @@ _FILES_OF_OTHERS = ("direct.xml", "ipsets/*.xml")
 compare."""
 
 
+class _ConfigState(Enum):
+    """Whether firewalld has loaded the current contents of weave's files."""
+
+    UNKNOWN = auto()
+    NEEDS_RELOAD = auto()
+    LOADED = auto()
+    LEFT_TO_OPERATOR = auto()
+    """A reload would discard runtime-only settings. The router tries again only after a file has changed."""
+
+
 class FirewalldConfigManager:
     """Owns weave's files in the configuration of the firewalld that manages this network namespace."""
 
     def __init__(self, namespace: int | None, directory: Path = DIRECTORY) -> None:
         self._netns_fd = namespace
         self._directory = directory
-        self._is_config_loaded: bool | None = None
-        """Whether firewalld has loaded the current contents of weave's files; None if unknown, as after a start."""
+        self._config_state = _ConfigState.UNKNOWN
 
     async def reconcile(self, bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[RequiredInboundPort]) -> bool:
         """Put the bridge into a zone, and allow weave's traffic; return whether any file had to be changed."""
@@ -84,10 +94,10 @@ class FirewalldConfigManager:
         for name, text in changes.items():
             self._write_or_delete(self._directory / name, text)
         if changes:
-            self._is_config_loaded = False
-        if not self._is_config_loaded:
+            self._config_state = _ConfigState.NEEDS_RELOAD
+        if self._config_state in (_ConfigState.UNKNOWN, _ConfigState.NEEDS_RELOAD):
             await self._reload_if_no_runtime_only_rules()
-            self._is_config_loaded = True
+            self._config_state = _ConfigState.LOADED
         return bool(changes)
 
     def _write_or_delete(self, path: Path, text: str | None) -> None:
@@ -106,7 +116,7 @@ class FirewalldConfigManager:
             running, permanent = await self._zones_and_policies()
         except EnvironmentFailure:  # a listing fails if firewalld detects a removed file in the middle of it
             running, permanent = await self._zones_and_policies()
-        if self._is_config_loaded is None and is_config_loaded(running, permanent):
+        if self._config_state is _ConfigState.UNKNOWN and is_config_loaded(running, permanent):
             return  # not after a change of files, which firewalld detects a little later
         running |= await self._direct_rules_and_ipsets()
         if any(running[name] for name in _OTHERS) or any(map(any, map(self._directory.glob, _FILES_OF_OTHERS))):
@@ -115,7 +125,7 @@ class FirewalldConfigManager:
         weave_networks = parse_podman_weave_networks(networks)
         lost = runtime_only_settings(running, permanent, parse_podman_subnets(networks))
         if lost:
-            self._is_config_loaded = True  # not loaded, but only the operator can decide, so do not retry
+            self._config_state = _ConfigState.LEFT_TO_OPERATOR
             raise EnvironmentFailure(
                 "firewalld must reload to accept container traffic, but a reload would discard runtime-only settings "
                 f"({', '.join(lost)}); to keep them, run `firewall-cmd --runtime-to-permanent`, "
