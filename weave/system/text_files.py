@@ -114,16 +114,26 @@ def decode_text(data: bytes) -> str:
 
 
 def replace_file(path: Path, parts: Iterable[str], mode: int, *, sync: bool = False) -> None:
-    """Replace a file atomically. With `sync`, the content is on disk before the rename."""
-    new = Path(f"{path}.new")
-    new.unlink(missing_ok=True)
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w", encoding="utf-8") as file:
-        os.fchmod(file.fileno(), mode)
-        file.writelines(parts)
-        if sync:
-            file.flush()
-            os.fsync(file.fileno())
-    new.replace(path)
+    """Replace a text file that has one writer, atomically. With `sync`, the content is on disk before the rename."""
+    temporary = Path(f"{path}.new")
+    temporary.unlink(missing_ok=True)
+    write_and_rename(temporary, path, map(str.encode, parts), mode, sync=sync)
+
+
+def write_and_rename(temporary: Path, path: Path, parts: Iterable[bytes], mode: int, *, sync: bool) -> None:
+    """Create the file `temporary`, and rename it to `path`. Remove the temporary file after a failure."""
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        with open(descriptor, "wb") as file:
+            os.fchmod(descriptor, mode)
+            file.writelines(parts)
+            if sync:
+                file.flush()
+                os.fsync(descriptor)
+        temporary.replace(path)
+    except BaseException:
+        temporary.unlink(missing_ok=True)
+        raise
 
 
 def write_unbuffered(path: Path | str, data: bytes, mode: int, *, append: bool = False) -> None:

@@ -1,7 +1,6 @@
 """Read, write and remove files on the node; writing is atomic and durable."""
 
 import os
-import tempfile
 from pathlib import Path
 
 from weave.errors import EnvironmentFailure
@@ -17,17 +16,9 @@ def write_file(path: Path, content: bytes, mode: int) -> None:
     """Write a file atomically, so that a crash leaves either the old content or the new content."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        descriptor, unfinished = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(content)
-                file.flush()
-                os.fchmod(file.fileno(), mode)
-                os.fsync(file.fileno())
-            os.rename(unfinished, path)
-        except BaseException:
-            os.unlink(unfinished)
-            raise
+        # The name is hidden from programs that watch the directory, and differs between concurrent writers.
+        temporary = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
+        text_files.write_and_rename(temporary, path, [content], mode, sync=True)
         text_files.sync_directory(path.parent)
     except OSError as exc:
         raise EnvironmentFailure(
