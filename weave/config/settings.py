@@ -132,6 +132,8 @@ class Settings:
     """Do not record flows."""
     flow_cache: bool
     """Use the flow cache if the kernel supports it."""
+    kubernetes_service_host: str | None
+    """The address of the API server, which Kubernetes puts into the environment of each pod."""
     expect_agent: bool
     expect_npc: bool
     """Refuse CNI ADD while the policy controller's table is missing."""
@@ -155,6 +157,11 @@ class Settings:
     log_format: str
     wipe: bool
     """Do not run: remove the state of a previous router process."""
+
+    @property
+    def is_in_pod(self) -> bool:
+        """Return whether the router runs in a Kubernetes pod."""
+        return self.kubernetes_service_host is not None
 
     @property
     def container_ranges(self) -> tuple[IPNetwork, ...]:
@@ -237,6 +244,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         no_via=args.no_via,
         no_flows=args.no_flows,
         flow_cache=_is_flow_cache_enabled(args.flow_cache, environ),
+        kubernetes_service_host=environ.get("KUBERNETES_SERVICE_HOST"),
         expect_agent=args.expect_agent,
         expect_npc=args.expect_npc,
         plugin_mount_namespace=Path(args.plugin_mount_namespace) if args.plugin_mount_namespace else None,

@@ -1,6 +1,5 @@
 """The composition root: build the features on the router's core, list all components, and start them."""
 
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -162,7 +161,7 @@ class RouterComponents:
         the backends on that peer would be unreachable.
         """
         core = self.core
-        is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+        is_in_pod = core.settings.is_in_pod
         core.presence.announce_stop(is_restart=is_restart or is_in_pod)  # Kubernetes starts the router again
         if is_restart and core.name_servers is not None:
             core.networks.dns_interceptor.enable_standby_handover()

@@ -31,7 +31,7 @@ def build(
 ) -> Feature[PolicySetService]:
     """Build the replica of the set, and the supervisor of `weave-npc`. A Kubernetes node runs neither."""
     settings = core.settings
-    is_kubernetes_node = settings.expect_agent or "KUBERNETES_SERVICE_HOST" in os.environ
+    is_kubernetes_node = settings.expect_agent or settings.is_in_pod
     replica = _build_replica(core, is_kubernetes_node=is_kubernetes_node)
     if core.ipam is not None:  # without a ring, every reconnect is reported as a join
         core.mesh.on_local_event.subscribe(replica.handle_mesh_event)

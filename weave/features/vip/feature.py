@@ -1,6 +1,5 @@
 """Build the VIP feature: the election and `weave drain`."""
 
-import os
 from collections.abc import Mapping
 
 import trio
@@ -46,7 +45,7 @@ class VipFeature:
 
     def protect_addresses(self, users: Mapping[IPAddress, str]) -> None:
         """Keep VIPs off these addresses, and off the API server's address if the router runs in a pod."""
-        api_server = os.environ.get("KUBERNETES_SERVICE_HOST", "")
+        api_server = self._core.settings.kubernetes_service_host or ""
         if is_address(api_server):
             users = {parse_address(api_server): "the Kubernetes API server", **users}
         self.controller.set_protected_addresses(users)
