@@ -29,3 +29,14 @@ MANIFEST_SUFFIXES = frozenset({".yaml", ".yml", ".json"})
 """The name suffixes of policy files, in lower case."""
 EXTERN_OWNER_ID = "weave:extern"
 """The owner of DNS names that belong to no container, as in Weave Net."""
+SHARED_OPTIONS = (
+    "--ipalloc-range",
+    "--ipalloc-default-subnet",
+    "--dns-domain",
+    "--dns-address",
+    "--vxlan-port",
+    "--cluster-name",
+    "--network-range",
+    "--cluster-peer",
+)
+"""The options that are the same on all hosts of a cluster."""

@@ -18,17 +18,6 @@ DEFAULT_NETWORK_RANGE = "10.32.0.0/11"
 DEFAULT_DNS_DOMAIN = "weave.local."
 DEFAULT_STATE_DIR = "/var/lib/weave"
 DEFAULT_FLOW_CACHE = "on"
-SHARED_OPTIONS = (
-    "--ipalloc-range",
-    "--ipalloc-default-subnet",
-    "--dns-domain",
-    "--dns-address",
-    "--vxlan-port",
-    "--cluster-name",
-    "--network-range",
-    "--cluster-peer",
-)
-"""The options that are the same on all hosts of a cluster."""
 DEFAULT_BGP_AS = 64513
 """The default local AS: the second private AS number (RFC 6996), because LAN routers often use the first."""
 DEFAULT_CONNECTION_LIMIT = 30

@@ -9,7 +9,8 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from weave.config.options import SHARED_OPTIONS, argparse_actions_by_option, build_parser
+from weave.config.options import argparse_actions_by_option, build_parser
+from weave.defaults import SHARED_OPTIONS
 from weave.errors import LocalError
 from weave.install.layout import ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD
 from weave.mesh.dialing.dial_address import normalize_address, split_address

@@ -12,8 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from weave.config.options import SHARED_OPTIONS
-from weave.defaults import NPC_ACCEPTED_NAME, NPC_FILES_NAME
+from weave.defaults import NPC_ACCEPTED_NAME, NPC_FILES_NAME, SHARED_OPTIONS
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import environment
 from weave.install.layout import (

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 from weave.addresses import parse_host_ip
 from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.options import DEFAULT_RANGE
+from weave.config.range_overlaps import check_no_host_ip_in_range, check_no_route_overlap
 from weave.config.settings import PLACEHOLDER_PEER, Settings, parse_settings
 from weave.install import environment, files
 from weave.net.host import inspection
 from weave.net.model import DatapathConfig
 from weave.netlink.connection import Netlink
-from weave.router import first_start
 
 if TYPE_CHECKING:
     from weave.mesh.invitations import JoinSettings
@@ -70,14 +70,14 @@ def check_no_host_network_overlap(settings: Settings, *, is_new_range: bool, is_
         addresses = inspection.host_addresses(netlink, devices)
         if is_new_range:
             if not settings.is_explicit_ipalloc_range:
-                first_start.check_no_route_overlap(
+                check_no_route_overlap(
                     settings.ipalloc_range,
                     lambda range_: inspection.overlapping_routes(netlink, range_, settings.bridge),
                 )
             peers = {
                 peer: frozenset([address]) for peer in settings.peers if (address := parse_host_ip(peer)) is not None
             }
-            first_start.check_no_host_ip_in_range(settings.ipalloc_range, addresses, peers)
+            check_no_host_ip_in_range(settings.ipalloc_range, addresses, peers)
     if is_new_network:
         outside_cluster = {
             address: device

@@ -16,7 +16,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from weave.config.options import SHARED_OPTIONS
+from weave.defaults import SHARED_OPTIONS
 from weave.errors import LocalError
 from weave.mesh.handshake.password import MAX_PASSWORD_BYTES
 from weave.wire import MAX_ITEMS, WireError, expect_list, expect_map, expect_str, pack, unpack

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NewType
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
+from weave.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
 from weave.names import PeerName
 from weave.net import limits
 
@@ -147,6 +147,10 @@ class ForeignRoute:
 
     def __str__(self) -> str:
         return str(self.destination)
+
+    def is_inside(self, range_: IPNetwork) -> bool:
+        """Return whether the route's prefix lies within a container range, and so overrides the bridge's route."""
+        return is_subnet_of(self.destination, range_)
 
 
 @dataclass(frozen=True, slots=True)

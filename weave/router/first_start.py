@@ -16,9 +16,8 @@ import trio
 
 from store import Store
 from weave.addresses import IPAddress, IPNetwork, ip_address
+from weave.config.range_overlaps import check_no_host_ip_in_range, check_no_route_overlap
 from weave.config.settings import Settings
-from weave.controllers.containers.range_watch import is_route_inside_range
-from weave.errors import LocalError
 from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.encoding.rows import table_names
@@ -58,44 +57,6 @@ async def prepare_first_start(
     if lost_state_evidence and settings.is_default_ipalloc_init and settings.ipalloc_init == ConsensusMode(1):
         return replace(settings, ipalloc_init=RejoinMode(lost_state_evidence))
     return settings
-
-
-def check_no_route_overlap(
-    ranges: Sequence[IPNetwork], routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]
-) -> None:
-    """Raise `LocalError` if this host has a route to the IPAM range or to a subnet of the range.
-
-    A less specific route is harmless, because the bridge route for the range takes precedence.
-    """
-    for range_ in ranges:
-        routes = ", ".join(str(route) for route in routes_into(range_) if is_route_inside_range(route, range_))
-        if routes:
-            raise LocalError(
-                f"the default range {range_} overlaps routes of this host ({routes}); "
-                "choose another range with --ipalloc-range, and use it on all hosts",
-                router_option="--ipalloc-range",
-            )
-
-
-def check_no_host_ip_in_range(
-    ranges: Sequence[IPNetwork], local_addresses: Mapping[IPAddress, str], resolved: Found
-) -> None:
-    """Raise `LocalError` if the IPAM range contains an IP address of this host or of a configured peer."""
-    hosts = {address: f"an address of this host ({device})" for address, device in local_addresses.items()}
-    hosts |= {
-        address: f"the address of the peer {target}"
-        for target, addresses in resolved.items()
-        for address in addresses
-        if address not in local_addresses
-    }
-    for range_ in ranges:
-        for address, owner in hosts.items():
-            if address in range_:
-                raise LocalError(
-                    f"--ipalloc-range {range_} contains {address}, {owner}; choose a range that "
-                    "overlaps no host network, and use it on all hosts",
-                    router_option="--ipalloc-range",
-                )
 
 
 def with_default_consensus_size(

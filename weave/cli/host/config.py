@@ -9,7 +9,8 @@ import click
 from weave.api.client import Client, Unreachable
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, suggest_similar_name, with_output_options
 from weave.cli.host.install import root_option
-from weave.config.options import SHARED_OPTIONS, argparse_actions_by_option
+from weave.config.options import argparse_actions_by_option
+from weave.defaults import SHARED_OPTIONS
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import environment, files
 from weave.install.layout import ENVIRONMENT

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Client, Refused, Unreachable
+from weave.defaults import SHARED_OPTIONS
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -227,7 +228,6 @@ def refuse_revoked_password(client: Client, password: str, host: str, next_step:
 
 
 def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root: Path) -> None:
-    from weave.config.options import SHARED_OPTIONS
     from weave.install import environment, files, joining, validation
     from weave.install.layout import start_command
     from weave.install.membership import find_membership

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 
 import trio
 
-from weave.addresses import IPInterface, IPNetwork, is_subnet_of
+from weave.addresses import IPInterface, IPNetwork
 from weave.net import Datapath, ForeignRoute
 from weave.system.reconciler import Reconciler
 
@@ -54,11 +54,6 @@ class RouteOverlapMonitor:
             self.reconciler.trigger_at(started + max(RECHECK_S, (trio.current_time() - started) / MAX_LOAD))
 
 
-def is_route_inside_range(route: ForeignRoute, range_: IPNetwork) -> bool:
-    """Return whether a host route's prefix lies within the container range, and so overrides the bridge's route."""
-    return is_subnet_of(route.destination, range_)
-
-
 def diverts_container_traffic(route: ForeignRoute, range_: IPNetwork, allocated: Collection[IPInterface]) -> bool:
     """Return whether a host route diverts container traffic away from the bridge.
 
@@ -66,7 +61,7 @@ def diverts_container_traffic(route: ForeignRoute, range_: IPNetwork, allocated:
     connects containers that use `weave-ipam` with another CNI plugin. Flannel's leftover bridge has a longer prefix.
     """
     is_own = any(held.ip in route.addresses and held.network == route.destination for held in allocated)
-    return is_route_inside_range(route, range_) and not is_own
+    return route.is_inside(range_) and not is_own
 
 
 def format_route_overlap_warning(route: ForeignRoute, range_: IPNetwork) -> str:

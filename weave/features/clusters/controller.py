@@ -24,7 +24,6 @@ from weave.connection_failures import FailureCode
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import endpoint_to_report
-from weave.controllers.containers.range_watch import is_route_inside_range
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
@@ -454,9 +453,7 @@ class ClusterController:
         """Route to the IP ranges of the joined clusters. Skip a range if another route of this host lies inside it."""
         overlaps = {
             (cluster.name, range_): [
-                route
-                for route in self._dependencies.find_overlapping_routes(range_)
-                if is_route_inside_range(route, range_)
+                route for route in self._dependencies.find_overlapping_routes(range_) if route.is_inside(range_)
             ]
             for cluster in self.state.joined_clusters
             for range_ in cluster.ranges
