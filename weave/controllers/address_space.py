@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Sequence
 
-from weave.controllers.gossip_rules import IPAM_CHANNEL
 from weave.ipam.bootstrap.modes import InitMode, RejoinMode
 from weave.ipam.core import IpamCore
 from weave.ipam.encoding.entries import decode_ring_membership
+from weave.mesh import channels
 from weave.mesh.members.network_identity import RingRef
 from weave.names import PeerName
 
@@ -13,7 +13,7 @@ from weave.names import PeerName
 class IpamAddressSpace:
     """Implements `weave.mesh.members.network_identity.AddressSpace`."""
 
-    gossip_channel = IPAM_CHANNEL
+    gossip_channel = channels.IPAM
 
     def __init__(self, allocators: Callable[[], Sequence[IpamCore]], init: InitMode) -> None:
         """`allocators` returns the allocator of each address family."""

@@ -1,17 +1,12 @@
 """`RouterCore`: the controllers that every router runs, and the events between them. Features are built on it."""
 
-import random
 import secrets
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-import trio
-
 from store import Store
 from store.changes import Delete
-from weave import __version__
 from weave.addresses import IPAddress, IPInterface, parse_host_ip
 from weave.api.report import EndpointReport
 from weave.cni.plan import RouterCniSettings
@@ -37,32 +32,23 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
 from weave.controllers.containers.records import attachment_copies
-from weave.controllers.containers.remote_endpoints import (
-    Announced,
-    GossipedAddressTracker,
-    RemoteConflictChecker,
-    announced_addresses,
-)
+from weave.controllers.containers.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.containers.selector_keys import SelectorKeyController
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
-from weave.controllers.gossip_rules import (
-    IPAM_CHANNEL,
-    POLICY_CHANNEL,
-    PUBLISHED_PORTS_CHANNEL,
-    RETENTION,
-    SITE_CHANNELS,
-    gossip_decoders_by_channel,
-)
-from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
+from weave.controllers.ipam_controller import IpamController
+from weave.controllers.links.link_manager import LinkManager
+from weave.controllers.links.link_modes import PROVES
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import PUBLISHES_GROUPS, MulticastController
 from weave.controllers.links.relays import KIND as STANDBY_KIND
+from weave.controllers.links.sleeve_sessions import sleeve_config
 from weave.controllers.links.underlay import LocalLinkCapabilities
+from weave.controllers.mesh_config import build_mesh_core
 from weave.controllers.mirrored_store import MirroredStore
 from weave.controllers.names import external_names
-from weave.controllers.names.name_servers import ANSWERS_NAMES, DnsServerController
+from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.names.service_names import KubernetesDnsController
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
@@ -78,42 +64,16 @@ from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
-from weave.ipam import Allocators
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.core import IpamCore
-from weave.mesh.core import MeshCore
 from weave.mesh.dialing.dial_address import normalize_address
-from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
-from weave.mesh.effects import (
-    CloneStateChanged,
-    IncarnationBumped,
-    LocalEvent,
-    NetworkJoined,
-    ResumedFromSuspend,
-    UnknownSelfOriginatedEntries,
-)
+from weave.mesh.effects import IncarnationBumped, LocalEvent
 from weave.mesh.gate import AdmissionPolicy
-from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.identity import KeyVerifier
-from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
-from weave.mesh.limits import MAX_ADDRESSES
-from weave.mesh.members.network_identity import AddressSpace
-from weave.mesh.peers import LocalPeer, MeshConfig
+from weave.mesh.inter_cluster import InterClusterService
 from weave.mesh.service import MeshService, MeshServiceConfig
 from weave.names import PeerName
-from weave.net import (
-    Datapath,
-    DatapathConfig,
-    Endpoint,
-    Keys,
-    SleeveClient,
-    SleeveConfig,
-    VxlanProber,
-    features_of,
-    has_tap,
-    sleeve_psk,
-)
+from weave.net import Datapath, Endpoint, SleeveClient, VxlanProber, has_tap
 from weave.nft.admission import has_policy_table
 from weave.system.boot_id import read_boot_id
 from weave.system.reconciler import Reconciler
@@ -122,7 +82,6 @@ if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectRoutingController
     from weave.net import SecureLinks
 
-IPAM_KIND = "ipam"
 KEYS_KIND = "keys"
 """Message kind of the key exchange for encrypted links."""
 UID_BITS = 63
@@ -130,86 +89,6 @@ MASQUERADE_DEBOUNCE_S = 0.2
 """One change of the masquerade rules takes about 20 ms."""
 GENERATION_BITS = 48
 """Random start of the change counter, so that a client notices a restart of the router."""
-
-
-def sleeve_config(settings: Settings, state: LocalPeerState, datapath: Datapath, psks: Sequence[bytes]) -> SleeveConfig:
-    """Return the configuration of the sleeve process. Its socket is in the same directory as the control socket."""
-    return SleeveConfig(
-        socket=settings.sleeve_socket,
-        device=DatapathConfig(state.identity.public.name).sleeve,
-        listen=settings.host,
-        port=settings.port,
-        most=datapath.largest_payload,
-        keys=Keys(state.identity.static_private, tuple(sleeve_psk(psk) for psk in psks)),
-        is_apart=settings.standalone_sleeve,
-    )
-
-
-def link_capabilities(settings: Settings) -> LocalLinkCapabilities:
-    """Return which tunnel types this host can use: the sleeve (the userspace tunnel) and VXLAN."""
-    return LocalLinkCapabilities(supports_sleeve=has_tap(), allows_vxlan=not settings.no_vxlan)
-
-
-def build_mesh_core(
-    settings: Settings,
-    state: LocalPeerState,
-    uid: int,
-    datapath: Datapath,
-    secure: "SecureLinks | None",
-    *,
-    address_space: AddressSpace | None = None,
-    is_inter_cluster: bool = False,
-) -> MeshCore:
-    """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
-    public = state.identity.public
-    config = MeshConfig(
-        negotiated_channels=frozenset(
-            {external_names.CHANNEL, POLICY_CHANNEL, PUBLISHED_PORTS_CHANNEL, *SITE_CHANNELS}
-        ),
-        retention_by_channel=RETENTION,
-        decoders_by_channel=gossip_decoders_by_channel(public.name),
-        discovery=not settings.no_discovery,
-        conn_limit=settings.conn_limit,
-        default_port=settings.port,
-    )
-    if is_inter_cluster:
-        config = replace(
-            config,
-            channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
-            negotiated_channels=frozenset(),
-            durable_channels=frozenset({REGISTRY_CHANNEL}),
-            max_full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
-        )
-    addresses = settings.advertise_address or datapath.underlay_addresses()[:MAX_ADDRESSES]
-    return MeshCore(
-        local_peer=LocalPeer(
-            name=public.name,
-            identity=public.encode(),
-            nickname=settings.nickname,
-            uid=uid,
-            incarnation=state.incarnation,
-            control_port=settings.port,
-            addresses=tuple(str(address) for address in addresses),
-            version=__version__,
-            features={
-                COLLECTS_DEPARTED: True,
-                ENCRYPTED: bool(settings.passwords),
-                CAN_SLEEVE: has_tap(),
-                CAN_VXLAN: not settings.no_vxlan,
-                CARRIES: datapath.carries,
-                ANSWERS_NAMES: not settings.no_dns,
-                **({} if secure is None else features_of(secure.claim)),
-            },
-            trusted_subnets=tuple(str(subnet) for subnet in settings.trusted_subnets),
-        ),
-        signer=state.identity,
-        verifier=KeyVerifier(),
-        config=config,
-        rng=random.SystemRandom(),
-        now=trio.current_time(),
-        restored=state.inter_cluster_mesh_tables if is_inter_cluster else state.mesh_tables,
-        address_space=address_space,
-    )
 
 
 class RouterCore:
@@ -240,7 +119,8 @@ class RouterCore:
         self.mirrored_store = MirroredStore(self.state_store, settings.socket, is_outdated=state.origin.is_outdated)
         self.component_registry = ComponentRegistry()
         self._build_mesh(state, psks, admission_policy)
-        self._build_ipam(state)
+        self.ipam_controller = IpamController(settings, state, self.state_store, self.mesh)
+        self.ipam = self.ipam_controller.allocators
         self._build_link_controllers(state, psks)
         self._build_presence(state)
         self._network_registry = NetworkRegistry(self.mirrored_store, self.mesh, self.local_peer)
@@ -281,24 +161,6 @@ class RouterCore:
             self.local_peer, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_anti_entropy_pending
         )
 
-    def _build_ipam(self, state: LocalPeerState) -> None:
-        settings = self.settings
-        ranges = settings.ipalloc_range
-        self.ipam = (
-            None
-            if not ranges
-            else Allocators.for_ranges(
-                dict(zip(ranges, settings.ipalloc_default_subnet, strict=True)),
-                me=self.local_peer,
-                init=settings.ipalloc_init,
-                store=self.state_store,
-                publish=partial(self.mesh.publish, IPAM_CHANNEL),
-                send=self._send_ipam_message,
-                is_copied=state.origin is StateFileOrigin.RESTORED_OR_COPIED,
-                before_request=self.mesh.detect_resume_from_suspend,
-            )
-        )
-
     def _allocators(self) -> list[IpamCore]:
         return [] if self.ipam is None else self.ipam.cores()
 
@@ -312,7 +174,7 @@ class RouterCore:
             self.linked,
             datapath,
             self.sleeve,
-            link_capabilities(settings),
+            LocalLinkCapabilities(supports_sleeve=has_tap(), allows_vxlan=not settings.no_vxlan),
             self.multicast,
             self.vxlan_prober,
             self.secure_links,
@@ -406,7 +268,7 @@ class RouterCore:
         settings = self.settings
         datapath = self.datapath
         remote_endpoints = RemoteConflictChecker(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)
-        self.announced = GossipedAddressTracker(self._on_remote_addresses_changed)
+        self.announced = GossipedAddressTracker(self.ipam_controller.set_remotely_used_addresses)
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
@@ -573,20 +435,6 @@ class RouterCore:
         self.store_writer.enqueue([Delete(TARGETS_TABLE, target.encode()) for target in targets])
 
     @property
-    def ipam_component(self) -> Component:
-        """Return the task and the gossip handlers of IPAM; a component without either if IPAM is disabled."""
-        if self.ipam is None:
-            return Component(name="addresses")
-        return Component(
-            name="addresses",
-            tasks=(self.ipam.run,),
-            message_handlers={IPAM_KIND: self.ipam.handle_unicast},
-            gossip_handlers={IPAM_CHANNEL: self._on_ipam_ring_changed},
-            on_peers_changed=self._update_ipam_peers,
-            rejected_message_counts=self.ipam.refused,
-        )
-
-    @property
     def encryption_component(self) -> Component | None:
         """Return the key exchange of the encrypted kernel tunnels, if this host has any."""
         if self.secure_links is None:
@@ -635,7 +483,6 @@ class RouterCore:
         self.mesh.on_peers_changed.subscribe(self.notify_peers_changed)
         self.mesh.on_channel_changed.subscribe(lambda _channel, _changes: self.address_claims.review_claims())
         self.mesh.on_unicast.subscribe(lambda _kind, _source, _payload: self.address_claims.review_claims())
-        self.mesh.hello_features_hook.subscribe(lambda: {external_names.CHANNEL: True})
         self.address_manager.find_address_conflict.subscribe(self.announced.find_other_service)
         self.mesh.on_commit_to_store.subscribe(self.store_writer.enqueue)
         self.mesh.on_local_event.subscribe(self._on_local_mesh_event)
@@ -664,21 +511,6 @@ class RouterCore:
         self.announced.apply_endpoint_gossip(changes)
         self.endpoint_watch.increment()
 
-    def _on_ipam_ring_changed(self, changes: Sequence[ChannelChange]) -> None:
-        if self.ipam is not None:
-            self.ipam.gossip_entries_changed([(change.owner, change.key, change.value) for change in changes])
-
-    def _update_ipam_peers(self, reachable: frozenset[PeerName]) -> None:
-        if self.ipam is not None:
-            self.ipam.configured_peers_changed(
-                frozenset(
-                    target.peer
-                    for target in self.mesh.core.dial_targets()
-                    if target.is_user_configured and target.peer is not None
-                )
-            )
-            self.ipam.peers_changed(reachable, self.mesh.core.nicknames())
-
     def retained_endpoints(self) -> list[Endpoint]:
         """Return the endpoints of this host, and of the cluster's other hosts that keep their connections."""
         retained = self.presence.current.retained
@@ -703,25 +535,9 @@ class RouterCore:
         self.endpoint_watch.increment()
 
     def _on_local_mesh_event(self, event: LocalEvent) -> None:
-        """Notify IPAM that this peer has a clone or has joined a network, or that the local ring may be stale."""
         if isinstance(event, IncarnationBumped):
             self.store_writer.enqueue([incarnation_store_write(event.incarnation)])
-        if self.ipam is None:
-            return
-        match event:
-            case UnknownSelfOriginatedEntries(channel, changes):
-                self.ipam.mark_state_outdated(announced_addresses(changes) if channel == endpoints.CHANNEL else [])
-            case ResumedFromSuspend():
-                self.ipam.resync()
-            case CloneStateChanged(is_alive):
-                self.ipam.set_clone_running(is_alive)
-            case NetworkJoined(rings):
-                self.ipam.switch_rings({ring.family: ring.ring_id for ring in rings})
-
-    def _on_remote_addresses_changed(self, announced: Announced) -> None:
-        """Notify the allocator of the addresses that other hosts use."""
-        if self.ipam is not None:
-            self.ipam.set_remotely_used_addresses(announced)
+        self.ipam_controller.handle_mesh_event(event)
 
     def _send_key_exchange(self, peer: PeerName, payload: bytes) -> None:
         self.linked.send(peer, KEYS_KIND, payload)
@@ -730,6 +546,3 @@ class RouterCore:
         """Deliver another cluster's message only if it is for the data plane, presence or `weave check`."""
         if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE, *ANNOUNCEMENTS) and source in self.linked.joined_cluster_peers:
             self.component_registry.dispatch_message(kind, source, payload)
-
-    def _send_ipam_message(self, peer: PeerName, payload: bytes) -> None:
-        self.mesh.send(peer, IPAM_KIND, payload)

@@ -257,8 +257,11 @@ class MeshCore(MeshStatus):
         self._dial_planner.on_inbound_dial(host, now)
 
     def hello_features(self, target: str | None) -> dict[str, Plain]:
-        """Return the hello fields that name this peer's network; `target` is the dialled address, if any."""
-        return self._admission.hello_features(target)
+        """Return the hello fields that name this peer's channels and network; `target` is the dialled address."""
+        return {
+            **dict.fromkeys(sorted(self._gossip.negotiated_channels), True),
+            **self._admission.hello_features(target),
+        }
 
     def refusal_reason(self, remote: RemotePeer, target: str | None) -> RefusalReason | None:
         """Return why `on_connection_up` would refuse a peer, so that the handshake can report it to both ends."""

@@ -14,7 +14,7 @@ import trio
 
 from store import Store
 from store.changes import Change
-from weave.mesh import limits
+from weave.mesh import channels, limits
 from weave.mesh.core import MeshCore
 from weave.mesh.gossip import rows
 from weave.mesh.handshake.exchange import Handshake
@@ -23,7 +23,7 @@ from weave.mesh.service import MeshService
 
 REGISTRY_CHANNEL = "clusters"
 EXPORTS_CHANNEL = "exports"
-SHARED_CHANNELS = ("dns", "endpoints", "groups")
+SHARED_CHANNELS = (channels.DNS, channels.ENDPOINTS, channels.MULTICAST_GROUPS)
 """The channels whose local entries a router also publishes in the inter-cluster mesh."""
 TABLE_PREFIX = "inter_cluster."
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
+from weave.mesh.channels import ALL_DURABLE, ALL_UNCONDITIONAL
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
 from weave.names import PeerName
 from weave.wire import Plain
@@ -55,23 +56,8 @@ class RemotePeer:
 class MeshConfig:
     """The operator's mesh settings, and the gossip channels to replicate in addition to the topology channel."""
 
-    channels: tuple[str, ...] = (
-        "backends",
-        "bgp",
-        "dns",
-        "drains",
-        "egress",
-        "endpoints",
-        "groups",
-        "imports",
-        "ipam",
-        "networks",
-        "outside",
-        "services",
-    )
-    durable_channels: frozenset[str] = frozenset(
-        {"drains", "egress", "external-names", "imports", "ipam", "services", "sites"}
-    )
+    channels: tuple[str, ...] = ALL_UNCONDITIONAL
+    durable_channels: frozenset[str] = ALL_DURABLE
     negotiated_channels: frozenset[str] = frozenset()
     """Further channels, which are gossiped only to neighbours whose hello has a feature of the channel's name.
 

@@ -18,7 +18,7 @@ from weave.controllers.component import (
     start_component_tasks,
 )
 from weave.controllers.containers.runtime_labels import build_ignored_label_component
-from weave.controllers.links.link_manager import PROVES
+from weave.controllers.links.link_modes import PROVES
 from weave.controllers.names import former_addresses
 from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
@@ -210,7 +210,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
             warnings=codes.STATE_NOT_STORED.make_warnings_callback(lambda: core.state_store.write_errors),
         ),
         core.encryption_component,
-        core.ipam_component,
+        core.ipam_controller.component,
         former_addresses.build_stale_address_cleanup(core.settings),
         None if core.name_servers is None else core.name_servers.component,
         Component(name="mesh", tasks=(core.mesh.run,), metrics=partial(mesh_metrics, core.mesh)),

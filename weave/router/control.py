@@ -16,13 +16,13 @@ from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostA
 from weave.api.errors import Conflict, NotFound, RouterNotReady
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
-from weave.controllers.gossip_rules import IPAM_CHANNEL
 from weave.controllers.peer_state import persist_dial_targets
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.upstream import read_host_resolvers
 from weave.foreign_interfaces import ForeignInterface
 from weave.ipam.encoding.entries import decode_ring_membership
 from weave.ipam.requests.takeovers import peer_alive_error
+from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.invitations import TOKEN_BYTES, make_token
 from weave.names import PeerName
@@ -104,7 +104,7 @@ class RouterControl:
             raise peer_alive_error(peer)
         elif any(
             decode_ring_membership(entry.key, entry.value or b"")
-            for entry in mesh.core.gossip_entries_of(IPAM_CHANNEL, name)
+            for entry in mesh.core.gossip_entries_of(channels.IPAM, name)
         ):
             raise Conflict(f"this host allocates no addresses; run `weave rmpeer {peer}` on a host that does")
         else:

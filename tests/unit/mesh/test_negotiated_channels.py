@@ -13,7 +13,7 @@ CONFIG = MeshConfig(negotiated_channels=frozenset({"extra"}), discovery=False)
 def test_an_older_neighbour_gets_neither_entries_nor_an_exchange(monkeypatch: pytest.MonkeyPatch) -> None:
     def hello(peer: Peer) -> RemotePeer:
         remote = RemotePeer(peer.me.name, peer.me.identity, peer.me.nickname, peer.me.uid, peer.me.control_port)
-        return remote if peer is old else replace(remote, features={"extra": b""})
+        return replace(remote, features=peer.core.hello_features(None))
 
     wiring = Wiring()
     writer, new, old = wiring.add(1, config=CONFIG), wiring.add(2, config=CONFIG), wiring.add(3)

@@ -7,8 +7,8 @@ import trio
 
 from store import MemoryStore
 from weave.config.settings import parse_settings
+from weave.controllers.mesh_config import build_mesh_core
 from weave.controllers.peer_state import load_local_peer_state
-from weave.controllers.router_core import build_mesh_core
 from weave.mesh.limits import MAX_ADDRESSES
 
 

@@ -9,11 +9,12 @@ from weave.addresses import IPInterface, mac_bytes, parse_ip_interface
 from weave.api.report import EndpointReport
 from weave.errors import LocalError
 from weave.labels import MAX_LABELS, check_labels
+from weave.mesh import channels
 from weave.names import PeerName
 from weave.net import Endpoint
 from weave.wire import Plain, WireError, expect_bytes, expect_list, expect_map, expect_str, pack, unpack
 
-CHANNEL = "endpoints"
+CHANNEL = channels.ENDPOINTS
 MAC_BYTES = 6
 MAX_ADDRESSES = 64
 MAX_CONTAINER = 255

@@ -23,13 +23,14 @@ from weave.dns.labels import move_to_domain, qualify_name
 from weave.errors import LocalError, WeaveError
 from weave.hooks import Hook
 from weave.logs import fields
+from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 
 log = logging.getLogger("weave.dns")
 
-CHANNEL = "dns"
+CHANNEL = channels.DNS
 TABLE = "router.names"
 DOMAINS_TABLE = "router.dns_domains"
 """The keys are the domains, other than the default, with which this router has run."""

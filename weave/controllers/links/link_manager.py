@@ -1,4 +1,4 @@
-"""Program the kernel with the remote endpoints from gossip, and choose the link to each peer.
+"""Program the kernel with the remote endpoints from gossip, and with the links that `link_modes` chooses.
 
 A gossip change triggers the reconciler. The reconciler passes the complete desired state to the datapath, which applies
 the difference. Changes that arrive during a pass are applied together in the next pass. Forwarding entries of the
@@ -9,89 +9,55 @@ connections.
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import replace
-from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, ip_address, ip_network, mac_bytes, parse_host_ip
-from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, LinkCondition
+from weave.addresses import IPAddress, IPNetwork, mac_bytes, parse_host_ip
+from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, key_to_mac
 from weave.controllers.links.adopted_entries import AdoptedFdbEntries
 from weave.controllers.links.interface_proof import POLL_INTERVAL_S
+from weave.controllers.links.link_modes import CARRIES, LinkModeSelector, parse_reflexive_address
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import MulticastController
 from weave.controllers.links.proof_store import ProvedInterfaceStore, VerifiedAddressStore
 from weave.controllers.links.relays import KIND as STANDBY_KIND
-from weave.controllers.links.relays import StandbyRelaySessions, peers_needing_relay
-from weave.controllers.links.underlay import (
-    LinkDecision,
-    LocalLinkCapabilities,
-    PeerUnderlay,
-    choose_link_mode,
-    degrade_to_sleeve,
-    has_nat_on_path,
-    is_in_subnets,
-    keep_kernel_path,
-    sleeve_candidate_addresses,
-    upgrade_to_tunnel,
-    wants_encrypted_tunnel,
-)
-from weave.controllers.links.wan import WanLinks
+from weave.controllers.links.sleeve_sessions import SleeveSessions
+from weave.controllers.links.underlay import LinkDecision, LocalLinkCapabilities, is_in_subnets
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.identity import static_key_of
-from weave.mesh.limits import MAX_ADDRESSES
-from weave.mesh.service import OBSERVED_ADDRESS, TRUSTS_LOCAL
-from weave.mesh.views import ConnectionView, PeerView
+from weave.mesh.service import OBSERVED_ADDRESS
 from weave.names import PeerName
 from weave.net import (
     INNER_NETWORK,
     Datapath,
     Endpoint,
-    Key,
-    PeerConfig,
     Remote,
     SegmentMtu,
     SleeveClient,
-    TunnelSupport,
     VxlanProber,
-    VxlanWay,
     inner_address,
     read_claim,
-    read_features,
     sleeve_psk,
 )
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectRoutingController
-    from weave.net import SecureLinks, TunnelPeer
+    from weave.net import SecureLinks
 
 log = logging.getLogger("weave.links")
-T = TypeVar("T")
 
 DEBOUNCE_S = 0.02
 """All changes of one burst of gossip are applied in one pass."""
 MAX_BACKOFF_S = 2.0
 """Containers on other hosts are unreachable while a pass fails, so retries stay frequent."""
-STARTING_S = 6.0
-"""A new link without an answer is reported as starting for this time: the sleeve handshakes and measures first."""
-ENCRYPTED = "encrypted"
-SLEEVE_UNUSED_S = 30.0
-"""The sleeve process and its device are removed after this time without a peer. A flapping link keeps them."""
-CAN_SLEEVE = "sleeve"
-CAN_VXLAN = "vxlan"
-CARRIES = "mtu"
-PROVES = "proves"
-"""Features that a peer publishes in the mesh."""
 DRIFT_RESYNC_S = 30.0
 """The kernel notifies the router of most drift at once. The resync finds the rest, such as a changed sysctl."""
 
@@ -116,9 +82,6 @@ class LinkManager:
         self.rejected_endpoint_counts: Counter[str] = Counter()
         self.before_forwarding = AsyncHook[[]]()
         """Awaited in each pass, after the links and endpoints are chosen, and before they are programmed."""
-        self.links: list[LinkDecision] = []
-        self._mode_and_start_by_peer: dict[PeerName, tuple[str, float]] = {}
-        """The mode of the link to each reachable peer, and since when."""
         self.datapath_error: str | None = None
         """Why the kernel could not be programmed for any peer. Errors of single devices are not included."""
         self._on_links_updated = on_links_updated
@@ -126,26 +89,14 @@ class LinkManager:
         self._mesh = mesh
         self._datapath = datapath
         self._sleeve = sleeve
-        self._capabilities = capabilities
         self._encrypted_tunnels = secure
         self._multicast = multicast
         self._vxlan_prober = prober
         self.direct_routing = direct
         """Chooses the hosts that get packets without VXLAN; None if direct links are off."""
-        self._vxlan_unreachable_peers: dict[PeerName, IPAddress] = {}
-        """Peers that plain VXLAN does not reach, with the addresses to which its probes go."""
-        self._vxlan_paths_to_probe: dict[PeerName, VxlanWay] = {}
-        """The paths on which plain VXLAN must be probed."""
         self._last_reconcile_duration_s = 0.0
         """Duration of the last pass that programmed the kernel."""
-        self._standby_relays = StandbyRelaySessions()
-        self._wan_links = WanLinks()
         self.segment_mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
-        self._sleeve_capable_peers: set[PeerName] = set()
-        self._tunnel_support: dict[PeerName, TunnelSupport] = {}
-        """The encrypted tunnels that the peers' kernels support."""
-        self._sleeve_peer_configs: dict[PeerName, PeerConfig] = {}
-        """Key and addresses of each peer, for the sleeve."""
         self.endpoint_table = EndpointTable()
         self.joined_cluster_endpoints = EndpointTable()
         """The endpoints of joined clusters. They are only programmed into the kernel, and `endpoints` omits them."""
@@ -165,25 +116,25 @@ class LinkManager:
         )
         self._has_datapath_drifted = False
         self._adopted_fdb_entries = AdoptedFdbEntries({}, now=0.0)
-        self._was_sleeve_needed = True
-        """Whether the last pass needed the sleeve. The previous router process may have needed it."""
-        self._stop_idle_sleeve_at = inf
-        self._last_underlay_addresses: tuple[IPAddress, ...] = ()
-        self._reflexive_addresses: frozenset[IPAddress] = frozenset()
-        """Addresses of this host at which another host has seen it."""
         self._verified_addresses = VerifiedAddressStore(settings.socket)
         self._proved_interfaces = ProvedInterfaceStore(settings.socket, datapath.find_underlay_route)
-        self._last_connected_peer_addresses: dict[PeerName, str] = {}
-        """The addresses of the connected peers at the last decision."""
+        self._modes = LinkModeSelector(
+            settings, mesh, datapath, sleeve, capabilities, prober, secure, self._verified_addresses
+        )
+        self._sleeve_sessions = SleeveSessions(mesh, datapath, sleeve, self._modes)
+
+    @property
+    def links(self) -> Sequence[LinkDecision]:
+        """Return the link to each peer."""
+        return self._modes.links
 
     def links_with_direct_routing_state(self) -> Sequence[LinkDecision]:
         """Return the links to peers, for the status report."""
         return self.links if self.direct_routing is None else self.direct_routing.annotate_direct_routing(self.links)
 
     def peers_with_recent_mode_change(self) -> frozenset[PeerName]:
-        """Return the peers whose link entered its current mode, such as VXLAN, within the last `STARTING_S`."""
-        now = trio.current_time()
-        return frozenset(peer for peer, (_, since) in self._mode_and_start_by_peer.items() if now < since + STARTING_S)
+        """Return the peers whose link has just entered its current mode."""
+        return self._modes.peers_with_recent_mode_change()
 
     @property
     def component(self) -> Component:
@@ -245,7 +196,7 @@ class LinkManager:
 
     async def remove_links_to_unknown_peers(self) -> None:
         """Remove all links to peers that the mesh does not know, even links made by the previous router process."""
-        self._sleeve_peer_configs = {}  # `_choose_link_modes` records the known peers again
+        self._modes.replace_sleeve_peers(())
         self._choose_link_modes()
         self._adopted_fdb_entries.drop_entries_without_link(self.links)
         if self._encrypted_tunnels is not None:
@@ -262,11 +213,10 @@ class LinkManager:
     def _next_reconcile_time(self) -> float:
         """Return the time of the next timer-driven reconciliation of the kernel state."""
         return min(
-            self._stop_idle_sleeve_at,
             self._adopted_fdb_entries.next_expiry_time(),
             self.segment_mtu.deadline(),
             self._multicast.membership_table.next_flood_expiry(),
-            self._standby_relays.deadline(),
+            self._sleeve_sessions.deadline(),
         )
 
     async def _watch_drift(self) -> None:
@@ -281,11 +231,7 @@ class LinkManager:
             self.direct_routing.direct_links.check()
         if self._prove_interfaces(only_if_new=False):
             self._reconciler.trigger()
-        if (self._last_underlay_addresses, self._last_connected_peer_addresses, self._wan_links) != (
-            self._underlay_addresses(),
-            self._read_connected_addresses(),
-            self._mesh.find_wan_links(),
-        ):
+        if self._modes.have_addresses_changed() or self._sleeve_sessions.have_wan_links_changed():
             self._reconciler.trigger()
 
     @property
@@ -298,7 +244,7 @@ class LinkManager:
         if not self._pinned_subnets:
             return False
         connections = {
-            address: _parse_reflexive_address(view.features.get(OBSERVED_ADDRESS))
+            address: parse_reflexive_address(view.features.get(OBSERVED_ADDRESS))
             for view in self._mesh.connections()
             if view.established
             and (address := parse_host_ip(view.address))
@@ -317,14 +263,14 @@ class LinkManager:
     def _plain_vteps(self) -> set[IPAddress]:
         """Return the addresses to which plain VXLAN or its probes may be sent."""
         decided = (link.vtep for link in self.links if link.mode == MODE_VXLAN and link.vtep is not None)
-        return {*decided, *self._vxlan_unreachable_peers.values(), *self._adopted_fdb_entries.vteps()}
+        return {*decided, *self._modes.vxlan_unreachable_peers.values(), *self._adopted_fdb_entries.vteps()}
 
     async def _adopt_fdb_entries(self) -> None:
         """Load the previous router process's forwarding entries from the kernel's FDB and from the sleeve process."""
         previous = await self._sleeve.find()
-        self._sleeve_peer_configs = {PeerName(config.name): config for config in previous.peers if not config.standby}
-        self._vxlan_prober.mark_broken(self._sleeve_peer_configs)
-        behind: dict[PeerName, list[Endpoint]] = {name: [] for name in self._sleeve_peer_configs}
+        self._modes.replace_sleeve_peers([config for config in previous.peers if not config.standby])
+        self._vxlan_prober.mark_broken(self._modes.sleeve_peer_configs)
+        behind: dict[PeerName, list[Endpoint]] = {name: [] for name in self._modes.sleeve_peer_configs}
         for endpoint in self._datapath.adopted_endpoints_via_sleeve():
             name = PeerName(previous.peer_by_mac.get(mac_bytes(endpoint.mac), ""))
             if name in behind:
@@ -334,7 +280,7 @@ class LinkManager:
     async def _program_datapath(self) -> None:
         started = trio.current_time()
         self._choose_link_modes()
-        self._update_wan_links()
+        self._sleeve_sessions.update_wan_links()
         self._prune_adopted_entries()
         open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
@@ -348,7 +294,7 @@ class LinkManager:
         await self.before_forwarding()
         try:
             accepted = await self._update_vxlan_source_filter(remotes) | frozenset(
-                self._vxlan_unreachable_peers.values()
+                self._modes.vxlan_unreachable_peers.values()
             )
             await self._update_mtu()
             await self._datapath.set_receivers(
@@ -356,15 +302,17 @@ class LinkManager:
                     [remote.peer for remote in remotes if remote.vtep is not None], self._mesh.peers()
                 )
             )
-            standby = self._choose_standby_peers()
+            standby = self._sleeve_sessions.choose_standby_peers()
             proved = self._proved_interfaces.proofs.interfaces_by_address
             self._datapath.set_proved_interfaces({vtep: proved[vtep] for vtep in self._plain_vteps() & proved.keys()})
             # A peer moves its traffic to a standby session without notice, so the TAP device must be in the bridge.
             await self._datapath.set_remotes(remotes, accepted, needs_sleeve=bool(standby))
             await self._datapath.set_endpoints(endpoints)
-            has_peers = self._configure_sleeve(remotes, endpoints, standby)
-            await self._stop_idle_sleeve(is_needed=has_peers or any(remote.vtep is None for remote in remotes))
-            self._vxlan_prober.set_paths(self._vxlan_paths_to_probe, self._datapath.mtu)
+            has_peers = self._sleeve_sessions.configure(remotes, endpoints, standby)
+            await self._sleeve_sessions.stop_if_idle(
+                is_needed=has_peers or any(remote.vtep is None for remote in remotes)
+            )
+            self._vxlan_prober.set_paths(self._modes.vxlan_paths_to_probe, self._datapath.mtu)
             if self.direct_routing is not None:
                 self.direct_routing.choose_direct_peers(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
         except EnvironmentFailure as exc:
@@ -375,19 +323,6 @@ class LinkManager:
         self._reconciler.trigger_at(self._next_reconcile_time())
         if self._datapath.device_error is not None:
             raise EnvironmentFailure(self._datapath.device_error)
-
-    def _update_wan_links(self) -> None:
-        """Find the links that cross a WAN, and make the mesh reduce its idle traffic on them."""
-        wan_links = self._mesh.find_wan_links()
-        if wan_links.neighbours != self._wan_links.neighbours:
-            self._mesh.set_wan_neighbours(wan_links.neighbours)
-        self._wan_links = wan_links
-
-    def _on_demand_peers(self) -> frozenset[PeerName]:
-        """Return the hosts of this cluster and of joined clusters to which the sleeve link may become idle."""
-        if not self._sleeve.sends_nat_keepalives:
-            return self._mesh.on_demand_link_peers
-        return self._wan_links.on_demand_peers | self._mesh.on_demand_link_peers
 
     def _add_joined_cluster_endpoints(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
         """Add the endpoints of joined clusters, except those with a MAC or an IP of another host in this cluster."""
@@ -432,85 +367,12 @@ class LinkManager:
             link.vtep for link in self.links if link.mode != MODE_VXLAN
         } | self._encrypted_tunnels.adopted_vteps()
         plain = [remote.vtep for remote in remotes if remote.vtep is not None and remote.vtep not in tunnels]
-        await self._encrypted_tunnels.reconcile([*plain, *self._vxlan_unreachable_peers.values()])
+        await self._encrypted_tunnels.reconcile([*plain, *self._modes.vxlan_unreachable_peers.values()])
         return self._encrypted_tunnels.accepted_vxlan_sources()
-
-    def _choose_standby_peers(self) -> frozenset[PeerName]:
-        """Return the peers that need a sleeve session without traffic: for relaying, or for a pending fallback.
-
-        A relay that carries traffic keeps its session while any of the three routers restarts.
-        """
-        falling_back = {link.peer for link in self.links if LinkCondition.KERNEL_PATH_KEPT in link.reason_codes}
-        active_relays = {PeerName(status.helper) for status in self._sleeve.statuses.values() if status.helper}
-        return (self._request_standby_relays() | falling_back | active_relays).intersection(self._sleeve_peer_configs)
-
-    def _configure_sleeve(
-        self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint], standby: frozenset[PeerName]
-    ) -> bool:
-        """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
-        peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peer_configs}
-        macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
-        on_demand = self._on_demand_peers() - standby
-        rendezvous_relays = self._wan_links.rendezvous_relays | self._mesh.rendezvous_relays
-        desired = [
-            replace(
-                config,
-                standby=peer not in peers,
-                on_demand=peer in on_demand,
-                other_cluster=peer in self._mesh.joined_cluster_peers,
-                rendezvous=peer in rendezvous_relays,
-            )
-            for peer, config in sorted(self._sleeve_peer_configs.items())  # a peer may have left during the pass
-            if peer in peers or peer in standby
-        ]
-        self._sleeve.configure(desired, macs)
-        return bool(desired)
-
-    async def _stop_idle_sleeve(self, *, is_needed: bool) -> None:
-        """End the sleeve process and remove its device, once no peer has needed them for `SLEEVE_UNUSED_S`."""
-        now = trio.current_time()
-        if is_needed:
-            self._stop_idle_sleeve_at = inf
-        elif self._was_sleeve_needed:
-            self._stop_idle_sleeve_at = now + SLEEVE_UNUSED_S
-        self._was_sleeve_needed = is_needed
-        if now >= self._stop_idle_sleeve_at:
-            if await self._sleeve.stop():
-                await self._datapath.remove_sleeve()
-            self._stop_idle_sleeve_at = inf
-
-    def _request_standby_relays(self) -> frozenset[PeerName]:
-        """Ask the chosen relay hosts to keep a sleeve session open, in case this host needs a relay.
-
-        Return those relay hosts, and the peers that have asked the same of this host.
-        """
-        now = trio.current_time()
-        by_sleeve = {
-            link.peer for link in self.links if link.mode == MODE_SLEEVE and self._mesh.is_reachable(link.peer)
-        }
-        lost = peers_needing_relay(by_sleeve, self._sleeve.statuses)
-        able = {
-            peer
-            for peer in self._sleeve_capable_peers
-            if self._mesh.is_reachable(peer) and peer not in lost and peer not in self._vxlan_unreachable_peers
-        }
-        # If all peers use the sleeve, sessions with all possible relays exist already.
-        needing_relay = lost if able <= by_sleeve else by_sleeve
-        connected = {view.peer for view in self._mesh.connections() if view.established}
-        cut_off = {
-            peer.name: frozenset(link.peer for link in peer.links if link.established and link.peer in connected)
-            for peer in self._mesh.peers()
-            if peer.name in needing_relay
-        }
-        # A standby session would keep an on-demand link active. That link wakes by itself without a rendezvous relay.
-        able -= by_sleeve & self._on_demand_peers()
-        for helper in self._standby_relays.choose_relays(cut_off, able, now):
-            self._mesh.send(helper, STANDBY_KIND, b"")
-        return self._standby_relays.peers_needing_session(now)
 
     def accept_relay_request(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
-        self._standby_relays.record_session_request(client, trio.current_time())
+        self._sleeve_sessions.record_relay_request(client)
         self._reconciler.trigger()
 
     def _prune_adopted_entries(self) -> None:
@@ -535,229 +397,10 @@ class LinkManager:
             )
 
     def _choose_link_modes(self) -> None:
-        self._last_underlay_addresses = self._underlay_addresses()
-        self._last_connected_peer_addresses = self._read_connected_addresses()
-        self._advertise_addresses()
+        self._modes.refresh_addresses()
         if self._settings.trusted_subnets:
             self._verified_addresses.update(self._mesh.peers_of_both_meshes(), self._settings.trusted_subnets)
         self._prove_interfaces(only_if_new=True)
         pinned = self._proved_interfaces.proofs.interfaces_by_address if self._pinned_subnets else None
-        peers = self._collect_peer_underlays()
-        links = self._upgrade_to_tunnels(
-            peers,
-            [
-                choose_link_mode(
-                    peer,
-                    encrypts=bool(self._settings.passwords),
-                    own_addresses=self._last_underlay_addresses,
-                    trusted_subnets=self._settings.trusted_subnets,
-                    capabilities=self._capabilities,
-                    pinned_addresses=pinned,
-                )
-                for peer in peers
-            ],
-        )
-        links = self._keep_kernel_paths(self._fall_back_from_broken_vxlan(peers, links))
-        self._record_mode_changes(links)
-        if links != self.links:
-            before = {link.peer: link for link in self.links}
-            for link in links:
-                if before.get(link.peer) != link:
-                    log.info(
-                        "link mode changed",
-                        extra=fields(
-                            peer=link.peer,
-                            nickname=link.nickname,
-                            mode=link.mode,
-                            address=link.underlay_address,
-                            reason=link.reason,
-                        ),
-                    )
-            self.links = links
+        if self._modes.choose(pinned, self._last_reconcile_duration_s):
             self._on_links_updated()
-
-    def _record_mode_changes(self, links: Sequence[LinkDecision]) -> None:
-        """Record the time at which each reachable peer's link entered its current mode."""
-        reachable = self._mesh.reachable_peers()
-        now = trio.current_time()
-        modes = {link.peer: link.mode for link in links if link.peer in reachable}
-        kept = {peer: start for peer, start in self._mode_and_start_by_peer.items() if modes.get(peer) == start[0]}
-        self._mode_and_start_by_peer = {peer: kept.get(peer, (mode, now)) for peer, mode in modes.items()}
-
-    def _underlay_addresses(self) -> tuple[IPAddress, ...]:
-        """Return this host's underlay addresses, from `--advertise-address` or else from auto-detection."""
-        if self._settings.advertise_address:
-            return self._settings.advertise_address
-        reported = (
-            _parse_reflexive_address(view.features.get(OBSERVED_ADDRESS))
-            for view in self._mesh.connections()
-            if view.established
-        )
-        seen = self._reflexive_addresses.union(address for address in reported if address is not None)
-        addresses = self._datapath.underlay_addresses(seen)
-        self._reflexive_addresses = seen & frozenset(addresses)
-        return addresses
-
-    def _read_connected_addresses(self) -> dict[PeerName, str]:
-        """Return the addresses of the connected peers. The caller polls this method to detect new connections."""
-        return {view.peer: view.address for view in self._mesh.connections() if view.established}
-
-    def _advertise_addresses(self) -> None:
-        """Publish the underlay addresses of this host if they have changed."""
-        addresses = tuple(map(str, self._last_underlay_addresses[:MAX_ADDRESSES]))
-        if addresses != self._mesh.local_underlay_addresses():
-            log.info("underlay addresses", extra=fields(addresses=",".join(addresses)))
-            self._mesh.advertise_underlay_addresses(addresses)
-
-    def _fall_back_from_broken_vxlan(
-        self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]
-    ) -> list[LinkDecision]:
-        """Select a fallback mode for links whose plain VXLAN probes fail, and record which paths to probe."""
-        self._sleeve_capable_peers = {
-            peer.name for peer in peers if peer.supports_sleeve and self._capabilities.supports_sleeve
-        }
-        provers = {peer.name for peer in peers if peer.answers_vxlan_probes}
-        rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
-        # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
-        slow_s = max(
-            self._last_reconcile_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0)
-        )
-        to_prove = {
-            link.peer: VxlanWay(
-                link.underlay_address,
-                self._mesh.is_reachable(link.peer),
-                link.peer in rtts,
-                max(slow_s, rtts.get(link.peer) or 0.0),
-            )
-            for link in links
-            if link.mode == MODE_VXLAN
-            and link.underlay_address is not None
-            and link.peer in self._sleeve_capable_peers & provers
-        }
-        self._vxlan_paths_to_probe = to_prove
-        broken = self._vxlan_prober.broken()
-        self._vxlan_unreachable_peers = {peer: way.address for peer, way in to_prove.items() if peer in broken}
-        translated = {peer.name for peer in peers if has_nat_on_path(peer, self._last_underlay_addresses)}
-        return [
-            degrade_to_sleeve(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
-            if link.peer in self._vxlan_unreachable_peers
-            else link
-            for link in links
-        ]
-
-    def _keep_kernel_paths(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
-        """Keep each link that falls back to the sleeve on its kernel path until the sleeve has a session."""
-        previous_vteps = {link.peer: link.vtep for link in self.links}
-        tunnels = {} if self._encrypted_tunnels is None else self._encrypted_tunnels.links()
-        permitted_vteps = {peer: tunnel.installed_vteps for peer, tunnel in tunnels.items()}
-        permitted_vteps |= {peer: (address,) for peer, address in self._vxlan_unreachable_peers.items()}
-        sessions = {peer for peer, status in self._sleeve.statuses.items() if status.established}
-        return [
-            keep_kernel_path(
-                link,
-                previous_vteps.get(link.peer),
-                permitted_vteps.get(link.peer, ()),
-                has_sleeve_session=link.peer in sessions,
-            )
-            for link in links
-        ]
-
-    def _upgrade_to_tunnels(self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]) -> list[LinkDecision]:
-        """Request encrypted kernel tunnels for eligible peers, and switch each link to its tunnel once that is up."""
-        if self._encrypted_tunnels is None:
-            return list(links)
-        desired = [
-            (peer, link)
-            for peer, link in zip(peers, links, strict=True)
-            if wants_encrypted_tunnel(
-                peer, link, encrypts=bool(self._settings.passwords), capabilities=self._capabilities
-            )
-        ]
-        remote_peers = (self._tunnel_peer_config(peer, link) for peer, link in desired)
-        self._encrypted_tunnels.set_peers([counterpart for counterpart in remote_peers if counterpart is not None])
-        tunnels = self._encrypted_tunnels.links()
-        return [upgrade_to_tunnel(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
-
-    def _tunnel_peer_config(self, peer: PeerUnderlay, link: LinkDecision) -> "TunnelPeer | None":
-        """Return a peer's parameters for an encrypted tunnel; None if its public key or the route to it is unknown."""
-        from weave.net import TunnelPeer
-
-        identity = self._mesh.identity_of(peer.name)
-        way = (
-            None
-            if link.underlay_address is None or self._encrypted_tunnels is None
-            else self._encrypted_tunnels.address_pair(link.underlay_address)
-        )
-        if identity is None or way is None:
-            return None
-        return TunnelPeer(
-            peer.name,
-            static_key_of(identity),
-            self._tunnel_support.get(peer.name, TunnelSupport()),
-            way,
-            has_nat_on_path(peer, self._last_underlay_addresses),
-            self._mesh.is_reachable(peer.name),
-        )
-
-    def _record_tunnel_support(self, peer: PeerView) -> None:
-        """Record which kinds of encrypted tunnel a peer advertises support for."""
-        try:
-            self._tunnel_support[peer.name] = read_features(peer.features)
-        except RemoteError as exc:
-            self._tunnel_support[peer.name] = TunnelSupport()
-            log.warning("cannot parse the feature list of a peer", extra=fields(peer=peer.name, reason=exc))
-
-    def _collect_peer_underlays(self) -> list[PeerUnderlay]:
-        connections = {view.peer: view for view in self._mesh.connections() if view.established}
-        result = []
-        for peer in self._mesh.peers():
-            if peer.is_self:
-                continue
-            connection = connections.get(peer.name)
-            reported = {} if connection is None else connection.features
-            trusts = reported.get(TRUSTS_LOCAL)
-            host = None if connection is None else parse_host_ip(connection.address)
-            advertised = _parse_skipping_invalid(peer.addresses, ip_address)
-            self._update_sleeve_peer_config(peer, connection, advertised)
-            self._record_tunnel_support(peer)
-            result.append(
-                PeerUnderlay(
-                    name=peer.name,
-                    nickname=peer.nickname,
-                    control_connection_address=host,
-                    advertised_addresses=advertised,
-                    has_password=bool(peer.features.get(ENCRYPTED)),
-                    supports_sleeve=bool(peer.features.get(CAN_SLEEVE)),
-                    allows_vxlan=peer.features.get(CAN_VXLAN) is not False,
-                    answers_vxlan_probes=peer.features.get(PROVES) is True,
-                    trusts_local_host=trusts if isinstance(trusts, bool) else None,
-                    trusted_subnets=_parse_skipping_invalid(peer.trusted_subnets, ip_network),
-                    verified_address=self._verified_addresses.verified_address_by_peer.get(peer.name),
-                    local_reflexive_address=_parse_reflexive_address(reported.get(OBSERVED_ADDRESS)),
-                )
-            )
-        return result
-
-    def _update_sleeve_peer_config(
-        self, peer: PeerView, connection: ConnectionView | None, advertised: Sequence[IPAddress]
-    ) -> None:
-        """Record a peer's key and addresses for the sleeve process, once the key is known."""
-        identity = self._mesh.identity_of(peer.name)
-        if identity is None:
-            return
-        addresses = sleeve_candidate_addresses(connection, advertised, peer.control_port)
-        self._sleeve_peer_configs[peer.name] = PeerConfig(peer.name, Key(static_key_of(identity)), addresses)
-
-
-def _parse_skipping_invalid(texts: Sequence[str], parse: Callable[[str], T]) -> tuple[T, ...]:
-    """Parse the addresses or subnets that a peer advertises, and skip invalid values."""
-    parsed = []
-    for text in texts:
-        with suppress(ValueError):
-            parsed.append(parse(text))
-    return tuple(parsed)
-
-
-def _parse_reflexive_address(value: object) -> IPAddress | None:
-    """Parse this host's address as observed by a peer; None if it is missing or invalid."""
-    return ip_address(value) if isinstance(value, bytes) and len(value) in (4, 16) else None

@@ -27,6 +27,7 @@ from weave.controllers.component import Component
 from weave.controllers.containers.endpoints import MAC_BYTES
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
@@ -37,7 +38,7 @@ from weave.wire import WireError, pack
 
 log = logging.getLogger("weave.multicast")
 
-CHANNEL = "groups"
+CHANNEL = channels.MULTICAST_GROUPS
 PUBLISHES_GROUPS = "groups"
 """The feature of a peer that publishes in this channel."""
 ALL_GROUPS = b"\0"

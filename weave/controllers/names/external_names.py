@@ -33,13 +33,14 @@ from weave.dns.entry import decode_name_entry, is_external_entry, is_invalid_con
 from weave.dns.labels import is_valid_fqdn, qualify_name
 from weave.dns.own_domains import Target, is_own_name, parse_target, qualify_own_name
 from weave.errors import LocalError
+from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError, expect_bool, expect_int, expect_map, pack, unpack
 
-CHANNEL = "external-names"
+CHANNEL = channels.EXTERNAL_NAMES
 """Also the capability of a router that serves these names."""
 DEBOUNCE_S = 0.02
 

@@ -34,6 +34,7 @@ from weave.controllers.networks.spec import NetworkOptions
 from weave.controllers.replicated import GossipTable
 from weave.errors import LocalError
 from weave.hooks import Hook
+from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -42,7 +43,7 @@ from weave.wire import Plain, WireError, expect_bool, expect_list, expect_map, e
 
 log = logging.getLogger("weave.networks")
 
-CHANNEL = "networks"
+CHANNEL = channels.NETWORKS
 TABLE = "router.networks"
 DOCKER_PREFIX = "docker:"
 """Precedes the Docker endpoint id in an attachment's `network` field."""

@@ -20,6 +20,7 @@ from weave.addresses import IPAddress, ip_address
 from weave.controllers.lww import ChannelCodec, PerPeerMap
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import GossipTable
+from weave.mesh import channels
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.wire import WireError, pack
@@ -45,7 +46,11 @@ def _decode_address(packed: bytes) -> IPAddress:
 
 
 ADVERTISED: ChannelCodec[IPAddress, bool] = ChannelCodec(
-    "bgp", lambda address: address.packed, _decode_address, lambda _value: pack({}), lambda _address, _value: True
+    channels.BGP,
+    lambda address: address.packed,
+    _decode_address,
+    lambda _value: pack({}),
+    lambda _address, _value: True,
 )
 
 

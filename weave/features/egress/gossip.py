@@ -22,6 +22,7 @@ from weave.api.egress import (
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
 from weave.features.vip.gossip import decode_owner_policy, decode_vip, encode_owner_policy
+from weave.mesh import channels
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_map, expect_str, pack, unpack
 
 VIA_KEYS = ip_network("100::/64")
@@ -75,5 +76,5 @@ def decode_rule(address: IPAddress, value: bytes) -> VersionedValue[EgressRule]:
 
 
 RULES: ChannelCodec[IPAddress, VersionedValue[EgressRule]] = ChannelCodec(
-    "egress", lambda address: address.packed, decode_vip, encode_rule, decode_rule
+    channels.EGRESS, lambda address: address.packed, decode_vip, encode_rule, decode_rule
 )

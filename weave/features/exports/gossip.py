@@ -25,6 +25,7 @@ from weave.api.vip import is_unicast
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
+from weave.mesh import channels
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL
 from weave.wire import Plain, WireError, expect_bool, expect_int, expect_list, expect_map, expect_str, pack, unpack
 
@@ -200,5 +201,5 @@ EXPORTS: ChannelCodec[str, Export] = ChannelCodec(
     EXPORTS_CHANNEL, str.encode, _decode_key, encode_export, lambda _key, value: parse_export(unpack(value))
 )
 CLUSTERSET_IPS: ChannelCodec[str, VersionedValue[tuple[IPAddress, ...]]] = ChannelCodec(
-    "imports", str.encode, _decode_key, encode_clusterset_ips, decode_clusterset_ips
+    channels.IMPORTS, str.encode, _decode_key, encode_clusterset_ips, decode_clusterset_ips
 )

@@ -11,7 +11,6 @@ from weave.controllers.router_core import RouterCore
 from weave.defaults import DEFAULT_POLICY_DIR, DEFAULT_SOCKET
 from weave.features.policy_set import routes
 from weave.features.policy_set.controller import PolicySetController
-from weave.features.policy_set.gossip import CHUNKS
 from weave.features.policy_set.hold.controller import PolicyHoldController
 from weave.features.policy_set.hold.storage import LagStorage
 from weave.features.policy_set.hosts import PolicyHostsClient
@@ -64,7 +63,6 @@ def build(
     hosts.before_reporting.subscribe(hold.apply)
     core.link_manager.before_forwarding.subscribe(hold.before_forwarding)
     service = PolicySetService(replica, supervisor, hosts, core.mesh_instance_id >> 16)
-    core.mesh.hello_features_hook.subscribe(lambda: {CHUNKS.channel: b""})
     return Feature(
         name="policy",
         controller=service,
@@ -77,9 +75,6 @@ def build(
 
 
 def _build_replica(core: RouterCore, *, is_kubernetes_node: bool) -> PolicySetController:
-    def ring_owners() -> set[PeerName]:
-        return {owner.peer for view in ([] if core.ipam is None else core.ipam.views()) for owner in view.owners}
-
     state = core.state
     is_rebuilt = bool(state.state_file_loss_evidence) or isinstance(core.settings.ipalloc_init, RejoinMode)
     return PolicySetController(
@@ -88,7 +83,7 @@ def _build_replica(core: RouterCore, *, is_kubernetes_node: bool) -> PolicySetCo
         Author(core.mesh_instance_id, core.settings.nickname),
         ReplicaStorage(core.state_store, core.settings.socket, is_outdated=state.origin.is_outdated),
         core.synced,
-        ring_owners,
+        core.ipam_controller.ring_owners,
         expects_peers=core.expects_peers,
         has_lost_state=is_rebuilt or state.origin is StateFileOrigin.RESTORED_OR_COPIED,
         creates_ring_alone=core.settings.ipalloc_init == ConsensusMode(1),

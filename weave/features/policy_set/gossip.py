@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from weave.api.policy_set import MAX_MANIFEST_BYTES
-from weave.controllers.gossip_rules import POLICY_CHANNEL
 from weave.controllers.lww import ChannelCodec
 from weave.features.policy_set.state import DIGEST_BYTES, Author, Edit, PolicySet, rank_edit
+from weave.mesh import channels
 from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, expect_str, pack, unpack
 
 FEATURE = "policy"
@@ -125,7 +125,7 @@ def _decode_chunk(index: int, value: bytes) -> Chunk:
 
 
 CHUNKS: ChannelCodec[int, Chunk] = ChannelCodec(
-    POLICY_CHANNEL,
+    channels.POLICY,
     lambda index: index.to_bytes(_INDEX_BYTES),
     _decode_index,
     lambda chunk: pack([chunk.digest, chunk.chunk_count, chunk.data]),

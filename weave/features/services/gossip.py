@@ -44,6 +44,7 @@ from weave.api.vip import MAX_NAMED_HOSTS, check_vip, is_unicast, parse_nickname
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
 from weave.features.vip.gossip import decode_owner_policy, encode_owner_policy
+from weave.mesh import channels
 from weave.wire import (
     Plain,
     WireError,
@@ -333,15 +334,15 @@ def _decode_drain_key(key: bytes) -> tuple[str, str]:
 
 
 DRAINS: ChannelCodec[tuple[str, str], VersionedValue[bool]] = ChannelCodec(
-    "drains",
+    channels.DRAINS,
     lambda key: "/".join(key).encode(),
     _decode_drain_key,
     encode_drain,
     lambda _key, value: decode_drain(value),
 )
 DEFINITIONS: ChannelCodec[str, VersionedValue[Service]] = ChannelCodec(
-    "services", str.encode, bytes.decode, encode_definition, decode_definition
+    channels.SERVICES, str.encode, bytes.decode, encode_definition, decode_definition
 )
 BACKENDS: ChannelCodec[str, tuple[Backend, ...]] = ChannelCodec(
-    "backends", str.encode, bytes.decode, encode_backends, lambda _name, value: decode_backends(value)
+    channels.BACKENDS, str.encode, bytes.decode, encode_backends, lambda _name, value: decode_backends(value)
 )

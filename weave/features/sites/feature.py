@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from weave.api.errors import RouterNotReady
 from weave.controllers.component import Component, Stage
-from weave.controllers.gossip_rules import SITE_CHANNELS
 from weave.controllers.lazy import LazyFeature
 from weave.controllers.router_core import RouterCore
 from weave.features.services.controller import ServiceController
@@ -32,7 +31,6 @@ def build(
             sites.load()
 
     replica.on_settings_changed.subscribe(load)
-    core.mesh.hello_features_hook.subscribe(lambda: dict.fromkeys(SITE_CHANNELS, True))
     return Component(
         name="sites",
         stage=Stage.AFTER_LINKS,

@@ -16,6 +16,7 @@ from weave.addresses import IPInterface, parse_ip_interface, parse_network
 from weave.api.sites import BackendState, ProxyType, normalise_host_name
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
+from weave.mesh import channels
 from weave.wire import (
     Plain,
     WireError,
@@ -160,8 +161,8 @@ def _decode_label(row: object) -> tuple[str, str]:
 
 
 SETTINGS: ChannelCodec[SettingKey, VersionedValue[Arguments]] = ChannelCodec(
-    "sites", lambda key: " ".join(key).encode(), _decode_setting_key, _encode_setting, _decode_setting
+    channels.SITES, lambda key: " ".join(key).encode(), _decode_setting_key, _encode_setting, _decode_setting
 )
 CONTAINERS: ChannelCodec[str, SiteContainer] = ChannelCodec(
-    "site_containers", str.encode, bytes.decode, _encode_container, _decode_container
+    channels.SITE_CONTAINERS, str.encode, bytes.decode, _encode_container, _decode_container
 )

@@ -20,6 +20,7 @@ from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
 from weave.features.vip.election import AnnouncerKind, VipClaim
 from weave.features.vip.reasons import PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
+from weave.mesh import channels
 from weave.wire import (
     Plain,
     WireError,
@@ -33,7 +34,7 @@ from weave.wire import (
     unpack,
 )
 
-CHANNEL = "outside"
+CHANNEL = channels.VIPS
 """The name of the gossip channel, and of the RPC by which a standby confirms an owner's failure."""
 HOST_KEY = b"m"
 MAX_REASON_CHARACTERS = 200

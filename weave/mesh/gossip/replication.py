@@ -130,7 +130,7 @@ class Gossip:
         self.own_versions = LocalVersionTracker(local_peer.incarnation)
         self._local_peer = local_peer.name
         self._verifier = verifier
-        self._negotiated_channels = config.negotiated_channels
+        self.negotiated_channels = config.negotiated_channels
         self._decoders_by_channel = {**config.decoders_by_channel, topology.CHANNEL: topology.decode_entry}
         self._peers_with_stored_identity: set[PeerName] = set()
         self._purged_entry_digests: OrderedDict[int, None] = OrderedDict()
@@ -369,7 +369,7 @@ class Gossip:
                     connection.outbox.add(channel.name, merged)
 
     def _has_channel(self, connection: MeshConnection, name: str) -> bool:
-        return name not in self._negotiated_channels or name in connection.remote.features
+        return name not in self.negotiated_channels or name in connection.remote.features
 
     def _handle_received_own_entries(
         self, replica: ChannelReplica, fresh: list[GossipEntry], received: GossipReceiveResult, now: float

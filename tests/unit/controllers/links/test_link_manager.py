@@ -14,10 +14,12 @@ from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import parse_settings
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S
-from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, SLEEVE_UNUSED_S, STARTING_S, LinkManager
+from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, LinkManager
+from weave.controllers.links.link_modes import STARTING_S
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import MulticastController
 from weave.controllers.links.proof_store import ProvedInterfaceStore, VerifiedAddressStore
+from weave.controllers.links.sleeve_sessions import SLEEVE_UNUSED_S
 from weave.controllers.links.underlay import LocalLinkCapabilities
 from weave.errors import EnvironmentFailure
 from weave.mesh.gossip.entries import ChannelChange

@@ -34,7 +34,7 @@ from weave.features.services.namespaces import ServiceClient
 from weave.features.services.publish.controller import PortPublisher
 from weave.features.services.state import ServiceState
 from weave.features.vip.feature import VipFeature
-from weave.hooks import Hook, QueryHook
+from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -99,7 +99,7 @@ class Host:
         core = SimpleNamespace(
             build_write_ahead_rows=lambda *_: [], reachable_peers=lambda: {ME, PEER}, nicknames=dict, peers=tuple
         )
-        mesh: Any = SimpleNamespace(publish=lambda *_: None, core=core, hello_features_hook=QueryHook())
+        mesh: Any = SimpleNamespace(publish=lambda *_: None, core=core)
         settings: Any = SimpleNamespace(
             bridge="weave",
             bgp_peers=(),

@@ -15,7 +15,6 @@ from tests.unit.mesh.loopback import make_service
 from weave.api.control import ContainerAttachment
 from weave.controllers.component import start_component_tasks
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.gossip_rules import SITE_CHANNELS
 from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.controllers.synced import InitialGossipSync
@@ -26,6 +25,7 @@ from weave.features.sites.gossip import SettingKind
 from weave.features.sites.publisher import ContainerPublisher
 from weave.features.sites.replica import SiteReplica
 from weave.hooks import Hook
+from weave.mesh import channels
 from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint
 from weave.networks import NetworkMap
@@ -39,7 +39,7 @@ class Host:
         self.running: dict[str, ContainerDetails] = {}
         self.endpoints: dict[str, Endpoint] = {}
         self.query_count = 0
-        mesh = make_service("me", seed=bytes(32), config=MeshConfig(negotiated_channels=frozenset(SITE_CHANNELS)))
+        mesh = make_service("me", seed=bytes(32), config=MeshConfig(negotiated_channels=channels.ALL_NEGOTIATED))
         (me,) = mesh.core.reachable_peers()
         self.records = RecordStore(me=me)
         self.inventory = RuntimeInventory()

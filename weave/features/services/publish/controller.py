@@ -105,7 +105,6 @@ class PortPublisher:
         self._reply_routes = ReplyRouteController(settings.container_ranges, bridge_addresses)
         self._poll = Reconciler("published-ports", self._poll_host, impact="published ports are not confirmed")
         dnat.mark_backend_pools_incomplete(PUBLISHED_PORTS)
-        mesh.hello_features_hook.subscribe(lambda: {STATUSES.channel: True})
         gateways.on_prepared.subscribe(self._set_pools)
 
     @property

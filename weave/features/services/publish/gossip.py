@@ -8,9 +8,9 @@ value  map {"p": the ports of the definition that the host has applied, such as 
 from dataclasses import dataclass
 
 from weave.api.services import MAX_PORTS, ServicePort, parse_port
-from weave.controllers.gossip_rules import PUBLISHED_PORTS_CHANNEL
 from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
+from weave.mesh import channels
 from weave.wire import WireError, expect_list, expect_map, expect_str, pack, unpack
 
 MAX_CONFLICTS = 16
@@ -71,5 +71,5 @@ def _decode_conflict(row: object) -> HostPortConflict:
 
 
 STATUSES: ChannelCodec[str, PublishStatus] = ChannelCodec(
-    PUBLISHED_PORTS_CHANNEL, str.encode, bytes.decode, encode_status, lambda _name, value: decode_status(value)
+    channels.PUBLISHED_PORTS, str.encode, bytes.decode, encode_status, lambda _name, value: decode_status(value)
 )

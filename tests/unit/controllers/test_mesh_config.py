@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.mesh.fixtures import Wiring, name, roots
 from weave.controllers.containers.endpoints import MAX_ADDRESSES, encode_endpoint
-from weave.controllers.gossip_rules import gossip_decoders_by_channel
+from weave.controllers.mesh_config import gossip_decoders_by_channel
 from weave.errors import LocalError
 from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint
