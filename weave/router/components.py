@@ -88,7 +88,9 @@ class RouterComponents:
             bgp.build(core, vips.controller, balancer.controller, dnat.controller, kubernetes.controller),
             policies := policy_set.build(core, directory.controller.nicknames, guard.controller.is_npc_required),
             secondary := networks.build(core),
-            netavark := podman.build(core, partial(balancer.controller.add, from_label=True), restart_after_upgrade),
+            netavark := podman.build(
+                core, partial(balancer.controller.commands.add, from_label=True), restart_after_upgrade
+            ),
             joined := clusters.build(core, balancer.controller, secondary.controller.pods, restart),
             exports.build(core, joined.controller, balancer.controller),
             revocations := revocation.build(core, gate, directory.controller, joined.controller),

@@ -520,7 +520,7 @@ class FakeControl:
             "policy_rollback": (self.policy_changes.start,),
             "policy_set": (self.policy_set,),
             "revocation": (self.revocation_controller, self.invitations, None),
-            "services": (self.services,),
+            "services": (self.services, self.services),
             "sites": (self.sites.start, lambda: True),
             "vip": (self.drain,),
         }

@@ -255,12 +255,12 @@ async def test_services_that_some_containers_cannot_use(
 ) -> None:
     host = ServiceHost(monkeypatch)
     await host.start(nursery)
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     host.attachments.append(replace(host.attach("client", "10.32.0.1"), container="adopted", netns=None))
-    assert_replayed("service-netns-unknown", BROKEN, host.services.component.warnings())
+    assert_replayed("service-netns-unknown", BROKEN, host.services.status.component.warnings())
     host.attachments.pop()
-    host.services._mesh.core.peers = lambda: [replace(OLD_PEER, name=NAME)]
-    assert_replayed("service-version-mismatch", WARNING, host.services.component.warnings())
+    host.services.status._mesh.core.peers = lambda: [replace(OLD_PEER, name=NAME)]
+    assert_replayed("service-version-mismatch", WARNING, host.services.status.component.warnings())
 
 
 async def test_a_full_return_path(

@@ -37,7 +37,7 @@ def build(
         is_drained=lambda: vips.drain.is_drained,
     )
     vips.controller.add_announcer(AnnouncerKind.BGP, announcer)
-    sources = RouteSources(core.ipam, core.endpoint_publisher, core.exposure, services, announcer)
+    sources = RouteSources(core.ipam, core.endpoint_publisher, core.exposure, services.status, announcer)
     speaker = BgpSpeaker(
         core.settings.bgp_peers,
         core.settings.bgp_asn,

@@ -161,7 +161,7 @@ def _build_clusters_controller(
     def endpoints_changed() -> None:
         links.schedule_reconcile()
         watch.increment()
-        services.endpoints_changed()
+        services.tables.endpoints_changed()
 
     settings = core.settings
     links = core.link_manager

@@ -33,7 +33,7 @@ def build(
         networks=core.networks,
         secondary_interfaces=secondary_interfaces,
         gateways=lambda: core.exposure.exposed_ips_with_masquerade,
-        define_service=partial(services.add, from_label=True),
+        define_service=partial(services.commands.add, from_label=True),
     )
     reader = DockerContainerReader(docker.daemon.engine, docker.event_watcher)
     core.runtime_inventory.describe_containers.subscribe(reader.describe_containers)

@@ -1,39 +1,107 @@
 """Register egress IPs with the router."""
 
 from dataclasses import replace
+from functools import partial
+
+import trio
 
 from weave.controllers.component import Component
 from weave.controllers.router_core import RouterCore
+from weave.controllers.synced import InitialGossipSync
 from weave.features.egress import routes
-from weave.features.egress.controller import EGRESS_CONTAINER, EgressController
+from weave.features.egress.clients import EgressClientTracker
+from weave.features.egress.container_routing import ContainerRoutingController
+from weave.features.egress.controller import EgressController
+from weave.features.egress.host_routing import HostRoutingController
+from weave.features.egress.planner import EgressPlanner
 from weave.features.egress.reroute import ContainerRerouter
+from weave.features.egress.rule_store import EgressRuleStore
+from weave.features.egress.table_controller import EGRESS_CONTAINER, EgressTableController
 from weave.features.hosts.controller import HostAddressController
+from weave.features.vip.controller import VipController
 from weave.features.vip.feature import VipFeature
 
 
 def build(core: RouterCore, vips: VipFeature, hosts: HostAddressController) -> Component:
     """Build the egress controller, which requests its egress IPs from `vips`."""
     core.address_manager.reserve_owner_id(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
-    egress = EgressController(
-        core.settings,
+    settings, attachments = core.settings, core.containers.attachments
+    rules = EgressRuleStore(
+        core.mesh, core.local_peer, core.state_store, settings.socket, is_state_outdated=core.state.origin.is_outdated
+    )
+    rules.on_selectors_changed.subscribe(lambda keys: core.selector_keys.set_feature_keys("egress", keys))
+    clients = EgressClientTracker(
+        rules, core.endpoint_publisher, core.link_manager.endpoints, attachments, core.foreign_interfaces
+    )
+    planner = EgressPlanner(
+        settings,
+        clients=clients,
         mesh=core.mesh,
-        me=core.local_peer,
-        store=core.state_store,
-        synced=core.synced,
         datapath=core.datapath,
-        endpoint_publisher=core.endpoint_publisher,
-        exposure=core.exposure,
-        containers=core.containers,
-        remote_endpoints=core.link_manager.endpoints,
         vips=vips.controller,
         presence=core.presence,
         peers_with_nickname=hosts.peers_with_nickname,
+    )
+    tables = _build_tables(core, rules, clients, planner, vips.controller)
+    host_routing = HostRoutingController(
+        settings.bridge,
+        tables=tables,
+        clients=clients,
+        datapath=core.datapath,
+        exposure=core.exposure,
+        vips=vips.controller,
         gateways=core.vip_gateways,
-        rerouter=ContainerRerouter(core.address_manager.ensure_bridge_ip),
-        foreign_interfaces=core.foreign_interfaces,
-        is_state_outdated=core.state.origin.is_outdated,
     )
-    egress.on_selectors_changed.subscribe(lambda keys: core.selector_keys.set_feature_keys("egress", keys))
+    rerouter = ContainerRerouter(core.address_manager.ensure_bridge_ip)
+    routing = ContainerRoutingController(tables, clients, rerouter, attachments)
+    egress = EgressController(
+        settings,
+        rules=rules,
+        clients=clients,
+        planner=planner,
+        tables=tables,
+        routing=routing,
+        mesh=core.mesh,
+        vips=vips.controller,
+    )
     return replace(
-        egress.component, api_operations=routes.api_operations(egress), report_rows=lambda: {"Egress": egress.reports()}
+        egress.component,
+        tasks=(
+            tables.managed.run,
+            routing.reconciler.run,
+            host_routing.client_routes.run,
+            host_routing.source_routing.run,
+            tables.inbound_restorer.reconciler.run,
+            rules.expire_provisional_rules,
+            partial(_run_after_sync, core.synced, tables, rules),
+        ),
+        api_operations=routes.api_operations(egress),
+        report_rows=lambda: {"Egress": egress.reports()},
     )
+
+
+def _build_tables(
+    core: RouterCore, rules: EgressRuleStore, clients: EgressClientTracker, planner: EgressPlanner, vips: VipController
+) -> EgressTableController:
+    tables = EgressTableController(
+        rules=rules,
+        clients=clients,
+        planner=planner,
+        synced=core.synced,
+        endpoint_publisher=core.endpoint_publisher,
+        vips=vips,
+        gateways=core.vip_gateways,
+        attachments=core.containers.attachments,
+    )
+    core.datapath.restore_table_before_snat(tables.managed)
+    core.presence.on_changed.subscribe(tables.trigger_reconcile)
+    return tables
+
+
+async def _run_after_sync(
+    synced: InitialGossipSync, tables: EgressTableController, rules: EgressRuleStore, task_status: trio.TaskStatus[None]
+) -> None:
+    task_status.started()
+    await synced.wait()
+    tables.trigger_reconcile()
+    await rules.compaction.run()

@@ -56,8 +56,8 @@ def _build_service_exports(
             container_addresses=lambda: [
                 address.ip for endpoint in core.endpoint_publisher.local_endpoints() for address in endpoint.addresses
             ],
-            local_services=services.services_with_local_backends,
-            set_imported_backend_pools=services.set_imported_pools,
+            local_services=services.backends.services_with_local_backends,
+            set_imported_backend_pools=services.tables.set_imported_pools,
         ),
         _build_clusterset_ips(core),
     )

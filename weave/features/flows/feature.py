@@ -17,7 +17,7 @@ def build(core: RouterCore, services: ServiceController, cache: FlowCacheControl
     """Build the controller of `weave flows`, and its collector unless flows are disabled."""
     settings = core.settings
     collector = None if settings.no_flows else _build_collector(core, cache)
-    flows = FlowController(core.mesh, settings.nickname, collector, settings.dns_domain, services.reports)
+    flows = FlowController(core.mesh, settings.nickname, collector, settings.dns_domain, services.status.reports)
     return Feature(
         name="flows",
         stage=Stage.AFTER_LINKS,

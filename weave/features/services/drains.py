@@ -23,6 +23,7 @@ from weave.errors import LocalError, RemoteError
 from weave.features.services.compatibility import HAS_SERVICES_V2
 from weave.features.services.gossip import DRAINS, BackendState
 from weave.features.services.state import ServiceState
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -71,21 +72,22 @@ class BackendDrainTable:
         store: Store,
         name_registrar: NameRegistrar,
         endpoints: Callable[[], Iterable[Endpoint]],
-        on_changed: Callable[[], None],
     ) -> None:
+        self.on_changed = Hook[[]]()
         self._state = state
         self._mesh = mesh
         self._local_peer = me
         self._name_registrar = name_registrar
         self._endpoints = endpoints
         self._drains = LwwMap[tuple[str, str], bool]()
-        self.replicated_drains = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: on_changed())
+        self.replicated_drains = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: self.on_changed())
         self.is_host_drained = False
         """Whether all backends on this host are drained, by `weave drain`."""
 
     def set_host_drained(self, is_drained: bool) -> None:
         """Drain or undrain all backends on this host."""
         self.is_host_drained = is_drained
+        self.on_changed()
 
     def is_drained(self, service: str, container: str) -> bool:
         """Return whether a local container is drained as a backend of a service."""

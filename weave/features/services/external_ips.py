@@ -1,6 +1,6 @@
 """The external IPs of services: allocate them, request their VIPs, and compute their backend pools."""
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from weave.address_ranges import AddressRanges
 from weave.addresses import IPAddress, IPNetwork, parse_address
@@ -65,6 +65,11 @@ class ExternalIpController:
             else:
                 addresses += await self._allocate_from_range(self._external_range.families)
         return tuple(sorted(addresses, key=lambda address: (address.version, address.packed)))
+
+    async def apply(self, addresses: Sequence[IPAddress]) -> None:
+        """Wait until this host has the gateways and the DNAT rules for these external IPs."""
+        await self._gateways.prepare(addresses)
+        await self._dnat.reconciler.reconcile_now()
 
     def port_conflicts(self) -> list[PortConflict]:
         """Return the port conflicts between stored services, each for the service that must move."""

@@ -1,14 +1,31 @@
 """Register services with the router."""
 
+from functools import partial
+
+from weave.addresses import IPAddress
 from weave.controllers.component import Feature
+from weave.controllers.replicated import GossipTable, ReplicatedMap
 from weave.controllers.router_core import RouterCore
 from weave.features.external_ips.dnat import DnatController
 from weave.features.hosts.controller import HostAddressController
 from weave.features.services import routes
+from weave.features.services.backend_controller import BackendController
+from weave.features.services.balancer import ClientSideLoadBalancer
+from weave.features.services.commands import ServiceCommands
 from weave.features.services.controller import ServiceController
+from weave.features.services.dns_names import ServiceNameRegistrar
+from weave.features.services.drains import BackendDrainTable
+from weave.features.services.external_ips import ExternalIpController
+from weave.features.services.gossip import BACKENDS, DEFINITIONS
 from weave.features.services.local_backends import LocalBackendTracker
+from weave.features.services.namespaces import attachments_to_clients
+from weave.features.services.placement import ServiceMemberFinder
 from weave.features.services.publish.controller import PortPublisher
+from weave.features.services.registry import ServiceRegistry
 from weave.features.services.state import ServiceState
+from weave.features.services.status import ServiceStatusReader
+from weave.features.services.table_controller import PoolInputReader, ServiceTableController
+from weave.features.vip.controller import VipController
 from weave.features.vip.feature import VipFeature
 
 
@@ -16,7 +33,55 @@ def build(
     core: RouterCore, vips: VipFeature, dnat: DnatController, hosts: HostAddressController
 ) -> Feature[ServiceController]:
     """Build the service controller, which requests its external IPs from `vips`."""
-    state, local_backends = ServiceState(), LocalBackendTracker()
+    state = ServiceState()
+    networks = core.networks.registry
+    state.set_network_map(networks.network_map)
+    networks.on_changed.subscribe(lambda: state.set_network_map(networks.network_map))
+    backends = _build_backends(core, state)
+    publisher = _build_publisher(core, state, backends.tracker, dnat, hosts)
+    tables = _build_tables(core, state, backends.tracker, publisher, vips.controller, dnat)
+    services = _build_controller(core, state, backends, tables, vips.controller)
+    core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: services.containers_changed())
+    vips.drain.on_drain_changed.subscribe(backends.drains.set_host_drained)
+    vips.drain.get_service_reports.subscribe(services.status.reports)
+    vips.drain.count_backend_connections.subscribe(backends.count_connections)
+    state.on_definitions_changed.subscribe(
+        lambda _names: core.selector_keys.set_feature_keys("services", state.traefik_selector_keys())
+    )
+
+    async def wait_until_published() -> None:
+        await tables.wait_until_ready()
+        await vips.controller.wait_until_claims_published()  # the claims for the external IPs of these services
+
+    return Feature(
+        name="services",
+        controller=services,
+        parts=(publisher.component, services.component, services.status.component),
+        api_operations=routes.api_operations(services.commands, services.status),
+        wait_until_published=wait_until_published,
+    )
+
+
+def _build_backends(core: RouterCore, state: ServiceState) -> BackendController:
+    mesh, me = core.mesh, core.local_peer
+    return BackendController(
+        state,
+        gossip=GossipTable(mesh, me, BACKENDS, state.backend_table, state.on_backends_changed),
+        drains=BackendDrainTable(state, mesh, me, core.state_store, core.name_registrar, core.retained_endpoints),
+        name_registrar=core.name_registrar,
+        attachments=core.containers.attachments,
+        container_addresses=partial(_container_addresses, core),
+        find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,
+    )
+
+
+def _build_publisher(
+    core: RouterCore,
+    state: ServiceState,
+    local_backends: LocalBackendTracker,
+    dnat: DnatController,
+    hosts: HostAddressController,
+) -> PortPublisher:
     publisher = PortPublisher(
         core.settings,
         state=state,
@@ -31,47 +96,76 @@ def build(
         peers_with_nickname=hosts.peers_with_nickname,
     )
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: publisher.bridge_addresses_changed())
-    services = ServiceController(
-        core.settings,
-        mesh=core.mesh,
-        me=core.local_peer,
-        state=state,
-        local_backends=local_backends,
+    return publisher
+
+
+def _build_tables(
+    core: RouterCore,
+    state: ServiceState,
+    local_backends: LocalBackendTracker,
+    publisher: PortPublisher,
+    vips: VipController,
+    dnat: DnatController,
+) -> ServiceTableController:
+    return ServiceTableController(
+        state,
+        inputs=PoolInputReader(core.presence, core.exposure, core.datapath, core.ipam),
+        balancer=ClientSideLoadBalancer(
+            state,
+            lambda: attachments_to_clients(core.containers.attachments()),
+            lambda: {*_container_addresses(core), *core.joined_cluster_container_ips()},
+        ),
+        external_ips=ExternalIpController(
+            state, vips, dnat, core.vip_gateways, core.settings.external_range, core.settings.container_ranges
+        ),
         publisher=publisher,
-        store=core.state_store,
-        synced=core.synced,
-        datapath=core.datapath,
-        ipam=core.ipam,
-        address_manager=core.address_manager,
-        reserve=core.address_claims.set_service_ips,
-        name_registrar=core.name_registrar,
-        exposure=core.exposure,
-        containers=core.containers,
-        vips=vips.controller,
-        handover=vips.controller.handover,
-        host_drain=vips.drain,
-        dnat=dnat,
+        vips=vips,
+        local_backends=local_backends,
+    )
+
+
+def _build_controller(
+    core: RouterCore,
+    state: ServiceState,
+    backends: BackendController,
+    tables: ServiceTableController,
+    vips: VipController,
+) -> ServiceController:
+    mesh, me, endpoints = core.mesh, core.local_peer, core.retained_endpoints
+    registry = ServiceRegistry(
+        state,
+        ReplicatedMap(mesh, me, core.state_store, DEFINITIONS, state.definitions, state.on_definitions_changed),
+        me,
+        core.address_manager,
+        core.address_claims.set_service_ips,
+        tables.external_ips,
+        ServiceMemberFinder(mesh, core.address_manager, core.networks.registry, core.name_registrar, endpoints),
+    )
+    dns_names = ServiceNameRegistrar(state, core.name_registrar)
+    tables.before_update.subscribe(dns_names.omit_unused_service_ips)
+    status = ServiceStatusReader(
+        state,
+        tables=tables,
+        mesh=mesh,
         presence=core.presence,
-        endpoints=core.retained_endpoints,
-        gateways=core.vip_gateways,
-        networks=core.networks.registry,
-        find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,
-        joined_addresses=core.joined_cluster_container_ips,
+        vips=vips,
+        attachments=core.containers.attachments,
+        endpoints=endpoints,
+    )
+    commands = ServiceCommands(
+        state,
+        registry=registry,
+        drains=backends.drains,
+        dns_names=dns_names,
+        tables=tables,
+        status=status,
+        mesh=mesh,
+        container_ranges=core.settings.container_ranges,
+    )
+    return ServiceController(
+        state, registry=registry, commands=commands, backends=backends, tables=tables, status=status, synced=core.synced
     )
 
-    services.on_definitions_changed.subscribe(
-        lambda _names: core.selector_keys.set_feature_keys("services", state.traefik_selector_keys())
-    )
 
-    async def wait_until_published() -> None:
-        await services.wait_until_ready()
-        await vips.controller.wait_until_claims_published()  # the claims for the external IPs of these services
-
-    return Feature(
-        name="services",
-        controller=services,
-        parts=(publisher.component, services.component),
-        api_operations=routes.api_operations(services),
-        report_rows=lambda: {"Services": services.reports()},
-        wait_until_published=wait_until_published,
-    )
+def _container_addresses(core: RouterCore) -> set[IPAddress]:
+    return {address.ip for endpoint in core.retained_endpoints() for address in endpoint.addresses}

@@ -56,12 +56,13 @@ class ServiceRegistry:
     ) -> None:
         self._member_finder = members
         self._state = state
-        self._replicated_definitions = replica
+        self.replicated_definitions = replica
         self._local_peer = me
         self._address_manager = address_manager
         self._reserve_address = reserve
         self._external_ip_controller = external_ips
         self._lock = trio.Lock()
+        state.on_definitions_changed.subscribe(self.reserve_addresses)
 
     async def add(
         self, spec: ServiceSpec, requests: Sequence[AddressRequest], *, from_label: bool = False
@@ -192,9 +193,9 @@ class ServiceRegistry:
         Also resolve conflicts between definitions that were created from identical container labels.
         """
         async with self._lock:
-            await self._replicated_definitions.compact()
+            await self.replicated_definitions.compact()
             for name in self._state.auto_resolvable_conflicts(self._local_peer):
-                await self._replicated_definitions.put(name, self._state.definitions.get(name))
+                await self.replicated_definitions.put(name, self._state.definitions.get(name))
             await self._release_unused_ips()
 
     def reserve_addresses(self, names: Iterable[str]) -> None:
@@ -211,7 +212,7 @@ class ServiceRegistry:
     async def _put(self, name: str, service: Service | None, *, is_command: bool) -> None:
         version = self._state.definitions.next_version(name) - 1
         end_of_block = version + -version % VERSIONS_PER_COMMAND
-        await self._replicated_definitions.put(name, service, above_version=end_of_block if is_command else 0)
+        await self.replicated_definitions.put(name, service, above_version=end_of_block if is_command else 0)
 
     async def _store_service(self, service: Service, *, is_command: bool) -> None:
         _require_ip_version_of_targets(service)

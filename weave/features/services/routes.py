@@ -17,7 +17,8 @@ from weave.api.services import (
 )
 from weave.api.via import forwarder_selector, parse_targets
 from weave.api.vip import parse_nicknames
-from weave.features.services.controller import ServiceController
+from weave.features.services.commands import ServiceCommands
+from weave.features.services.status import ServiceStatusReader
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 
 _SERVICE_FIELDS = (
@@ -79,12 +80,12 @@ _SERVICE_FIELDS = (
 )
 
 
-async def _list_services(controller: ServiceController, _call: ApiCall) -> ApiReply:
-    services = controller.reports()
+async def _list_services(status: ServiceStatusReader, _call: ApiCall) -> ApiReply:
+    services = status.reports()
     return ApiReply(render_services(services), services)
 
 
-async def _add_service(controller: ServiceController, call: ApiCall) -> ApiReply:
+async def _add_service(commands: ServiceCommands, call: ApiCall) -> ApiReply:
     name = call.path_parameters["service"]
     ports = tuple(map(parse_port, call.list_argument("ports")))
     check = apply_health_check_options(
@@ -94,7 +95,7 @@ async def _add_service(controller: ServiceController, call: ApiCall) -> ApiReply
         call.int_argument("check_timeout"),
     )
     targets = parse_targets(call.list_argument("to"))
-    service = await controller.add(
+    service = await commands.add(
         ServiceSpec(
             name,
             ports,
@@ -114,14 +115,14 @@ async def _add_service(controller: ServiceController, call: ApiCall) -> ApiReply
     return ApiReply("\n".join(service["Addresses"]) + "\n", service)
 
 
-async def _remove_service(controller: ServiceController, call: ApiCall) -> ApiReply:
-    await controller.remove(call.path_parameters["service"])
+async def _remove_service(commands: ServiceCommands, call: ApiCall) -> ApiReply:
+    await commands.remove(call.path_parameters["service"])
     return DONE
 
 
-async def _drain_backend(controller: ServiceController, call: ApiCall) -> ApiReply:
+async def _drain_backend(commands: ServiceCommands, call: ApiCall) -> ApiReply:
     return ApiReply(
-        json_value=await controller.set_backend_drained(
+        json_value=await commands.set_backend_drained(
             call.path_parameters["service"],
             call.text_argument("container") or "",
             is_drained=not call.bool_argument("undo"),
@@ -129,14 +130,14 @@ async def _drain_backend(controller: ServiceController, call: ApiCall) -> ApiRep
     )
 
 
-def api_operations(controller: ServiceController) -> tuple[Operation, ...]:
+def api_operations(commands: ServiceCommands, status: ServiceStatusReader) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
             "GET",
             "/service",
             "List the services and their backends",
-            partial(_list_services, controller),
+            partial(_list_services, status),
             "the services, as text or as JSON",
             openapi_tag="services",
         ),
@@ -144,7 +145,7 @@ def api_operations(controller: ServiceController) -> tuple[Operation, ...]:
             "PUT",
             "/service/{service}",
             "Add or change a service",
-            partial(_add_service, controller),
+            partial(_add_service, commands),
             "the service IPs, which a change keeps, or the service as JSON",
             openapi_tag="services",
             timeout_s=WAIT_DEADLINE_S,
@@ -155,7 +156,7 @@ def api_operations(controller: ServiceController) -> tuple[Operation, ...]:
             "POST",
             "/service/{service}/drain",
             "Drain a backend of a service",
-            partial(_drain_backend, controller),
+            partial(_drain_backend, commands),
             "the service as JSON",
             openapi_tag="services",
             timeout_s=WAIT_DEADLINE_S,
@@ -175,7 +176,7 @@ def api_operations(controller: ServiceController) -> tuple[Operation, ...]:
             "DELETE",
             "/service/{service}",
             "Remove a service",
-            partial(_remove_service, controller),
+            partial(_remove_service, commands),
             "nothing",
             openapi_tag="services",
         ),

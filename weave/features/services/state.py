@@ -6,14 +6,16 @@ reported as a conflict until an operator changes or removes the service. Two def
 conflict: two hosts have extended one service to further networks, and the loser repeats its change.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from weave.addresses import IPAddress
 from weave.api.services import parse_selector_labels, service_label_selector
 from weave.controllers.lww import LwwMap, PerPeerMap
 from weave.features.balancing.pools import Pools
 from weave.features.services.gossip import Backend, BackendState, Service
+from weave.hooks import Hook
 from weave.names import PeerName
+from weave.networks import NetworkMap
 
 
 class ServiceState:
@@ -24,6 +26,23 @@ class ServiceState:
         self.backend_table = PerPeerMap[str, tuple[Backend, ...]]()
         self.imported_backend_pools: dict[str, Pools] = {}
         """The backend pools of the services that are imported from joined clusters. No service has such a name."""
+        self.network_map = NetworkMap()
+        self.on_definitions_changed = Hook[[Sequence[str]]]()
+        """Called with the names of the services that were added, changed or removed."""
+        self.on_backends_changed = Hook[[Sequence[str]]]()
+        """Called with the names of the services whose backends have changed on any host."""
+        self.on_networks_changed = Hook[[]]()
+
+    def set_network_map(self, network_map: NetworkMap) -> None:
+        """Record the isolated networks, and notify the subscribers of a change."""
+        if network_map != self.network_map:
+            self.network_map = network_map
+            self.on_networks_changed()
+
+    @property
+    def has_entries(self) -> bool:
+        """Return whether there is any definition, tombstone or imported service."""
+        return bool(self.definitions.all_keys() or self.imported_backend_pools)
 
     def services(self) -> Mapping[str, Service]:
         """Return all services, sorted by name."""

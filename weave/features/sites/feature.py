@@ -48,14 +48,14 @@ def _build_controller(
     def list_drained() -> set[str]:
         if vips.drain.is_drained:
             return {attachment.container for attachment in core.containers.attachments()}
-        backends = [backend for service in services.reports() for backend in service["Backends"]]
+        backends = [backend for service in services.status.reports() for backend in service["Backends"]]
         return {backend["ContainerID"] for backend in backends if backend["State"] == "draining"}
 
     controller = SiteController(
         core,
         replica,
-        lambda settings: ContainerPublisher(core, replica, settings, list_drained, services.wait_until_ready),
-        services.reports,
+        lambda settings: ContainerPublisher(core, replica, settings, list_drained, services.tables.wait_until_ready),
+        services.status.reports,
     )
     services.on_changed.subscribe(controller.services_changed)
     vips.controller.subscribe(controller.services_changed)  # a service reports its external IP once it is requested

@@ -214,7 +214,7 @@ class ViaController:
     def _describe_site(self, forwarder: Forwarder) -> ContainerDetails:
         spec = forwarder.spec
         port = next(port.target_port for port in spec.ports if port.protocol == "tcp")
-        backends = [backend for service in self._services.reports(spec.name) for backend in service["Backends"]]
+        backends = [backend for service in self._services.status.reports(spec.name) for backend in service["Backends"]]
         state = next((row["State"] for row in backends if row["ContainerID"] == forwarder.container), "starting")
         return ContainerDetails(
             container_id=forwarder.container,

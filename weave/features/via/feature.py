@@ -56,7 +56,7 @@ def build(core: RouterCore, services: ServiceController, restart: Callable[[], A
         if via.loaded is None and not list_services():
             core.vip_gateways.request(GatewayUser.VIA, {})
 
-    services.on_definitions_changed.subscribe(load_if_needed)
+    services.state.on_definitions_changed.subscribe(load_if_needed)
     core.vip_gateways.on_requests_changed.subscribe(lambda: load_if_needed(()))
     return Component(
         name="via hosts",

@@ -13,7 +13,6 @@ from weave.api.vip import VipOwnerPolicy
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.lww import LwwMap, VersionedValue
 from weave.controllers.report_rows import EndpointRowCache
-from weave.features.egress.controller import EGRESS_CONTAINER
 from weave.features.egress.gossip import VIA_KEYS, decode_rule, encode_rule, parse_via_rules
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.state import (
@@ -25,6 +24,7 @@ from weave.features.egress.state import (
     source_route_limit_warnings,
     vip_requests,
 )
+from weave.features.egress.table_controller import EGRESS_CONTAINER
 from weave.features.vip.gossip import decode_vip
 from weave.labels import LABELS_UNKNOWN
 from weave.mesh.views import PeerView

@@ -27,12 +27,9 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments
 from weave.features.external_ips import feature as external_ips
-from weave.features.services import balancer, local_backends, tables
-from weave.features.services.controller import ServiceController
+from weave.features.services import balancer, feature, local_backends, tables
 from weave.features.services.gossip import BACKENDS, Backend
 from weave.features.services.namespaces import ServiceClient
-from weave.features.services.publish.controller import PortPublisher
-from weave.features.services.state import ServiceState
 from weave.features.vip.feature import VipFeature
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
@@ -124,70 +121,49 @@ class Host:
             store, SimpleNamespace(has_ipam_range=False), SimpleNamespace(on_changed=Hook()), SimpleNamespace()
         )
         self.presence = ScriptedPresence(ME)
+        self.networks = SimpleNamespace(network_map=NetworkMap(), on_changed=Hook())
         router: Any = SimpleNamespace(
             presence=self.presence,
             retained_endpoints=self._endpoints,
+            joined_cluster_container_ips=tuple,
             settings=settings,
             mesh=mesh,
             local_peer=ME,
             state_store=store,
             mirrored_store=store,
             exposure=exposure,
-            vip_gateways=SimpleNamespace(set_drained=lambda _is_drained: None, on_requests_changed=Hook()),
+            vip_gateways=SimpleNamespace(
+                set_drained=lambda _is_drained: None,
+                on_requests_changed=Hook(),
+                on_prepared=Hook(),
+                request=lambda *_: None,
+                is_prepared=lambda _vip: True,
+                prepare=AsyncMock(),
+            ),
             synced=synced,
             endpoint_publisher=SimpleNamespace(local_endpoints=list),
             link_manager=SimpleNamespace(endpoints=self._endpoints),
-            containers=SimpleNamespace(attachments=list),
-            datapath=SimpleNamespace(restore_table_before_snat=lambda _table: None),
-        )
-        self.networks = SimpleNamespace(network_map=NetworkMap(), on_changed=Hook())
-        gateways = SimpleNamespace(
-            on_prepared=Hook(), request=lambda *_: None, is_prepared=lambda _vip: True, prepare=AsyncMock()
-        )
-        vips = VipFeature(router)
-        dnat = external_ips.build(router, vips).controller
-        state, tracker = ServiceState(), local_backends.LocalBackendTracker()
-        self.nicknames = {"h1": ME, "vps": PEER}
-        self.publisher = PortPublisher(
-            settings,
-            state=state,
-            local_backends=tracker,
-            mesh=mesh,
-            presence=self.presence,
-            dnat=dnat,
-            gateways=gateways,
-            attachments=list,
-            bridge_addresses=list,
-            host_addresses=lambda: self.host_addresses,
-            peers_with_nickname=lambda name: frozenset(filter(None, [self.nicknames.get(name)])),
-        )
-        self.dnat = dnat
-        self.services = ServiceController(
-            settings,
-            mesh=mesh,
-            me=ME,
-            state=state,
-            local_backends=tracker,
-            publisher=self.publisher,
-            store=store,
-            synced=synced,
-            datapath=SimpleNamespace(bridge_addresses=list),
+            containers=SimpleNamespace(attachments=lambda: self.attachments),
+            datapath=SimpleNamespace(restore_table_before_snat=lambda _table: None, bridge_addresses=list),
             ipam=None,
             address_manager=self.addresses,
-            reserve=self.gossiped.set_service_ips,
+            address_claims=self.gossiped,
             name_registrar=self.name_registrar,
-            exposure=exposure,
-            containers=SimpleNamespace(attachments=lambda: self.attachments),
-            endpoints=self._endpoints,
-            find_secondary_ips=self.previous_addresses.find_secondary_ips,
-            vips=vips.controller,
-            handover=vips.controller.handover,
-            host_drain=vips.drain,
-            dnat=dnat,
-            gateways=gateways,
-            networks=self.networks,
-            presence=self.presence,
+            networks=SimpleNamespace(registry=self.networks, previous_addresses=self.previous_addresses),
+            selector_keys=SimpleNamespace(set_feature_keys=lambda *_: None),
         )
+        vips = VipFeature(router)
+        self.dnat = external_ips.build(router, vips).controller
+        self.nicknames = {"h1": ME, "vps": PEER}
+        self.services = feature.build(router, vips, self.dnat, hosts=self).controller
+        self.publisher = self.services.tables.publisher
+
+    @property
+    def local_addresses(self) -> list[IPAddress]:
+        return self.host_addresses
+
+    def peers_with_nickname(self, nickname: str) -> frozenset[PeerName]:
+        return frozenset(filter(None, [self.nicknames.get(nickname)]))
 
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self.presence.run)
@@ -216,7 +192,7 @@ class Host:
     async def backends_in(self, container: str) -> dict[Frontend, set[str]]:
         """Let the controller settle; return the backends in a container's table."""
         await trio.sleep(5)
-        client_tables = self.services._balancer.container_tables
+        client_tables = self.services.tables.balancer.container_tables
         return {
             frontend: {".".join(map(str, slot[:4])) for slot in assignment.backend_by_slot}
             for client in client_tables.clients

@@ -20,8 +20,8 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
 from weave.features.services import balancer, local_backends, registry
-from weave.features.services.controller import RESYNC_S
 from weave.features.services.gossip import DEFINITIONS, Backend, BackendState
+from weave.features.services.table_controller import RESYNC_S
 from weave.mesh.gossip.entries import ChannelChange
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script
@@ -40,7 +40,7 @@ async def host(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> Host:
     host.attach("client", "10.32.0.1")
     host.attach("web", LOCAL, app="web")
     await host.start(nursery)
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     host.receive_backends("shop", Backend(parse_address(REMOTE), BackendState.UP))
     assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
     return host
@@ -79,7 +79,7 @@ async def test_a_backend_stays_up_until_its_edited_health_check_has_a_result(
 
     monkeypatch.setattr(local_backends, "run_health_check", fail_slowly)
     for port in (8081, 8082):
-        await host.services.add(replace(SHOP, health_check=HealthCheck("tcp", port)))
+        await host.services.commands.add(replace(SHOP, health_check=HealthCheck("tcp", port)))
         assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
     await trio.sleep(30)
     assert await host.backends_in("client") == {HTTP: {REMOTE}}
@@ -88,9 +88,9 @@ async def test_a_backend_stays_up_until_its_edited_health_check_has_a_result(
 async def test_a_drained_host_keeps_its_route_but_gets_no_new_connections(
     host: Host, autojump_clock: MockClock
 ) -> None:
-    host.services.set_host_drained(True)
+    host.services.backends.drains.set_host_drained(True)
     assert await host.backends_in("client") == {HTTP: {REMOTE}}
-    assert host.services.draining_addresses() == {SERVICE_IP}
+    assert host.services.status.draining_addresses() == {SERVICE_IP}
 
 
 async def test_the_backends_of_an_unreachable_host_are_a_last_resort_for_a_minute(
@@ -141,12 +141,12 @@ async def test_an_isolated_host_serves_locally_and_resets_nothing(host: Host, au
 
 async def test_a_new_container_has_its_table_before_it_is_used(host: Host, autojump_clock: MockClock) -> None:
     loads = host.loads
-    await host.services.wait_until_services_reachable(host.attach("late", "10.32.0.4"))
+    await host.services.tables.wait_until_services_reachable(host.attach("late", "10.32.0.4"))
     assert host.loads == loads + 1
 
 
 async def test_a_name_selector_follows_dns_names_without_a_resync(host: Host, autojump_clock: MockClock) -> None:
-    await host.services.add(replace(SHOP, selector="api"))
+    await host.services.commands.add(replace(SHOP, selector="api"))
     await trio.sleep(RESYNC_S + 6 - trio.current_time() % RESYNC_S)
     await host.name_registrar.add("web", "api", parse_address(LOCAL))
     assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
@@ -159,7 +159,7 @@ async def test_a_compose_selector_omits_the_same_service_of_another_project(
     host: Host, separator: str, autojump_clock: MockClock
 ) -> None:
     selector = "label:com.docker.compose.project=store,com.docker.compose.service=www"
-    await host.services.add(replace(SHOP, selector=selector))
+    await host.services.commands.add(replace(SHOP, selector=selector))
     for project, address in (("store", "10.32.0.4"), ("blog", "10.32.0.5")):
         host.attach(project, address)
         for name in ("www", separator.join([project, "www", "1"])):
@@ -176,7 +176,7 @@ async def test_untranslated_flows_are_deleted_after_a_udp_frontend_is_added_or_r
     host: Host, autojump_clock: MockClock
 ) -> None:
     assert host.scanned == []
-    await host.services.add(replace(SHOP, ports=(ServicePort(53, 53, "udp"),)))
+    await host.services.commands.add(replace(SHOP, ports=(ServicePort(53, 53, "udp"),)))
     await trio.sleep(5)
     assert sorted(host.scanned) == ["client", "web"]
     host.flushed.add("client")
@@ -187,21 +187,21 @@ async def test_untranslated_flows_are_deleted_after_a_udp_frontend_is_added_or_r
 async def test_a_table_that_cannot_be_loaded_is_reported_and_retried(host: Host, autojump_clock: MockClock) -> None:
     host.load_error = "nft is broken"
     with pytest.raises(EnvironmentFailure, match="is stored, but does not work on this host: nft is broken"):
-        await host.services.add(replace(SHOP, ports=(ServicePort(100, 100, port_count=10),)))
+        await host.services.commands.add(replace(SHOP, ports=(ServicePort(100, 100, port_count=10),)))
     await trio.sleep(30)
-    assert "nft is broken" in str([*host.services.component.warnings()])
-    assert_replayed("service-table-failed", BROKEN, host.services.component.warnings())
+    assert "nft is broken" in str([*host.services.status.component.warnings()])
+    assert_replayed("service-table-failed", BROKEN, host.services.status.component.warnings())
     host.load_error = ""
     await trio.sleep(30)
     assert await host.backends_in("client") == {Frontend(SERVICE_IP, "tcp", 100, 109): {LOCAL, REMOTE}}
-    assert [*host.services.component.warnings()] == []
+    assert [*host.services.status.component.warnings()] == []
 
 
 async def test_a_changed_service_keeps_its_ip(host: Host, autojump_clock: MockClock) -> None:
-    report = await host.services.add(replace(SHOP, is_sticky=True))
+    report = await host.services.commands.add(replace(SHOP, is_sticky=True))
     assert (report["Addresses"], len(report["Changes"])) == ([str(SERVICE_IP)], 1)
     with pytest.raises(Conflict, match="to change the address"):
-        await host.services.add(SHOP, [StaticIpRequest(parse_ip_interface("10.32.1.9/12"))])
+        await host.services.commands.add(SHOP, [StaticIpRequest(parse_ip_interface("10.32.1.9/12"))])
 
 
 async def test_only_its_own_service_may_claim_a_service_ip(host: Host, autojump_clock: MockClock) -> None:
@@ -212,25 +212,25 @@ async def test_only_its_own_service_may_claim_a_service_ip(host: Host, autojump_
 
 async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, autojump_clock: MockClock) -> None:
     assert host.reserved[SERVICE_IP]
-    await host.services.remove("shop")
+    await host.services.commands.remove("shop")
     assert await host.backends_in("client") == {}
     assert (host.addresses.allocated, host.reserved[SERVICE_IP]) == ({}, frozenset())
     assert any(SERVICE_IP in snapshot.removed_vips for snapshot in host.snapshots)
     with pytest.raises(NotFound):
-        await host.services.remove("shop")
+        await host.services.commands.remove("shop")
 
 
 async def test_conntrack_is_scanned_only_after_the_host_table_is_gone(
     host: Host, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
-    table = host.services._balancer.host_client_table
+    table = host.services.tables.balancer.host_client_table
     table.update({Frontend(SERVICE_IP, "udp", 53): EMPTY})
     await table.wait_until_kernel_in_sync()
     table.update({Frontend(SERVICE_IP, "udp", 53): None})
     host.kernel.actual = TableSchema()
     monkeypatch.setattr(balancer, "end_stale_connections", lambda *_: host.kernel.log.append("scan"))
-    host.services._balancer.backend_tracker.request_conntrack_scan()
-    await host.services._balancer.sync_container_tables()
+    host.services.tables.balancer.backend_tracker.request_conntrack_scan()
+    await host.services.tables.balancer.sync_container_tables()
     assert table_deletion_script(SERVICES) in takewhile(lambda event: event != "scan", host.kernel.log)
     assert "scan" in host.kernel.log
 
@@ -240,10 +240,10 @@ async def test_a_refused_service_allocates_nothing(
 ) -> None:
     other = replace(SHOP, name="other")
     with pytest.raises(Conflict, match="address of another service"):
-        await host.services.add(other, [StaticIpRequest(parse_ip_interface(f"{SERVICE_IP}/12"))])
+        await host.services.commands.add(other, [StaticIpRequest(parse_ip_interface(f"{SERVICE_IP}/12"))])
     monkeypatch.setattr(registry, "MAX_SERVICES", 1)
     with pytest.raises(LocalError, match="limit of 1 services"):
-        await host.services.add(other)
+        await host.services.commands.add(other)
     assert len(host.addresses.allocated) == 1
 
 
@@ -260,7 +260,7 @@ async def test_the_loops_sleep_until_there_is_a_service(
     host.attach("web", LOCAL, app="web")
     await host.start(nursery)
     assert await loops_that_wake() == set()
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     assert await loops_that_wake() >= {"services", "services-resync", "services-gc"}
 
 
@@ -270,9 +270,9 @@ async def test_a_service_follows_its_backend_into_another_network(host: Host, au
     host.attach("db", "10.42.7.3/24")
     assert await host.backends_in("db") == {Frontend(parse_address("10.42.7.102"), "tcp", 80): {"10.42.7.2"}}
     assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
-    [report] = host.services.reports()
+    [report] = host.services.status.reports()
     assert (len(report["Backends"]), count_backends(report)) == (3, (2, 2))
-    [(exported, backends)] = host.services.services_with_local_backends().values()
+    [(exported, backends)] = host.services.backends.services_with_local_backends().values()
     assert ([address.ip for address in exported.addresses], backends) == ([SERVICE_IP], [parse_address(LOCAL)])
 
 
@@ -284,24 +284,24 @@ def receive_definition(host: Host, entry: VersionedValue) -> None:
 async def test_a_removal_wins_against_the_concurrent_extension_by_another_host(
     host: Host, autojump_clock: MockClock
 ) -> None:
-    _, entry = host.services._state.definitions.winning_write("shop")
-    await host.services.remove("shop")
+    _, entry = host.services.state.definitions.winning_write("shop")
+    await host.services.commands.remove("shop")
     extended = replace(entry.value, addresses=(*entry.value.addresses, parse_ip_interface("10.42.7.9/24")))
     receive_definition(host, VersionedValue(entry.version + 1, extended))
-    assert not host.services.reports("shop")
+    assert not host.services.status.reports("shop")
 
 
 async def test_a_service_is_not_extended_until_its_conflict_is_resolved(host: Host, autojump_clock: MockClock) -> None:
-    _, entry = host.services._state.definitions.winning_write("shop")
+    _, entry = host.services.state.definitions.winning_write("shop")
     receive_definition(
         host, replace(entry, value=replace(entry.value, addresses=(parse_ip_interface("10.32.9.9/12"),)))
     )
     host.add_network("shop_default", parse_network("10.42.7.0/24"))
     host.attach("web2", "10.42.7.2/24", app="web")
     await trio.sleep(5)
-    [report] = host.services.reports("shop")
+    [report] = host.services.status.reports("shop")
     assert (len(report["Addresses"]), report["Conflicts"]) == (1, ["10.32.9.9"])
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     await trio.sleep(5)
-    [report] = host.services.reports("shop")
+    [report] = host.services.status.reports("shop")
     assert (len(report["Addresses"]), report["Conflicts"]) == (2, [])

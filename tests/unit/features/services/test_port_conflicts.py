@@ -35,11 +35,11 @@ def receive(host: Host, label: str) -> None:
 
 
 def external_ip_of_shop(host: Host) -> object:
-    return host.services._state.services()["shop"].external_ips[0]
+    return host.services.state.services()["shop"].external_ips[0]
 
 
 def faults(host: Host) -> list[str]:
-    return [finding.text for finding in host.services._warnings() if finding.has_code(codes.SERVICE_FAULT)]
+    return [finding.text for finding in host.services.status._warnings() if finding.has_code(codes.SERVICE_FAULT)]
 
 
 @pytest.fixture
@@ -57,14 +57,14 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Host:
     monkeypatch.setattr(VipController, "check_address_available", probe)
     monkeypatch.setattr(VipController, "wait_for_owners", elect)
     host = Host(monkeypatch)
-    host.services._external_ip_controller._external_range = parse_ranges(f"{FIRST}-{SECOND}")
+    host.services.tables.external_ips._external_range = parse_ranges(f"{FIRST}-{SECOND}")
     return host
 
 
 @pytest.mark.parametrize("delay_s", [0.5, 2], ids=["during the probe", "during the election"])
 async def test_a_concurrent_command_allocates_another_ip(host: Host, delay_s: float, autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(host.services.add, SHOP)
+        nursery.start_soon(host.services.commands.add, SHOP)
         await trio.sleep(delay_s)
         receive(host, "blog 80")
     assert (external_ip_of_shop(host), faults(host)) == (SECOND, [])
@@ -80,32 +80,32 @@ async def test_a_concurrent_command_with_an_explicit_ip_fails(
 
     nursery.start_soon(add_blog)
     with pytest.raises(Conflict, match="is used by the service blog"):
-        await host.services.add(replace(SHOP, external_ips=(str(FIRST),)))
+        await host.services.commands.add(replace(SHOP, external_ips=(str(FIRST),)))
 
 
 async def test_a_conflict_after_a_partition_is_reported_until_the_command_is_repeated(
     host: Host, autojump_clock: MockClock
 ) -> None:
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     receive(host, "blog 80")
     assert len(faults(host)) == 1
-    assert_replayed("service-fault", BROKEN, host.services.component.warnings())
-    await host.services.add(SHOP)
+    assert_replayed("service-fault", BROKEN, host.services.status.component.warnings())
+    await host.services.commands.add(SHOP)
     assert (external_ip_of_shop(host), faults(host)) == (SECOND, [])
 
 
 async def test_the_service_with_the_lowest_name_keeps_its_ip(host: Host, autojump_clock: MockClock) -> None:
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     receive(host, "wiki 80")
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     assert (external_ip_of_shop(host), len(faults(host))) == (FIRST, 1)
 
 
 async def test_a_service_cannot_add_a_used_port_to_its_allocated_ip(host: Host, autojump_clock: MockClock) -> None:
-    await host.services.add(SHOP)
+    await host.services.commands.add(SHOP)
     receive(host, "blog 81")
     with pytest.raises(Conflict, match="port 81/tcp"):
-        await host.services.add(parse_service_label("shop 80 81 external-ip=any"))
+        await host.services.commands.add(parse_service_label("shop 80 81 external-ip=any"))
 
 
 def test_only_overlapping_ports_of_one_protocol_conflict() -> None:

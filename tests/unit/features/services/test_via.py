@@ -21,24 +21,24 @@ from weave.api.via import FORWARDER_LABEL
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
 from weave.errors import LocalError
-from weave.features.services import controller, local_backends
+from weave.features.services import commands, local_backends
 from weave.features.services.findings import START_S
 from weave.features.services.gossip import BackendState
 
 
 @pytest.fixture
 async def host(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock) -> Host:
-    monkeypatch.setattr(controller, "require_capable_hosts", lambda *_: None)
+    monkeypatch.setattr(commands, "require_capable_hosts", lambda *_: None)
     started = Host(monkeypatch)
     await started.start(nursery)
     return started
 
 
 async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Host, autojump_clock: MockClock) -> None:
-    report = await host.services.add(VIA)
+    report = await host.services.commands.add(VIA)
     assert service_add_command(report) == "weave service add nas 445/tcp --check tcp:445 --to nas.lan --via home1"
     await trio.sleep(START_S + 1)
-    [finding] = host.services.component.check_only_findings()
+    [finding] = host.services.status.component.check_only_findings()
     assert_replayed("service-without-forwarder", BROKEN, [finding])
     assert "home1" in finding.text
 
@@ -46,18 +46,18 @@ async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Ho
 async def test_address_replaces_the_networks_and_its_omission_is_reported(
     host: Host, autojump_clock: MockClock
 ) -> None:
-    await host.services.add(VIA)
-    limited = await host.services.add(VIA, [DynamicIpRequest(parse_network("10.40.0.0/22"))])
+    await host.services.commands.add(VIA)
+    limited = await host.services.commands.add(VIA, [DynamicIpRequest(parse_network("10.40.0.0/22"))])
     assert [address.startswith("10.40.0.") for address in limited["Addresses"]] == [True]
     assert service_add_command(limited).endswith("--address net:10.40.0.0/22")
-    assert (await host.services.add(VIA))["Changes"] == [
+    assert (await host.services.commands.add(VIA))["Changes"] == [
         "networks of the forwarders changed from 10.40.0.0/22 to all; to restore the old value, repeat the command "
         "with --address net:10.40.0.0/22"
     ]
 
 
 async def test_a_projects_own_container_keeps_its_name(host: Host, autojump_clock: MockClock) -> None:
-    [address] = (await host.services.add(VIA))["Addresses"]
+    [address] = (await host.services.commands.add(VIA))["Addresses"]
     assert host.name_registrar.record_store.fallback_service_ips == {parse_address(address)}
     common, project, container = map(parse_address, ("10.32.0.9", "10.40.1.9", "10.40.1.1"))
     names = record_store()
@@ -67,9 +67,9 @@ async def test_a_projects_own_container_keeps_its_name(host: Host, autojump_cloc
 
 
 async def test_a_label_can_neither_replace_the_service_nor_join_it(host: Host, autojump_clock: MockClock) -> None:
-    await host.services.add(VIA)
+    await host.services.commands.add(VIA)
     with pytest.raises(Conflict, match="only `weave service add` can change it"):
-        await host.services.add(parse_service_label("nas 445"), from_label=True)
+        await host.services.commands.add(parse_service_label("nas 445"), from_label=True)
     assert labels_for_policy_selectors({FORWARDER_LABEL: "nas"}) == {}
 
 
@@ -78,8 +78,8 @@ async def test_an_unusable_target_leaves_no_service(
     host: Host, autojump_clock: MockClock, target: str, error: str
 ) -> None:
     with pytest.raises(LocalError, match=error):
-        await host.services.add(replace(VIA, targets=(target,)))
-    assert (host.services.reports(), host.addresses.allocated) == ([], {})
+        await host.services.commands.add(replace(VIA, targets=(target,)))
+    assert (host.services.status.reports(), host.addresses.allocated) == ([], {})
 
 
 async def test_a_forwarder_in_several_networks_checks_its_target_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from weave.api.address_request import parse_address_requests
 from weave.api.services import ServiceSpec, parse_service_label, publish_warnings
 from weave.api.severity import WARNING
 from weave.features.external_ips import dnat
-from weave.features.services import controller as services
+from weave.features.services import commands
 from weave.features.services.gossip import Backend, BackendState
 from weave.features.services.publish import controller
 from weave.features.services.publish.gossip import STATUSES, PublishStatus
@@ -32,7 +32,7 @@ class PublishingHost(Host):
         self.host_addresses = [OWN, ip_address("2001:db8::10"), ip_address("169.254.53.53")]
         self.listeners: list[Listener] = []
         self.deletions: list[StaleEntryFilter] = []
-        monkeypatch.setattr(services, "require_capable_hosts", lambda *_: None)
+        monkeypatch.setattr(commands, "require_capable_hosts", lambda *_: None)
         monkeypatch.setattr(dnat, "_end_stale_connections", lambda _snapshot: None)
         monkeypatch.setattr(controller.sysctl, "is_forwarding", lambda version: version == 4)
         monkeypatch.setattr(controller, "read_listeners", lambda _protocols: self.listeners)
@@ -66,7 +66,7 @@ async def host(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_
 async def test_a_host_dnats_its_own_address_and_keeps_the_client_ip(
     host: PublishingHost, autojump_clock: MockClock
 ) -> None:
-    report = await host.services.add(mail("h1"))
+    report = await host.services.commands.add(mail("h1"))
     assert report["Published"] == [{"Host": "h1", "State": "published", "Conflicts": []}]
     loaded = await host.transactions()
     assert f"weave_host_ports vips4 {{ {OWN} }}" in loaded
@@ -76,12 +76,12 @@ async def test_a_host_dnats_its_own_address_and_keeps_the_client_ip(
 
 
 async def test_another_host_loads_only_the_return_path(host: PublishingHost, autojump_clock: MockClock) -> None:
-    assert publish_warnings([await host.services.add(mail("vps"))]) == [
+    assert publish_warnings([await host.services.commands.add(mail("vps"))]) == [
         "vps has not confirmed the ports of the service mail; run `weave status` there"
     ]
     change = ChannelChange(PEER, b"mail", STATUSES.encode(PublishStatus(mail("vps").ports)))
     host.publisher.component.gossip_handlers[STATUSES.channel]([change])
-    assert not publish_warnings(host.services.reports())
+    assert not publish_warnings(host.services.status.reports())
     loaded = await host.transactions()
     assert f"{BACKEND} . tcp . 25" in loaded
     assert "weave_host_ports" not in loaded
@@ -92,7 +92,7 @@ async def test_another_host_loads_only_the_return_path(host: PublishingHost, aut
 async def test_a_later_listener_is_reported_and_gets_the_open_udp_flows(
     host: PublishingHost, autojump_clock: MockClock
 ) -> None:
-    await host.services.add(mail("h1"))
+    await host.services.commands.add(mail("h1"))
     host.listeners = [Listener(17, ip_address("0.0.0.0"), 53, inode=1)]
     await trio.sleep(5)
     [finding] = host.publisher.component.warnings()
@@ -109,11 +109,11 @@ async def test_a_later_listener_is_reported_and_gets_the_open_udp_flows(
 
 
 async def test_a_host_that_has_left_is_reported(host: PublishingHost, autojump_clock: MockClock) -> None:
-    await host.services.add(mail("former"))
+    await host.services.commands.add(mail("former"))
     assert_replayed("publish-host-unknown", WARNING, host.publisher.component.warnings())
 
 
 async def test_ipv6_is_not_published_without_forwarding(host: PublishingHost, autojump_clock: MockClock) -> None:
-    await host.services.add(mail("h1"), parse_address_requests(["10.32.1.9/12", "fd00::9/64"]))
+    await host.services.commands.add(mail("h1"), parse_address_requests(["10.32.1.9/12", "fd00::9/64"]))
     assert "2001:db8::10" not in await host.transactions()
     assert_replayed("published-without-ipv6", WARNING, host.publisher.component.warnings())
