@@ -1,6 +1,6 @@
 """API errors that a client can distinguish by a machine-readable reason.
 
-The router raises these (or a plain `LocalError`, `EnvironmentFailure`) from its `Control` methods;
+The router raises these (or a plain `LocalError`, `EnvironmentFailure`) from its API operations;
 `weave.api.server.replies` turns each into an HTTP status and a JSON body, and the client turns that body back into one
 line for the user.
 """

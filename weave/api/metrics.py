@@ -14,7 +14,6 @@ from prometheus_client.core import Metric as MetricFamily
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
-from weave.api.control import Control
 from weave.api.report import DnsReport, IpamReport, Report
 from weave.api.samples import HistogramMetric, LatencyHistogram, Metric, Sample, SampleKind
 
@@ -35,10 +34,10 @@ class _MetricCollector(Collector):
             yield _build_metric_family(name, self._metrics_by_name[name])
 
 
-def render_metrics(control: Control, api_metrics: Sequence[Metric]) -> str:
-    """Return all metrics in Prometheus' text format, including the API server's metrics (`api_metrics`)."""
+def render_metrics(report: Report, further_metrics: Sequence[Metric]) -> str:
+    """Return the metrics of a status report and `further_metrics`, in Prometheus' text format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_MetricCollector([*metrics_from_report(control.report()), *control.metrics(), *api_metrics]))
+    registry.register(_MetricCollector([*metrics_from_report(report), *further_metrics]))
     ProcessCollector(registry=registry)
     return generate_latest(registry).decode("utf-8")
 

@@ -3,10 +3,12 @@
 static/, document.py     the HTML, the style and one script module per view, served as one document at /
 feed.py, overview.py     the data of the views, served at /events as server-sent events
 queries.py               the requests of the details panel: a path check, and the policies of a container
+source.py                the queries to the router
 access.py                access control
 """
 
 from weave.page.access import AccessControl
 from weave.page.routes import page_routes
+from weave.page.source import PageSource
 
-__all__ = ["AccessControl", "page_routes"]
+__all__ = ["AccessControl", "PageSource", "page_routes"]

@@ -17,13 +17,13 @@ import trio
 
 from weave.api.check import FindingReport
 from weave.api.codes import advised_router_option
-from weave.api.control import Control
 from weave.api.flows import FlowQuery, FlowsReport
 from weave.api.workloads import workload_of_flow_endpoint
 from weave.config.advice import config_command_hint
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
 from weave.page.overview import OverviewRenderer
+from weave.page.source import PageSource
 
 MAX_FLOWS = 2000
 """The maximum number of flows in a `flows` event. Denied flows are listed first."""
@@ -61,17 +61,15 @@ class WebUiSection:
             return self.data
 
 
-def build_web_ui_sections(control: Control) -> Mapping[str, WebUiSection]:
+def build_web_ui_sections(router: PageSource) -> Mapping[str, WebUiSection]:
     """Return the sections of a router's web UI."""
     overview = OverviewRenderer(to_json)
 
     async def report() -> SectionData:
-        return SectionData(
-            *overview.render(control.report(), control.components.networks.network_reports(), time.time())
-        )
+        return SectionData(*overview.render(router.report(), router.network_reports(), time.time()))
 
     async def flows() -> SectionData:
-        flows_report = await control.components.flows.report(FlowQuery())
+        flows_report = await router.flows_report(FlowQuery())
         rows = sorted(flows_report["Flows"], key=lambda row: row["Verdict"] != "denied")
         return SectionData(
             to_json(
@@ -84,12 +82,10 @@ def build_web_ui_sections(control: Control) -> Mapping[str, WebUiSection]:
         )
 
     async def pairs() -> SectionData:
-        return SectionData(
-            to_json(to_compact_flows_report(await control.components.flows.report(FlowQuery()), overview))
-        )
+        return SectionData(to_json(to_compact_flows_report(await router.flows_report(FlowQuery()), overview)))
 
     async def check() -> SectionData:
-        check_report = await control.components.diagnosis.check(None, None, None)
+        check_report = await router.check_network()
         findings = [_add_config_hint(finding) for finding in check_report["Findings"]]
         return SectionData(
             to_json({"Verdict": check_report["Verdict"], "Findings": findings, "Summary": check_report["Summary"]})

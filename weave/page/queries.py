@@ -16,7 +16,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from weave.api.control import Control
 from weave.api.report import Report
 from weave.api.server.replies import error_response, exception_to_response, json_response
 from weave.api.text.hosts import EXPOSE
@@ -24,6 +23,7 @@ from weave.api.workloads import endpoint_ips
 from weave.errors import LocalError, WeaveError
 from weave.logs import RateLimit
 from weave.page.access import AccessControl
+from weave.page.source import PageSource
 
 HEADER = "X-Weave-UI"
 CHECKS_PER_MINUTE = 12
@@ -34,20 +34,20 @@ MAX_ARGUMENT_CHARACTERS = 64
 """The longest valid argument is an IPv6 address."""
 
 
-def details_panel_routes(control: Control, access: AccessControl) -> Sequence[Route]:
+def details_panel_routes(router: PageSource, access: AccessControl) -> Sequence[Route]:
     """Return the HTTP routes of the details panel."""
 
     async def check(query: Mapping[str, str]) -> object:
-        report = control.report()
+        report = router.report()
         source = _require_container_ip(report, query.get("from", ""))
         destination = query.get("to", "")
         if not any(destination in service["Addresses"] for service in report["Services"]):
             _require_container_ip(report, destination)
-        return await control.components.diagnosis.check(source, destination, query.get("port") or None, repair=False)
+        return await router.check_path(source, destination, query.get("port") or None)
 
     async def policies(query: Mapping[str, str]) -> object:
-        address = _require_container_ip(control.report(), query.get("address", ""))
-        return {"Policies": await control.components.diagnosis.policies_selecting_ip(address)}
+        address = _require_container_ip(router.report(), query.get("address", ""))
+        return {"Policies": await router.policies_selecting_ip(address)}
 
     return [
         Route(

@@ -13,13 +13,13 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from weave.api.control import Control
 from weave.api.server.connection import ENDED
 from weave.api.server.replies import error_response
 from weave.page.access import NOT_HERE, AccessControl
 from weave.page.document import build_html_and_csp
 from weave.page.feed import SectionData, WebUiSection, build_web_ui_sections
 from weave.page.queries import details_panel_routes
+from weave.page.source import PageSource
 
 MAX_VIEWERS = 16
 """The number of pages that can be open at the same time."""
@@ -35,7 +35,7 @@ _STREAM_HEADERS = [
 ]
 
 
-def page_routes(control: Control, access: AccessControl) -> Sequence[Route]:
+def page_routes(router: PageSource, access: AccessControl) -> Sequence[Route]:
     """Return the HTTP routes of the web UI."""
 
     async def page(_: Request) -> Response:
@@ -53,14 +53,14 @@ def page_routes(control: Control, access: AccessControl) -> Sequence[Route]:
             },
         )
 
-    return [Route("/", page), Route("/events", _EventStream(control, access)), *details_panel_routes(control, access)]
+    return [Route("/", page), Route("/events", _EventStream(router, access)), *details_panel_routes(router, access)]
 
 
 class _EventStream:
     """The ASGI application that streams updates of the web UI's sections to the browser."""
 
-    def __init__(self, control: Control, access: AccessControl) -> None:
-        self._sections = build_web_ui_sections(control)
+    def __init__(self, router: PageSource, access: AccessControl) -> None:
+        self._sections = build_web_ui_sections(router)
         self._access = access
         self._viewer_count = 0
 

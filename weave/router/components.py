@@ -1,5 +1,6 @@
 """The composition root: build the features on the router's core, list all components, and start them."""
 
+import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -8,6 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from weave.api import codes
+from weave.api.control import Invitation
 from weave.api.report import MODE_SLEEVE, Report
 from weave.controllers.cni.server import CniServer
 from weave.controllers.component import (
@@ -47,9 +49,9 @@ from weave.features.services import feature as services
 from weave.features.sites import feature as sites
 from weave.features.via import feature as via
 from weave.features.vip import feature as vip
-from weave.mesh.invitations import JOIN_PREVIEW
+from weave.mesh.invitations import JOIN_PREVIEW, TOKEN_BYTES, make_token
 from weave.mesh.limits import FLOOR_DELAY_S
-from weave.router.invitation import build_join_settings, public_join_settings
+from weave.router.invitation import build_invitation, build_join_settings, public_join_settings
 from weave.router.metrics import datapath_metrics, mesh_metrics, sleeve_metrics
 from weave.router.status_report import status_report
 
@@ -64,7 +66,7 @@ SWEEP_MARGIN_S = 1.0
 
 
 class RouterComponents:
-    """Owns the features of a running router. Implements `weave.api.control.ApiComponents`."""
+    """Owns the features of a running router."""
 
     def __init__(
         self,
@@ -91,7 +93,9 @@ class RouterComponents:
             netavark := podman.build(
                 core, partial(balancer.controller.commands.add, from_label=True), restart_after_upgrade
             ),
-            joined := clusters.build(core, balancer.controller, secondary.controller.pods, restart),
+            joined := clusters.build(
+                core, balancer.controller, secondary.controller.pods, restart, self.create_invitation
+            ),
             exports.build(core, joined.controller, balancer.controller),
             revocations := revocation.build(core, gate, directory.controller, joined.controller),
             cache := flow_cache.build(core),
@@ -103,12 +107,6 @@ class RouterComponents:
             via.build(core, balancer.controller, restart_after_upgrade),
             sites.build(core, balancer.controller, vips.controller, restart_after_upgrade),
         )
-        self.address_manager = core.address_manager
-        self.containers = core.containers
-        self.exposure = core.exposure
-        self.name_registrar = core.name_registrar
-        self.kube_service_dns = core.kube_service_dns
-        self.networks = core.networks
         self.cni = CniServer(secondary.controller.cni_plugins, core.spool.drop_spooled_del, netavark.controller)
         self.secondary_interfaces = secondary.controller.interfaces
         self.pod_interfaces = secondary.controller.pods
@@ -129,6 +127,17 @@ class RouterComponents:
     def report(self) -> Report:
         """Return the router's status report."""
         return status_report(self.core, self._dns_record_rows, is_ready=self.is_ready)
+
+    def create_invitation(self) -> Invitation:
+        """Create a one-time token with which a new host can join the network.
+
+        Fail if the network's password cannot be written to a password file.
+        """
+        mesh = self.core.mesh
+        token = make_token(secrets.token_bytes(TOKEN_BYTES))
+        mesh.join_settings_hook.first_result()
+        mesh.invitations.add_token(token, trio.current_time())
+        return build_invitation(self.core.settings, mesh.core.peers(), token)
 
     def set_ready(self, is_ready: bool) -> None:
         """Set whether the router reports that it is ready for requests."""

@@ -1,9 +1,12 @@
 """The control API operations that involve several router components.
 
 For an operation that involves only one component, the API calls that component directly.
+
+Methods have no deadlines; the API sets them. A cancelled call leaves no partial change. To refuse a request, a
+method raises an error of `weave.api.errors`, a plain `LocalError` (the request is invalid, 400) or an
+`EnvironmentFailure` (kernel, disk or peers failed, 503).
 """
 
-import secrets
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
@@ -12,7 +15,7 @@ import trio
 
 from weave.addresses import IPAddress, IPInterface, ip_interface
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
-from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses, Invitation
+from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses
 from weave.api.errors import Conflict, NotFound, RouterNotReady
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
@@ -24,10 +27,8 @@ from weave.ipam.encoding.entries import decode_ring_membership
 from weave.ipam.requests.takeovers import peer_alive_error
 from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
-from weave.mesh.invitations import TOKEN_BYTES, make_token
 from weave.names import PeerName
 from weave.router.components import RouterComponents
-from weave.router.invitation import build_invitation
 
 
 class StopCallback(Protocol):
@@ -38,7 +39,7 @@ class StopCallback(Protocol):
 
 
 class RouterControl:
-    """Implements `weave.api.control.Control` using the router's components."""
+    """The operations that a running router offers to `weave.router.routes`."""
 
     def __init__(self, components: RouterComponents, on_stop: StopCallback) -> None:
         self.components = components
@@ -82,17 +83,6 @@ class RouterControl:
         async with self._dial_targets_lock:
             await persist_dial_targets(self._core.state_store, (), targets, port=self._core.settings.port)
         await self._core.store_writer.reconciler.reconcile_now()  # deletes the stored discovered peers
-
-    def create_invitation(self) -> Invitation:
-        """Create a one-time token with which a new host can join the network.
-
-        Fail if the network's password cannot be written to a password file.
-        """
-        mesh = self._core.mesh
-        token = make_token(secrets.token_bytes(TOKEN_BYTES))
-        mesh.join_settings_hook.first_result()
-        mesh.invitations.add_token(token, trio.current_time())
-        return build_invitation(self._core.settings, mesh.core.peers(), token)
 
     async def take_over_ranges(self, peer: str) -> int:
         """Remove a dead peer, given by name or nickname; return the number of addresses that were taken over."""

@@ -9,18 +9,13 @@ import logging
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from store import Store, StoreError, StoreLocked, open_store
 from weave import __version__
-from weave.addresses import ip_address
-from weave.api.control import ContainerAttachment, Control
-from weave.api.server.app import ApiStatistics
-from weave.api.server.operations import Operation
-from weave.api.server.serve import serve, serve_metrics_port
+from weave.api.control import ContainerAttachment
 from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.open_ports import required_inbound_ports
 from weave.config.settings import Settings
@@ -51,11 +46,11 @@ from weave.net import Datapath, DatapathConfig, VxlanProber, end_sleeve
 from weave.net.crypt.leftovers import may_have_encrypted_links
 from weave.nft.hooks import TableOwner, tables_owned_by
 from weave.nft.runner import remove
-from weave.page import AccessControl, page_routes
 from weave.router import earlier_network, first_start, reserve
 from weave.router.components import RouterComponents
 from weave.router.control import RouterControl
 from weave.router.host_lock import HostLock, host_lock
+from weave.router.http_servers import start_http_servers
 from weave.system.commands import run_program
 from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
 
@@ -147,40 +142,6 @@ def remove_state_files(settings: Settings) -> None:
     for leftover in settings.state_dir.glob(settings.database_path.name + "*"):
         leftover.unlink()
     earlier_network.remove_router_started_marker(settings)
-
-
-async def start_http_servers(
-    nursery: trio.Nursery, control: Control, features: Sequence[Operation], settings: Settings
-) -> None:
-    """Start the control API, web UI and metrics servers; return once they are listening."""
-    statistics = ApiStatistics()
-    pages = page_routes(control, AccessControl(is_local_only=True))
-    await nursery.start(partial(serve, control, settings.socket, pages, features=features, statistics=statistics))
-    if settings.metrics_addr is not None:
-        host, port = settings.metrics_addr
-        access = AccessControl(is_local_only=ip_address(host).is_loopback, token=settings.ui_token)
-        await nursery.start(
-            partial(serve_metrics_port, control, host, port, page_routes(control, access), statistics=statistics)
-        )
-    if settings.prometheus_addr is not None:
-        await nursery.start(_serve_metrics, control, *settings.prometheus_addr, statistics)
-
-
-async def _serve_metrics(
-    control: Control,
-    host: str,
-    port: int,
-    statistics: ApiStatistics,
-    task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
-) -> None:
-    """Serve `/metrics` on its own port. If that port cannot be opened, log an error and run without the listener."""
-    try:
-        await serve_metrics_port(
-            control, host, port, only_path="/metrics", statistics=statistics, task_status=task_status
-        )
-    except EnvironmentFailure as exc:
-        log.error("cannot start the metrics listener", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
-        task_status.started(0)
 
 
 class Router:

@@ -7,7 +7,7 @@ from pathlib import Path
 import trio
 
 from tests.unit.api.fake import FakeControl
-from weave.api.server.serve import serve
+from weave.router.http_servers import serve
 
 
 async def main():

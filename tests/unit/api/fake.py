@@ -34,7 +34,6 @@ from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
 from weave.api.report import EndpointReport, Report
 from weave.api.revocation import RevocationReport
-from weave.api.routes import all_operations
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
 from weave.api.severity import Severity
@@ -49,6 +48,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.features.diagnosis.observations import ConnectionObservations, NetworkObservations
 from weave.features.diagnosis.recording import observations_to_json
 from weave.mesh.invitations import InvitationStore
+from weave.router.routes import all_operations
 
 ME = "7a:9f:eb:b6:0c:6e"
 YOU = "7e:01:02:03:04:05"
@@ -100,7 +100,7 @@ def a_trace(source: str, destination: str, state: Severity) -> TraceReport:
 
 
 class FakeFlows:
-    """Implements `weave.api.control.FlowsApi`."""
+    """Stands in for `FlowController`."""
 
     async def report(self, query: FlowQuery) -> FlowsReport:
         return {
@@ -294,7 +294,7 @@ class FakeDrain:
 
 
 class FakeExtras:
-    """Implements `weave.api.control.SecondaryInterfacesApi`."""
+    """Stands in for `SecondaryInterfaceController`."""
 
     def __init__(self) -> None:
         self.made: list[SecondaryInterfaceAttachment] = []
@@ -408,7 +408,7 @@ class FakeLoadBalancers:
 
 
 class FakePods:
-    """Implements `weave.api.control.PodNetworkSelectionsApi`."""
+    """Stands in for `PodNetworkSelectionStore`."""
 
     def __init__(self) -> None:
         self.told: dict[str, Any] = {}
@@ -463,7 +463,7 @@ class FakeRevocations:
 
 @dataclass
 class FakeControl:
-    """Implements `weave.api.control.Control` and most of its components; records each call."""
+    """Stands in for `RouterControl` and most of its components; records each call."""
 
     is_ready: bool = True
     the_report: Report = field(default_factory=report)
@@ -512,7 +512,7 @@ class FakeControl:
     def features(self):
         """Return the operations of every feature. A feature that has no fake gets None for its controllers."""
         fakes = {
-            "clusters": (None, self.cluster_name),
+            "clusters": (None, self.cluster_name, self.create_invitation),
             "egress": (self.egress,),
             "flows": (self.flows,),
             "load_balancers": (self.load_balancers,),
@@ -530,7 +530,7 @@ class FakeControl:
             operations += build(*fakes.get(name, [None] * len(inspect.signature(build).parameters)))
         return operations
 
-    address_manager = ipam = containers = exposure = cni = name_registrar = kube_service_dns = diagnosis = (
+    core = address_manager = ipam = containers = exposure = cni = name_registrar = kube_service_dns = diagnosis = (
         support_bundles
     ) = components
 
@@ -969,4 +969,4 @@ REPORT: Report = {
 C1 = ip_address("10.32.0.9")
 
 
-OPERATIONS = all_operations(FakeControl().features)
+OPERATIONS = all_operations(FakeControl(), FakeControl().features)

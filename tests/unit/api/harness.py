@@ -14,7 +14,8 @@ import trio.testing
 
 from tests.unit.api.fake import FakeControl
 from weave.api.server.app import ApiStatistics, build_app
-from weave.api.server.serve import serve
+from weave.router.http_servers import serve
+from weave.router.routes import all_operations
 
 DEADLINE_S = 20.0
 
@@ -43,7 +44,7 @@ async def ask_app(
     hang_up: trio.Event | None = None,
 ) -> Response | None:
     """Call the ASGI application itself; None where it gives no answer."""
-    app = build_app(control, ApiStatistics(), features=control.features, only_public=only_public)
+    app = build_app(all_operations(control, control.features), ApiStatistics(), only_public=only_public)
     path, _, query = target.partition("?")
     octets = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
     headers = [(b"content-type", kind.encode()), (b"accept", accept.encode())]

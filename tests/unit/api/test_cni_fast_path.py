@@ -12,7 +12,7 @@ import trio.testing
 from tests.unit.api.fake import FakeControl
 from tests.unit.api.harness import read_all, running_server
 from weave.api.server.cni_fast_path import MAX_BODY, DisconnectWatcher, serve_cni_request
-from weave.api.server.serve import serve
+from weave.router.http_servers import serve
 
 HEAD = b"POST /cni/weave-net HTTP/1.0\r\nHost: weave\r\nContent-Length: %d\r\n\r\n"
 BODY = b"CNI_COMMAND=ADD\0\0{}"

@@ -11,7 +11,8 @@ from weave.api.server.app import ApiStatistics
 
 
 def lines(control: FakeControl | None = None, *own: Metric) -> list[str]:
-    return render_metrics(control or FakeControl(), own).splitlines()
+    control = control or FakeControl()
+    return render_metrics(control.report(), [*control.metrics(), *own]).splitlines()
 
 
 @pytest.mark.parametrize(

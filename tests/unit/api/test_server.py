@@ -17,8 +17,8 @@ from weave.api.server import body_limit, cni_fast_path, connection
 from weave.api.server import serve as server
 from weave.api.server.app import ApiStatistics
 from weave.api.server.body_limit import MAX_BODY
-from weave.api.server.serve import serve, serve_metrics_port
 from weave.errors import EnvironmentFailure
+from weave.router.http_servers import serve, serve_metrics_port
 
 STATUS = request("GET", "/status/targets")
 

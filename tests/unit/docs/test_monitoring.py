@@ -42,6 +42,6 @@ def test_prometheus_accepts_the_alerts() -> None:
 @pytest.mark.slow
 @needs_promtool
 def test_prometheus_objects_to_former_names_alone() -> None:
-    text = render_metrics(FakeControl(), [])
+    text = render_metrics(FakeControl().report(), FakeControl().metrics())
     done = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, text=True, check=False)
     assert {line.split()[0] for line in done.stderr.splitlines() if line.strip()} <= FORMER

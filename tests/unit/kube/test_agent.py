@@ -11,7 +11,6 @@ import trio
 from tests.unit.api.fake import ME, YOU, FakeControl
 from tests.unit.kube.cluster import FakeCluster
 from tests.unit.kube.server import AUTHORITY, serving, until
-from weave.api.server.serve import serve
 from weave.kube import limits
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
@@ -20,6 +19,7 @@ from weave.kube.node.join import SavedMembership
 from weave.kube.node.membership import add_member, create_record, encode_record, finalize_ipam_seed
 from weave.kube.node.options import parse_options
 from weave.kube.node.state_file import save_membership
+from weave.router.http_servers import serve
 
 RANGE = "10.32.0.0/12"
 

@@ -10,12 +10,12 @@ import trio
 
 from tests.unit.api.fake import FakeControl, report
 from tests.unit.features.diagnosis.builders import check_report, finding
-from weave.api.server.serve import serve_metrics_port
 from weave.features.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
 from weave.features.diagnosis.findings.network import policy_denial_findings, summarise_mesh_size
 from weave.features.diagnosis.status import parse_status
 from weave.features.services.findings import service_findings
 from weave.page import AccessControl, page_routes
+from weave.router.http_servers import page_source, serve_metrics_port
 
 Row = dict[str, Any]
 LOCAL = AccessControl(is_local_only=True)
@@ -338,7 +338,9 @@ def served(net: Network, access: AccessControl = LOCAL) -> Iterator[str]:
     async def run() -> None:
         with scope:
             async with trio.open_nursery() as nursery:
-                port = await nursery.start(partial(serve_metrics_port, net, "127.0.0.1", 0, page_routes(net, access)))
+                port = await nursery.start(
+                    partial(serve_metrics_port, net, "127.0.0.1", 0, page_routes(page_source(net), access))
+                )
                 started.extend((port, trio.lowlevel.current_trio_token()))
                 ready.set()
 

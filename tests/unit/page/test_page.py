@@ -12,12 +12,12 @@ import trio
 from tests.unit.api.fake import FakeControl, report
 from tests.unit.api.harness import DEADLINE_S
 from tests.unit.page.networks import Network, healthy
-from weave.api.server.serve import serve
 from weave.errors import EnvironmentFailure
 from weave.page import AccessControl, page_routes
 from weave.page.document import bundle_es_modules
 from weave.page.overview import MAX_ROWS, OverviewRenderer
 from weave.page.queries import CHECKS_PER_MINUTE
+from weave.router.http_servers import page_source, serve
 
 TOKEN = "0123456789abcdef"
 LOCAL, CLOSED, OPEN = (
@@ -32,7 +32,7 @@ async def running_page(path, access=LOCAL, control=None):
     """Serve the API and the web page while the block runs."""
     control = control or FakeControl()
     async with trio.open_nursery() as nursery:
-        await nursery.start(serve, control, path, page_routes(control, access))
+        await nursery.start(serve, control, path, page_routes(page_source(control), access))
         yield
         nursery.cancel_scope.cancel()
 
@@ -153,7 +153,7 @@ def test_an_open_page_does_not_keep_the_router_from_ending(tmp_path):
     async def main():
         control = FakeControl()
         async with trio.open_nursery() as nursery:
-            await nursery.start(serve, control, tmp_path / "s", page_routes(control, LOCAL))
+            await nursery.start(serve, control, tmp_path / "s", page_routes(page_source(control), LOCAL))
             async with asked(tmp_path / "s", "/events") as (_, answer):
                 nursery.cancel_scope.cancel()
                 with trio.CancelScope(shield=True), trio.fail_after(DEADLINE_S):

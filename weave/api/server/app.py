@@ -13,8 +13,6 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from weave.api.control import Control
-from weave.api.routes import all_operations
 from weave.api.samples import HistogramMetric, LatencyHistogram, Metric, Sample, SampleKind
 from weave.api.server.arguments import decode_path_parameters, read_arguments
 from weave.api.server.body_limit import RequestLimitMiddleware
@@ -81,7 +79,6 @@ class ApiStatistics:
 class _RouteHandler:
     """The ASGI application that serves all HTTP methods of one path."""
 
-    control: Control
     statistics: ApiStatistics
     operations: Mapping[str, Operation]
 
@@ -111,7 +108,7 @@ class _RouteHandler:
             values = read_arguments(operation, query, content_type, body)
             path = decode_path_parameters(request.path_params)
             raw_body = body if operation.takes_raw_body else b""
-            call = ApiCall(self.control, self.statistics.metrics, operation, path, values, raw_body)
+            call = ApiCall(self.statistics.metrics, operation, path, values, raw_body)
             deadline_s = float(call.int_argument("timeout") or deadline_s)
             with trio.fail_after(deadline_s):
                 reply = await (
@@ -142,11 +139,10 @@ async def _handle_or_cancel_on_disconnect(call: ApiCall, receive: Receive) -> Ap
 
 
 def build_app(
-    control: Control,
+    operations: Iterable[Operation],
     statistics: ApiStatistics,
     pages: Sequence[Route] = (),
     *,
-    features: Sequence[Operation] = (),
     only_public: bool = False,
     only_path: str = "",
     is_loopback: bool = False,
@@ -159,12 +155,10 @@ def build_app(
     """
     operations = [
         operation
-        for operation in all_operations(features)
+        for operation in operations
         if (operation.is_on_metrics_port or not only_public) and only_path in ("", operation.path)
     ]
-    resources = {
-        path: _RouteHandler(control, statistics, methods) for path, methods in _group_by_path(operations).items()
-    }
+    resources = {path: _RouteHandler(statistics, methods) for path, methods in _group_by_path(operations).items()}
     routes = [
         Route(path, DnsRebindingGuard(resource) if is_loopback else resource) for path, resource in resources.items()
     ]

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from enum import Enum
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
-from weave.api.control import ApiComponents, Control
 from weave.api.samples import Metric
 from weave.api.server.replies import ApiReply
 
@@ -88,7 +87,6 @@ class Operation:
 class ApiCall:
     """A validated request, in the form that is passed to its handler."""
 
-    control: Control
     get_api_metrics: Callable[[], Sequence[Metric]]
     """Returns the metrics of the API itself."""
     operation: Operation
@@ -96,11 +94,6 @@ class ApiCall:
     arguments: Mapping[str, Value]
     body: bytes = b""
     """The unchanged body, for operations with `takes_raw_body`."""
-
-    @property
-    def components(self) -> ApiComponents:
-        """Return the router's controllers."""
-        return self.control.components
 
     def text_argument(self, name: str) -> str | None:
         """Return a text argument of the request; None if it was not given."""

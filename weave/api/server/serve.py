@@ -8,18 +8,15 @@ within `IDLE_DEADLINE_S`.
 import contextlib
 import logging
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
 import trio
-from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from weave.addresses import ip_address
-from weave.api.control import Control
-from weave.api.server.app import ApiStatistics, build_app
+from weave.api.server.app import ApiStatistics
 from weave.api.server.body_limit import MAX_REQUESTS
 from weave.api.server.cni_fast_path import (
     FAST_PATH,
@@ -31,7 +28,6 @@ from weave.api.server.cni_fast_path import (
     serve_cni_request,
 )
 from weave.api.server.connection import SharedServerState, WriteTimeoutStream, serve_connection
-from weave.api.server.operations import Operation
 from weave.api.server.sockets import BatchingListener, device_and_inode, listen_tcp, listen_unix, remove_unix_socket
 from weave.logs import RateLimit, fields
 from weave.system.process import first_error
@@ -57,21 +53,6 @@ _BUSY = (
 )
 
 
-async def serve(
-    control: Control,
-    socket_path: Path,
-    pages: Sequence[Route] = (),
-    *,
-    features: Sequence[Operation] = (),
-    statistics: ApiStatistics | None = None,
-    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
-) -> None:
-    """Serve the whole API on a unix socket until cancelled; signal readiness once clients can connect."""
-    statistics = statistics or ApiStatistics()
-    app = build_app(control, statistics, pages, features=features)
-    await serve_app(app, socket_path, statistics, control.components.cni.handle_request, task_status=task_status)
-
-
 async def serve_app(
     app: ASGIApp,
     socket_path: Path,
@@ -91,26 +72,12 @@ async def serve_app(
             remove_unix_socket(socket_path, bound_file)
 
 
-async def serve_metrics_port(
-    control: Control,
-    host: str,
-    port: int,
-    pages: Sequence[Route] = (),
-    *,
-    statistics: ApiStatistics | None = None,
-    only_path: str = "",
-    task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
+async def serve_app_on_tcp(
+    app: ASGIApp, host: str, port: int, statistics: ApiStatistics, *, task_status: trio.TaskStatus[int]
 ) -> None:
-    """Serve the read-only status and metrics routes on TCP until cancelled. Port 0 selects a free port.
-
-    If `only_path` is set, serve only that URL path.
-    """
-    statistics = statistics or ApiStatistics()
+    """Serve an ASGI application on TCP until cancelled; report the bound port once clients can connect."""
     with listen_tcp(host, port) as listener:
         bound: int = listener.getsockname()[1]
-        app = build_app(
-            control, statistics, pages, only_public=True, only_path=only_path, is_loopback=ip_address(host).is_loopback
-        )
         shared = SharedServerState(app, log, IDLE_DEADLINE_S)
         server = _Server(shared, statistics, max_concurrent_operations("metrics", MAX_PUBLIC_CONNECTIONS))
         await server.run(listener, lambda: task_status.started(bound))

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import ClusterReport
+from weave.api.control import Invitation
 from weave.api.report import MODE_NONE, MODE_SLEEVE
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component, Feature, Stage
@@ -56,7 +57,11 @@ class JoinedClusters:
 
 
 def build(
-    core: RouterCore, services: ServiceController, pods: PodNetworkSelectionStore, restart: Callable[[str], None]
+    core: RouterCore,
+    services: ServiceController,
+    pods: PodNetworkSelectionStore,
+    restart: Callable[[str], None],
+    create_invitation: Callable[[], Invitation],
 ) -> Feature[JoinedClusters]:
     """Build the clusters controller or, without a cluster name, the cleanup after an earlier name.
 
@@ -93,7 +98,7 @@ def build(
         name="clusters",
         controller=clusters,
         parts=(*parts, name_controller.component),
-        api_operations=api_operations(controller, name_controller),
+        api_operations=api_operations(controller, name_controller, create_invitation),
         report_rows=lambda: {"Clusters": clusters.cluster_reports()},
     )
 

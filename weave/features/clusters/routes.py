@@ -1,10 +1,12 @@
 """The API operations on joined clusters."""
 
+from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import UNNAMED, render_clusters
+from weave.api.control import Invitation
 from weave.api.errors import FeatureDisabled
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
@@ -28,9 +30,11 @@ async def _list_clusters(controller: "ClusterController | None", _call: ApiCall)
     return ApiReply(render_clusters(clusters), clusters)
 
 
-async def _invite_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
+async def _invite_cluster(
+    controller: "ClusterController | None", create_invitation: Callable[[], Invitation], _call: ApiCall
+) -> ApiReply:
     _require_controller(controller).check_local_cluster_not_departed()
-    invitation = call.control.create_invitation()
+    invitation = create_invitation()
     return ApiReply(invitation.token, asdict(invitation))
 
 
@@ -99,7 +103,9 @@ def _cluster_name_operations(names: ClusterNameController) -> tuple[Operation, .
     )
 
 
-def api_operations(controller: "ClusterController | None", names: ClusterNameController) -> tuple[Operation, ...]:
+def api_operations(
+    controller: "ClusterController | None", names: ClusterNameController, create_invitation: Callable[[], Invitation]
+) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (
         *_cluster_name_operations(names),
@@ -115,7 +121,7 @@ def api_operations(controller: "ClusterController | None", names: ClusterNameCon
             "POST",
             "/clusters/invite",
             "Create a one-time invitation for another cluster",
-            partial(_invite_cluster, controller),
+            partial(_invite_cluster, controller, create_invitation),
             "a secret token, and the address of this host",
             openapi_tag="clusters",
         ),
