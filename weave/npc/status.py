@@ -208,13 +208,8 @@ def _reload_files(controller: PolicyController, request: Request) -> object:
 
 
 def _get_status(controller: PolicyController, _: Request) -> object:
-    rules = controller.enforcer.loaded_ruleset
     placed = controller.compiler_input
-    done = controller.enforcer.update_counters
     cluster = ClusterSnapshot() if placed is None else placed.cluster
-    directory = controller.policy_source.directory
-    network_health = controller.set_watcher.store.source_health
-    label_policies = [policy for policy, _, _ in list_label_policies(cluster)]
     return {
         "ready": controller.is_ready,
         "starting": controller.is_starting,
@@ -223,16 +218,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
         "node": controller.node_name,
         "started_by": controller.starter,
         "network": _describe_network_set(controller),
-        "source": {
-            "synced": controller.policy_store.is_synced,
-            "well": controller.policy_store.source_health.is_healthy,
-            "state": controller.policy_store.source_health.message,
-            "directory": None if directory is None else str(directory.resolve()),
-            "held_removals": list(map(str, controller.policy_store.source_health.held_removals)),
-            "skipped_paths": list(controller.policy_store.source_health.skipped_paths),
-            "overridden_policies": list(controller.policy_store.source_health.overridden_policies),
-            "conflicting_files": list(controller.policy_store.source_health.conflicting_files),
-        },
+        "source": _describe_source(controller),
         "router": {"socket": str(controller.router_socket), "trouble": controller.router_watcher.error},
         "reports": controller.denial_logging_error,
         "policies": len(cluster.policies),
@@ -240,65 +226,105 @@ def _get_status(controller: PolicyController, _: Request) -> object:
         "pods": len(cluster.pods),
         "local_pods": 0 if placed is None else len(placed.local_pods.addresses_by_pod),
         "pending": [] if placed is None else sorted(map(str, placed.pods_awaiting_metadata)),
-        "problems": [
-            {"object": str(identity), "problem": problem}
-            for identity, problem in (
-                *(problem for store in controller.stores for problem in store.problems()),
-                ("the network's policies", "" if network_health.is_healthy else network_health.message),
-                *((policy.display_name, problem) for policy in label_policies for problem in policy.problems),
-                *unmatchable_peer_warnings(cluster),
-                ("host addresses", controller.unknown_host_ips_warning),
-            )
-            if problem
-        ],
-        "policies_with_problems": sorted(
-            {
-                str(identity)
-                for identity, _ in (
-                    *(problem for store in controller.stores for problem in store.policy_problems()),
-                    *controller.policy_store.invalid_objects.items(),
-                )
-            }
-        ),
-        "invalid_labels": [
-            {"container": str(key), "problem": problem}
-            for policy, pod, _ in list_label_policies(cluster)
-            if placed is not None
-            and (key := NamespacedName(pod.namespace, pod.name)) in placed.local_pods.addresses_by_pod
-            for problem in policy.problems
-        ],
+        "problems": _list_problems(controller, cluster),
+        "policies_with_problems": _list_policies_with_problems(controller),
+        "invalid_labels": _list_invalid_labels(controller),
         "namespace_escapes": list(find_namespace_escapes(cluster, placed.local_pods.addresses_by_pod))
         if placed and controller.pod_source is PodSource.CONTAINERS
         else [],
-        "kernel": {
-            "stands": None not in controller.netlink.table_fingerprints(),
-            "intact": controller.enforcer.are_tables_intact(),
-            "chains": 0 if rules is None else len(rules.chains),
-            "sets": 0 if rules is None else len(rules.sets),
-            "full_loads": done.full_loads,
-            "structural_changes": done.chain_or_set_updates,
-            "element_changes": done.element_only_updates,
-            "repairs": done.drift_repairs,
-            "errors": done.failed_updates,
-        },
+        "kernel": _describe_kernel(controller),
         "names": {
             "known": len(cluster.addresses_by_domain),
             "addresses": sum(map(len, cluster.addresses_by_domain.values())),
             "trouble": controller.domain_rules_error,
         },
-        "http": {
-            "servers": 0
-            if rules is None or rules.proxy_redirects is None
-            else len(rules.proxy_redirects.bypass_ranges_by_server),
-            "running": rules is not None and rules.proxy_redirects is not None,
-            "trouble": controller.http_proxy.closed_ports_error,
-            "limitations": controller.http_proxy.degraded_feature_warnings,
-            "privileged": controller.http_proxy.is_privileged,
-        },
+        "http": _describe_http_proxy(controller),
         "times": {
             "compile_s": controller.reconcile_durations.compile_s,
             "enforce_s": controller.reconcile_durations.enforce_s,
         },
+    }
+
+
+def _describe_source(controller: PolicyController) -> object:
+    directory = controller.policy_source.directory
+    health = controller.policy_store.source_health
+    return {
+        "synced": controller.policy_store.is_synced,
+        "well": health.is_healthy,
+        "state": health.message,
+        "directory": None if directory is None else str(directory.resolve()),
+        "held_removals": list(map(str, health.held_removals)),
+        "skipped_paths": list(health.skipped_paths),
+        "overridden_policies": list(health.overridden_policies),
+        "conflicting_files": list(health.conflicting_files),
+    }
+
+
+def _list_problems(controller: PolicyController, cluster: ClusterSnapshot) -> object:
+    network_health = controller.set_watcher.store.source_health
+    label_policies = [policy for policy, _, _ in list_label_policies(cluster)]
+    return [
+        {"object": str(identity), "problem": problem}
+        for identity, problem in (
+            *(problem for store in controller.stores for problem in store.problems()),
+            ("the network's policies", "" if network_health.is_healthy else network_health.message),
+            *((policy.display_name, problem) for policy in label_policies for problem in policy.problems),
+            *unmatchable_peer_warnings(cluster),
+            ("host addresses", controller.unknown_host_ips_warning),
+        )
+        if problem
+    ]
+
+
+def _list_policies_with_problems(controller: PolicyController) -> object:
+    return sorted(
+        {
+            str(identity)
+            for identity, _ in (
+                *(problem for store in controller.stores for problem in store.policy_problems()),
+                *controller.policy_store.invalid_objects.items(),
+            )
+        }
+    )
+
+
+def _list_invalid_labels(controller: PolicyController) -> object:
+    if (placed := controller.compiler_input) is None:
+        return []
+    return [
+        {"container": str(key), "problem": problem}
+        for policy, pod, _ in list_label_policies(placed.cluster)
+        if (key := NamespacedName(pod.namespace, pod.name)) in placed.local_pods.addresses_by_pod
+        for problem in policy.problems
+    ]
+
+
+def _describe_kernel(controller: PolicyController) -> object:
+    rules = controller.enforcer.loaded_ruleset
+    counters = controller.enforcer.update_counters
+    return {
+        "stands": None not in controller.netlink.table_fingerprints(),
+        "intact": controller.enforcer.are_tables_intact(),
+        "chains": 0 if rules is None else len(rules.chains),
+        "sets": 0 if rules is None else len(rules.sets),
+        "full_loads": counters.full_loads,
+        "structural_changes": counters.chain_or_set_updates,
+        "element_changes": counters.element_only_updates,
+        "repairs": counters.drift_repairs,
+        "errors": counters.failed_updates,
+    }
+
+
+def _describe_http_proxy(controller: PolicyController) -> object:
+    rules = controller.enforcer.loaded_ruleset
+    redirects = None if rules is None else rules.proxy_redirects
+    return {
+        "servers": 0 if redirects is None else len(redirects.bypass_ranges_by_server),
+        "running": redirects is not None,
+        "trouble": controller.http_proxy.closed_ports_error,
+        "limitations": controller.http_proxy.degraded_feature_warnings,
+        "privileged": controller.http_proxy.is_privileged,
     }
 
 
