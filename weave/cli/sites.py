@@ -150,6 +150,7 @@ def release(project: str) -> None:
     """Let other projects have the names that a project no longer uses.
 
     The first project that uses a host name, a router, a service or a middleware keeps the name, also while it is down.
+    The command also lets weave.site serve the paths of the project's stopped Traefik routers, without a login.
     """
     names = cast("list[str]", router_client().request_json("POST", "sites", "release", body={"name": project}))
     lines = [f"released {name}" for name in names]

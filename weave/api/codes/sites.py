@@ -53,15 +53,22 @@ SITE_LABELS_NOT_ENABLED = FindingType(
 SITE_MIDDLEWARES_IGNORED = FindingType(
     "site-middlewares-ignored",
     "sites",
-    "Caddy serves {name} of container {container} without the middlewares of its Traefik router, such as a login",
+    "Caddy serves {name} of container {container} without its Traefik routers and middlewares, such as a login",
     remedy="remove the label weave.site, or the Traefik labels",
 )
 SITE_ROUTER_ON_OTHER_CONTAINER = FindingType(
     "site-router-on-other-container",
     "sites",
-    "whenever container {other} is stopped, the label weave.site of container {container} serves all paths of {name} "
-    "without the Traefik middlewares of {other}, such as a login",
-    remedy="move the Traefik labels to {container}, or replace weave.site with a router for the public paths only",
+    "container {other} has a Traefik router that may match {name}; whenever {other} is stopped, the label weave.site "
+    "of container {container} serves those requests without a login",
+    remedy="if the router is a login, put it on {container}; otherwise give it a Host rule or the priority 1",
+)
+SITE_PATHS_RESERVED = FindingType(
+    "site-paths-reserved",
+    "sites",
+    "the Traefik router of {other} for {name} is down and may be a login, so Traefik does not send its requests to "
+    "container {container}",
+    remedy="start {other}; to let weave.site serve these requests without a login, run `weave sites release {project}`",
 )
 SITE_NO_SHARED_NETWORK = FindingType(
     "site-no-shared-network",

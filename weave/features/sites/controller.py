@@ -84,9 +84,10 @@ class SiteController:
                 ("site-caddy", self._update_caddyfiles, "Caddy does not get its sites"),
                 ("site-names", self._update_names, "the DNS names of sites are outdated"),
                 ("site-claims", self._update_claims, "new sites are not reserved for their projects"),
+                ("site-reservations", self._update_reservations, "weave.site may bypass a login that stops"),
             )
         ]
-        self._traefiks, self._caddies, self._names, self._claims = self._reconcilers
+        self._traefiks, self._caddies, self._names, self._claims, _ = self._reconcilers
         replica.on_settings_changed.subscribe(self._handle_settings_changed)
         replica.on_containers_changed.subscribe(self._invalidate_view)
         core.networks.registry.on_changed.subscribe(self._invalidate_view)
@@ -169,13 +170,20 @@ class SiteController:
         return matches[0]
 
     async def release(self, project: str) -> list[str]:
-        """Release the names of a project that its running containers do not use, and return them."""
+        """Release the names and paths of a project that its running containers do not use, and return them."""
         owned = [name for name, owner in self.settings().claims.items() if owner == project]
-        if not owned:
+        reserved = [reservation for reservation in self.settings().reservations if reservation.project == project]
+        if not owned and not reserved:
             raise NotFound(f"the project {project[:80]!r} owns no name")
         unused = [name for name in owned if name not in self.view().table.used_claims]
         for name in unused:
             await self._replica.setting_writer.put((SettingKind.CLAIM, name), None)
+        plans = self.view().table.reservation_plans.values()
+        in_use = {reservation.name for plan in plans for reservation in plan.running}
+        for reservation in reserved:
+            if reservation.name not in in_use:
+                await self._replica.setting_writer.put((SettingKind.RESERVE, reservation.name), None)
+                unused.append(f"the paths of {reservation.workload} in {reservation.host_name}")
         return unused
 
     # --- reconciliation ------------------------------------------------------------------------------------------
@@ -253,6 +261,17 @@ class SiteController:
         peers = self._core.mesh.core.peers()
         return {peer.name: ip_address(text) for peer in peers for text in peer.addresses[:1] if is_address(text)}
 
+    async def _update_reservations(self) -> None:
+        """Store the reservations for the sites of this host."""
+        view = self.view()
+        for member, plan in view.table.reservation_plans.items() if view.settings.proxies else ():
+            if member.peer != self._core.local_peer:
+                continue
+            for reservation in plan.running:
+                await self.put(SettingKind.RESERVE, reservation.name, reservation.arguments)
+            for reservation in plan.obsolete:
+                await self._replica.setting_writer.put((SettingKind.RESERVE, reservation.name), None)
+
     async def _update_claims(self) -> None:
         """Claim the names of this host's containers. After the last proxy is removed, delete this host's claims."""
         settings = self.settings()
@@ -261,7 +280,7 @@ class SiteController:
             if member.peer == local_peer and self._replica.settings.get((SettingKind.CLAIM, name)) is None:
                 await self.put(SettingKind.CLAIM, name, (member.container.project,))
         for key, entry in () if settings.proxies else self._replica.settings.published_by(local_peer).items():
-            if key[0] in (SettingKind.CLAIM, SettingKind.DRAIN) and entry.value is not None:
+            if key[0] in (SettingKind.CLAIM, SettingKind.RESERVE, SettingKind.DRAIN) and entry.value is not None:
                 await self._replica.setting_writer.put(key, None)
         if trio.current_time() >= self._compact_at:
             self._compact_at = inf

@@ -34,7 +34,7 @@ MAX_LABELS = 256
 MAX_LABEL_BYTES = 16 << 10
 """The limit for all site labels of one container. With its addresses, an entry stays below the mesh's 32 KiB."""
 MAX_ADDRESSES = 32
-MAX_LAN_SUBNETS = 16
+MAX_ARGUMENTS = 16
 MAX_NAME = 255
 _WORKLOAD = r"[A-Za-z0-9][\w.-]{0,99}(/\w[\w.-]{0,99})?"
 
@@ -52,6 +52,8 @@ class SettingKind(StrEnum):
     """The name is a container's id."""
     CLAIM = "claim"
     """The name is a host name or an object of Traefik, and the argument the project that owns it."""
+    RESERVE = "reserve"
+    """The name is a host name and a workload; see `weave.features.sites.reservations`."""
 
 
 SettingKey = tuple[str, str]
@@ -102,7 +104,7 @@ def _decode_setting(key: SettingKey, value: bytes) -> VersionedValue[Arguments]:
     if "a" not in body:
         return VersionedValue(version, None)
     size = 1 if key[0] in (SettingKind.PROXY, SettingKind.CLAIM) else None
-    texts = expect_list(body["a"], "the arguments", size=size, max_len=MAX_LAN_SUBNETS)
+    texts = expect_list(body["a"], "the arguments", size=size, max_len=MAX_ARGUMENTS)
     arguments = tuple(expect_str(text, "an argument") for text in texts)
     if key[0] == SettingKind.PROXY and arguments[0] not in tuple(ProxyType):
         raise WireError(f"the type of a proxy must be one of {', '.join(ProxyType)}")

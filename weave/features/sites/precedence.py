@@ -4,9 +4,13 @@ A router may have a login, and `weave.site` has none. So the label serves no pat
 entry point and whatever the priorities. The labels count, not the table: a router that weave rejects protects too.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import product
 
+from weave.features.sites.gossip import MAX_NAME
+from weave.features.sites.reservations import Reservation
 from weave.features.sites.state import Member
 from weave.features.sites.traefik.objects import (
     MIDDLEWARES,
@@ -28,6 +32,18 @@ class PrecedingRouter:
     member: Member
     rule: Rule
     has_middlewares: bool = False
+
+
+@dataclass(slots=True)
+class ReservationPlan:
+    """The reservations of one site, by the state of their workload."""
+
+    running: list[Reservation] = field(default_factory=list)
+    """What the labels of the running workloads require."""
+    stopped: list[Reservation] = field(default_factory=list)
+    """The workload has no running container with valid labels, so the reservation stands in for its routers."""
+    obsolete: list[Reservation] = field(default_factory=list)
+    """The workload runs, and no longer has a router for the site."""
 
 
 def find_preceding_routers(
@@ -55,13 +71,50 @@ def find_preceding_routers(
                 yield PrecedingRouter(member, _ALL_PATHS if _has_tls_options(router) else router.rule, has_middlewares)
 
 
-def find_router_of_other_workload(
-    routers: Iterable[PrecedingRouter], servers: Iterable[Member]
-) -> PrecedingRouter | None:
-    """Return a router with middlewares whose workload can stop while the servers keep running."""
-    workloads = {member.container.service for member in servers}
-    others = (router for router in routers if router.member.container.service not in workloads)
-    return next((router for router in others if router.has_middlewares), None)
+def plan_reservations(
+    host_name: str,
+    routers: Iterable[PrecedingRouter],
+    servers: Collection[Member],
+    project: Sequence[Member],
+    stored: Iterable[Reservation],
+) -> ReservationPlan:
+    """Compare a site's stored reservations with its routers. Routers that all servers have need no reservation."""
+    rules: dict[str, list[Rule]] = {}
+    for router in routers:
+        rules.setdefault(_workload_of(router.member), []).append(router.rule)
+    paths = {workload: match_unrouted_paths(rules[workload], host_name) for workload in rules}
+    running = {_workload_of(member) for member in project if not member.error}
+    reserved = {reservation.workload: reservation for reservation in stored}
+    plan = ReservationPlan()
+    for workload in sorted(paths.keys() | reserved.keys()):
+        if workload in reserved and workload not in running:
+            plan.stopped.append(reserved[workload])
+        elif workload not in paths:
+            plan.obsolete.append(reserved[workload])
+        elif workload in reserved or any(paths.get(_workload_of(server)) != paths[workload] for server in servers):
+            rule = str(paths[workload] or "")
+            plan.running.append(Reservation(host_name, workload, project[0].container.project, rule))
+    return plan
+
+
+def find_replica_with_extra_router(routers: Sequence[PrecedingRouter], servers: Iterable[Member]) -> Member | None:
+    """Return a container with more routers than a server of the same workload, as during a rolling update."""
+    counts = Counter(router.member for router in routers)
+    for member, server in product(counts, servers):
+        if counts[member] > counts[server] and _workload_of(member) == _workload_of(server):
+            return member
+    return None
+
+
+def can_outrank(router: ProxyObject, site: ProxyObject) -> bool:
+    """Return whether Traefik may prefer an HTTP router to that of `weave.site`, for some request."""
+    [host_name] = site.rule.host_names
+    return router.priority >= site.priority and match_unrouted_paths([router.rule], host_name) is not True
+
+
+def _workload_of(member: Member) -> str:
+    """Return a container's workload, shortened to fit into the name of a setting."""
+    return member.container.workload[:MAX_NAME]
 
 
 def _find_port(router: ProxyObject, port_by_service: Mapping[ObjectName, int]) -> int | None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from weave.addresses import IPAddress, IPNetwork, parse_network
 from weave.api.sites import NETWORK_LABEL, BackendState, ProxyType
 from weave.features.sites.gossip import MAX_LABEL_BYTES, MAX_LABELS, Arguments, SettingKey, SettingKind, SiteContainer
+from weave.features.sites.reservations import Reservation
 from weave.features.sites.traefik.labels import LabelError
 from weave.features.sites.traefik.objects import ProxyObject, derive_objects
 from weave.names import PeerName
@@ -25,6 +26,7 @@ class SiteSettings:
     drained: frozenset[str] = frozenset()
     claims: Mapping[str, str] = field(default_factory=dict)
     """The project that owns each host name and each object."""
+    reservations: tuple[Reservation, ...] = ()
 
     @classmethod
     def from_entries(cls, entries: Mapping[SettingKey, Arguments]) -> "SiteSettings":
@@ -38,6 +40,7 @@ class SiteSettings:
             {name: tuple(map(parse_network, subnets)) for name, subnets in kinds[SettingKind.DOMAIN].items()},
             frozenset(kinds[SettingKind.DRAIN]),
             {name: arguments[0] for name, arguments in kinds[SettingKind.CLAIM].items()},
+            tuple(Reservation.from_setting(*entry) for entry in kinds[SettingKind.RESERVE].items()),
         )
 
     def proxy_workload_of(self, container: SiteContainer) -> str | None:

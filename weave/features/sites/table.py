@@ -19,7 +19,15 @@ from typing import Any
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
 from weave.api.sites import BackendState, ProxyType, normalise_host_name
-from weave.features.sites.precedence import find_preceding_routers, find_router_of_other_workload
+from weave.features.sites.precedence import (
+    PrecedingRouter,
+    ReservationPlan,
+    can_outrank,
+    find_preceding_routers,
+    find_replica_with_extra_router,
+    plan_reservations,
+)
+from weave.features.sites.reservations import Reservation
 from weave.features.sites.state import Member, ServingHosts, SiteSettings
 from weave.features.sites.traefik.objects import (
     MIDDLEWARES,
@@ -31,7 +39,7 @@ from weave.features.sites.traefik.objects import (
     Server,
     guess_container_host_names,
 )
-from weave.features.sites.traefik.rules import exclude_host_names, match_unrouted_paths
+from weave.features.sites.traefik.rules import exclude_host_names, intersect_paths, match_unrouted_paths
 from weave.networks import NetworkMap
 
 
@@ -86,6 +94,8 @@ class SiteTable:
     problems: list[Problem] = field(default_factory=list)
     used_claims: dict[str, Member] = field(default_factory=dict)
     """The names that are in use, each with a container of the project that owns it or is about to claim it."""
+    reservation_plans: dict[Member, ReservationPlan] = field(default_factory=dict)
+    """The reservations of each `weave.site`, by the container whose host stores them."""
 
     def routers(self) -> list[Definition]:
         """Return the routers of all protocols."""
@@ -123,9 +133,9 @@ def _private_name(name: ObjectName, project: str) -> ObjectName:
 
 
 def _narrow_rule(router: ProxyObject, rule: str) -> ProxyObject:
-    """Return the router with another rule, and its present priority. The default priority is the rule's length."""
-    priority = int(router.options.get("priority", 0)) or len(router.options["rule"].encode())
-    return replace(router, options=router.options | {"rule": rule, "rulesyntax": "v3", "priority": str(priority)})
+    """Return the router with another rule, and its present priority."""
+    options = {"rule": rule, "rulesyntax": "v3", "priority": str(router.priority)}
+    return replace(router, options=router.options | options)
 
 
 class _TableBuilder:
@@ -133,6 +143,9 @@ class _TableBuilder:
         self.table = table
         self._settings = settings
         self._owners = dict(settings.claims)
+        self._reservations: dict[tuple[str, str], list[Reservation]] = {}
+        for reservation in settings.reservations:
+            self._reservations.setdefault((reservation.project, reservation.host_name), []).append(reservation)
 
     def admit(self, member: Member) -> list[ProxyObject]:
         """Return the objects that a container may define, and claim their names."""
@@ -231,27 +244,69 @@ class _TableBuilder:
         projects: dict[str, list[Member]] = {}
         for member in members:
             projects.setdefault(member.container.project, []).append(member)
+        catch_alls = [
+            router
+            for router in self.table.routers()
+            if router.proxy_object.name.protocol == "http"
+            and not router.proxy_object.rule.is_confined
+            and router.author not in self.table.proxies
+        ]
         for site in self.table.routers():
             if site.proxy_object.is_from_site_label:
-                self._restrict_site(site, projects[site.author.container.project])
+                routers = self._restrict_site(site, projects[site.author.container.project])
+                self._report_restrictions(site, routers)
+                self._report_unreserved_router(site, routers, catch_alls)
 
-    def _restrict_site(self, site: Definition, project: Sequence[Member]) -> None:
+    def _restrict_site(self, site: Definition, project: Sequence[Member]) -> list[PrecedingRouter]:
+        """Narrow or suppress a router of `weave.site`, and return the running routers that precede it."""
         [host_name] = site.proxy_object.rule.host_names
         servers = (self.table.service_of(site) or site).servers
         routers = list(find_preceding_routers(host_name, servers, project))
-        paths = match_unrouted_paths((router.rule for router in routers), host_name)
-        proxy_types = set(self._settings.proxies.values())
+        stored = self._reservations.get((site.author.container.project, host_name), ())
+        plan = plan_reservations(host_name, routers, servers, project, stored)
+        self.table.reservation_plans[site.author] = plan
+        unrouted = match_unrouted_paths((router.rule for router in routers), host_name)
+        paths = intersect_paths([unrouted, *(reservation.unrouted_paths or False for reservation in plan.stopped)])
         site.is_suppressed = not paths
         if isinstance(paths, str):
             site.proxy_object = _narrow_rule(site.proxy_object, f"{site.proxy_object.options['rule']} && {paths}")
-        if site.is_suppressed and proxy_types == {ProxyType.TRAEFIK}:
-            other = routers[0].member.container.name
-            self._report(codes.SITE_LABEL_SUPPRESSED, site.author, [host_name], name=host_name, other=other)
-        elif ProxyType.TRAEFIK in proxy_types and (router := find_router_of_other_workload(routers, servers)):
-            other = router.member.container.name
-            self._report(codes.SITE_ROUTER_ON_OTHER_CONTAINER, site.author, [host_name], name=host_name, other=other)
-        if proxy_types - {ProxyType.TRAEFIK} and any(router.has_middlewares for router in routers):
-            self._report(codes.SITE_MIDDLEWARES_IGNORED, site.author, [host_name], name=host_name)
+        return routers
+
+    def _report_restrictions(self, site: Definition, routers: Sequence[PrecedingRouter]) -> None:
+        plan = self.table.reservation_plans[site.author]
+        proxy_types = set(self._settings.proxies.values())
+        if plan.stopped:
+            reservation = plan.stopped[0]
+            self._report_site(codes.SITE_PATHS_RESERVED, site, other=reservation.workload, project=reservation.project)
+        elif site.is_suppressed and proxy_types == {ProxyType.TRAEFIK}:
+            self._report_site(codes.SITE_LABEL_SUPPRESSED, site, other=routers[0].member.container.name)
+        may_have_login = plan.running or plan.stopped or any(router.has_middlewares for router in routers)
+        if may_have_login and proxy_types - {ProxyType.TRAEFIK}:
+            self._report_site(codes.SITE_MIDDLEWARES_IGNORED, site)
+
+    def _report_unreserved_router(
+        self, site: Definition, routers: Sequence[PrecedingRouter], catch_alls: Iterable[Definition]
+    ) -> None:
+        """Report a router that takes requests from the site only while its container runs.
+
+        A reservation for a catch-all router would take down unrelated sites. One for a replica would outlast an update.
+        """
+        if ProxyType.TRAEFIK not in self._settings.proxies.values():
+            return
+        project = site.author.container.project
+        outranking = (
+            router.author
+            for router in (() if site.is_suppressed else catch_alls)
+            if not any(preceding.rule is router.proxy_object.rule for preceding in routers)
+            and (router.author.container.project == project or self._settings.is_allowed(router.author.container))
+            and can_outrank(router.proxy_object, site.proxy_object)
+        )
+        if other := find_replica_with_extra_router(routers, site.servers) or next(outranking, None):
+            self._report_site(codes.SITE_ROUTER_ON_OTHER_CONTAINER, site, other=other.container.name)
+
+    def _report_site(self, kind: FindingType, site: Definition, **fields: object) -> None:
+        [host_name] = site.proxy_object.rule.host_names
+        self._report(kind, site.author, [host_name], name=host_name, **fields)
 
     def check_references(self) -> None:
         """Report the references to objects that no container defines. Traefik disables the routers that need them."""

@@ -32,6 +32,17 @@ from weave.networks import NetworkMap
 from weave.runtime_containers import ContainerDetails, Health
 
 SITE = {"weave.site": "a.example.com 80"}
+HOST = "Host(`a.example.com`)"
+ADMIN = "PathPrefix(`/admin`)"
+LONG_PATH = f"Path(`/{'x' * 600}`)"
+
+
+def login(rule: str) -> dict[str, str]:
+    return {
+        "traefik.enable": "true",
+        "traefik.http.routers.login.rule": rule,
+        "traefik.http.services.login.loadbalancer.server.port": "4180",
+    }
 
 
 class Host:
@@ -97,10 +108,13 @@ class Host:
         self.sites.publisher.read_containers()
         await trio.sleep(1)
 
-    def servers(self) -> list[str]:
+    def site(self, kind: str) -> Any:
         document = self.sites.view().traefik_document("proxy")
         assert document is not None
-        service = json.loads(document.body).get("http", {}).get("services", {}).get("site:a.example.com", {})
+        return json.loads(document.body).get("http", {}).get(kind, {}).get("site:a.example.com", {})
+
+    def servers(self) -> list[str]:
+        service = self.site("services")
         return [server["url"] for server in service.get("loadbalancer", {}).get("servers", ())]
 
 
@@ -126,6 +140,40 @@ async def test_a_project_keeps_its_host_name_until_it_is_released(host: Host, au
     await host.settle()
     await host.start(2, "shop1", SITE)
     assert host.servers() == ["http://10.32.0.3:80"]
+
+
+@pytest.mark.parametrize(
+    ("rule", "remainder"),
+    [
+        (HOST, None),
+        (f"{HOST} && {ADMIN}", f"{HOST} && !{ADMIN}"),
+        (f"{HOST} && {LONG_PATH}", f"{HOST} && !{LONG_PATH}"),
+        (f"{HOST} && Path(`/{'x' * 4000}`)", None),
+    ],
+    ids=["name", "path", "long", "too long"],
+)
+async def test_a_stopped_login_keeps_its_paths_until_they_are_released(
+    host: Host, rule: str, remainder: str | None, autojump_clock
+) -> None:
+    await host.start(3, "shop2", login(rule))
+    assert await host.sites.release("shop") == []
+    await host.stop("shop1")
+    await host.stop("shop2")
+    await host.start(2, "shop1", SITE)
+    assert host.site("routers").get("rule") == remainder
+    assert "the paths of shop2 in a.example.com" in await host.sites.release("shop")
+    assert host.site("routers")["rule"] == HOST
+
+
+@pytest.mark.parametrize(
+    ("rule", "remainder"),
+    [(f"{HOST} && {ADMIN}", f"{HOST} && !{ADMIN}"), ("Host(`b.example.com`)", HOST), ("invalid(", None)],
+)
+async def test_a_reservation_follows_valid_labels(host: Host, rule: str, remainder: str | None, autojump_clock) -> None:
+    for labels in (login(HOST), login(rule)):
+        await host.start(3, "shop2", labels)
+        await host.stop("shop2")
+    assert host.site("routers").get("rule") == remainder
 
 
 async def test_drained_and_unhealthy_containers_are_no_servers(host: Host, autojump_clock) -> None:
@@ -162,6 +210,7 @@ async def test_sites_resolve_to_the_external_ip_while_their_domain_is_named(host
 
 
 async def test_removing_the_last_proxy_leaves_no_entry(host: Host, autojump_clock) -> None:
+    await host.start(3, "shop2", login(HOST))
     await host.sites.remove(SettingKind.PROXY, "proxy")
     await trio.sleep(3 * COMPACT_INTERVAL_S)
     assert [*host.replica.settings.all_keys(), *host.replica.containers.all_keys()] == []

@@ -7,6 +7,7 @@ from tests.unit.features.sites.builders import MEMBERSHIPS, codes_of, config_of,
 from weave.api.severity import WARNING
 from weave.api.sites import ProxyType
 from weave.features.sites.documents import render_caddyfile
+from weave.features.sites.reservations import Reservation
 from weave.features.sites.table import SiteTable
 
 SITE = {"weave.site": "a.test 80", "enable": "true"}
@@ -78,9 +79,41 @@ def test_a_login_beside_the_label_is_reported() -> None:
     assert "10.32.0.1:80" in render_caddyfile(table, MEMBERSHIPS, ProxyType.CADDY)
 
 
-def test_a_login_for_a_path_is_reported_only_on_another_workload() -> None:
-    login = {RULE: ADMIN, "http.routers.x.middlewares": "login@file"}
-    table = table_of(member(1, "shop", SITE), member(2, "shop", login, service="gate"))
-    assert_replayed("site-router-on-other-container", WARNING, [problem.finding for problem in table.problems])
-    assert not table_of(member(1, "shop", SITE | login), member(2, "shop", SITE | login)).problems
-    assert not table_of(member(1, "shop", SITE), member(2, "shop", {RULE: ADMIN}, service="gate")).problems
+def test_a_reservation_restricts_only_its_own_project() -> None:
+    reservations = (Reservation("a.test", "shop/gate", "shop", ""),)
+    assert site_rule(table_of(member(1, "blog", SITE), reservations=reservations)) == HOST
+    table = table_of(member(1, "shop", SITE), reservations=reservations)
+    assert site_rule(table) is None
+    assert_replayed("site-paths-reserved", WARNING, [problem.finding for problem in table.problems])
+
+
+def test_caddy_beside_a_login_proxy_is_reported() -> None:
+    members = member(1, "shop", SITE), member(2, "shop", {RULE: ADMIN}, service="gate")
+    assert codes_of(table_of(*members, proxies={"edge/caddy": ProxyType.CADDY})) == ["site-middlewares-ignored"]
+
+
+@pytest.mark.parametrize(
+    ("workload", "labels", "is_reported"),
+    [
+        ("shop/web", SITE | {RULE: ADMIN}, True),
+        ("shop/gate", {RULE: "PathPrefix(`/admin`)"}, True),
+        ("sso/gate", {RULE: "PathPrefix(`/admin`)"}, True),
+        ("shop/gate", {RULE: ADMIN}, False),
+        ("shop/gate", {RULE: "PathPrefix(`/admin`)", "http.routers.x.service": "web-shop"}, False),
+        ("shop/errors", {RULE: "HostRegexp(`.+`)", "http.routers.x.priority": "1"}, False),
+        ("blog/web", {RULE: "PathPrefix(`/admin`)"}, False),
+        ("edge/traefik", {RULE: "HostRegexp(`.+`)"}, False),
+    ],
+)
+def test_a_router_that_reserves_nothing_is_reported(workload: str, labels: dict[str, str], is_reported: bool) -> None:
+    project, service = workload.split("/")
+    other = member(2, project, labels, service=service)
+    table = table_of(member(1, "shop", SITE), other, allowed=frozenset({"sso/gate"}))
+    assert bool(table.problems) is is_reported
+    if is_reported:
+        assert_replayed("site-router-on-other-container", WARNING, [problem.finding for problem in table.problems])
+
+
+def test_a_router_on_all_replicas_needs_no_reservation() -> None:
+    table = table_of(*(member(number, "shop", SITE | {RULE: ADMIN}, service="") for number in (1, 2)))
+    assert [plan.running for plan in table.reservation_plans.values()] == [[]]

@@ -68,6 +68,11 @@ class ProxyObject:
         """Return whether the object comes from the label `weave.site`, and so also applies to Caddy."""
         return self.name.name.startswith(SITE_PREFIX)
 
+    @property
+    def priority(self) -> int:
+        """Return the priority of an HTTP router. The default is the rule's length."""
+        return int(self.options.get("priority", 0)) or len(self.options["rule"].encode())
+
     def references(self) -> list[ObjectName]:
         """Return the services and middlewares that this object uses. Those of other providers have an `@`."""
         names: list[ObjectName] = []

@@ -69,7 +69,12 @@ def match_unrouted_paths(rules: Iterable[Rule], host_name: str) -> str | bool:
 
     A client chooses its method, headers and source IP. So a path counts as routed if any request for it can match.
     """
-    return _combine(AND, [_condition_for(rule, host_name, result=False) for rule in rules])
+    return intersect_paths(_condition_for(rule, host_name, result=False) for rule in rules)
+
+
+def intersect_paths(paths: Iterable[str | bool]) -> str | bool:
+    """Return the paths that all these results of `match_unrouted_paths` have."""
+    return _combine(AND, list(paths))
 
 
 def _condition_for(rule: Rule, host_name: str, *, result: bool) -> str | bool:
