@@ -3,7 +3,7 @@
 import socket
 from collections.abc import Sequence
 from contextlib import nullcontext
-from dataclasses import replace
+from dataclasses import fields, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -16,11 +16,13 @@ from store import MemoryStore
 from tests.unit.codes.assertions import assert_checked, assert_replayed, case
 from tests.unit.codes.simulated_hosts import h1, run_check
 from tests.unit.codes.test_connection_check import LOST, TO_C2
+from tests.unit.controllers import test_disk
 from tests.unit.controllers.host import ME, FakeMesh, fake_host
 from tests.unit.controllers.links.test_direct import NAME, peer
 from tests.unit.controllers.networks.test_registry import entry
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.features.clusters import test_findings as clusters
+from tests.unit.features.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
 from tests.unit.features.external_ips import test_dnat
 from tests.unit.features.networks import test_pods
 from tests.unit.features.policy_set.replicas import make_replica, receive
@@ -33,8 +35,8 @@ from tests.unit.features.sites.test_table import LOGIN, SITE
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
 from weave.addresses import ip_address, ip_interface, ip_network
-from weave.api import codes
 from weave.api.control import ContainerAttachment
+from weave.api.egress import parse_egress_rule
 from weave.api.errors import RouterNotReady
 from weave.api.findings import Finding
 from weave.api.severity import BROKEN, OK, WARNING, Severity
@@ -43,13 +45,23 @@ from weave.config.settings import parse_settings
 from weave.controllers.component import Component, restore_component_states, start_component_tasks
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
-from weave.controllers.disk import BackgroundStoreWriter
+from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
+from weave.controllers.links.direct import DirectRoutingController
+from weave.controllers.lww import VersionedValue
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
+from weave.errors import DiskFull
 from weave.features.balancing.pools import Frontend, Pool
 from weave.features.clusters.findings import explain_isolated_client_subnet
+from weave.features.docker.controller import DockerIntegration
+from weave.features.docker.events import ContainerEvent
+from weave.features.docker.service_labels import ServiceLabelController
+from weave.features.egress.clients import EgressClientTracker
+from weave.features.egress.controller import EgressController
+from weave.features.egress.gossip import RULES
+from weave.features.egress.rule_store import EgressRuleStore
 from weave.features.exports.findings import explain_missing_backends
 from weave.features.external_ips.dnat import OVERFLOW
 from weave.features.hosts import controller as hosts
@@ -64,12 +76,14 @@ from weave.features.policy_set.storage import ReplicaStorage
 from weave.features.sites import provider
 from weave.features.sites.controller import FIRST_POLL_S
 from weave.features.sites.report import list_sites
-from weave.hooks import Hook
+from weave.hooks import AsyncHook, Hook
+from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Endpoint, ForeignRoute
 from weave.netlink.replies import Address
 from weave.nft import conntrack, managed
+from weave.router.components import _core_components
 from weave.runtime_containers import ContainerDetails
 from weave.wire import pack
 
@@ -103,31 +117,45 @@ class MeshWithPeers(FakeMesh):
         """Accept the capabilities."""
 
 
-@pytest.mark.parametrize(
-    ("code", "verdict", "errors"),
-    [
-        case("state-not-stored", BROKEN, "the disk is full"),
-        case("sleeve-failed", WARNING, "the sleeve process does not respond"),
-        case("direct-routing-failed", WARNING, "container traffic uses VXLAN instead of direct links: nft failed"),
-        case("service-label-invalid", BROKEN, "the label weave.service of shop has no port"),
-        case("egress-fault", WARNING, "192.0.2.60: the router on h2 is too old"),
-    ],
-)
-def test_a_plain_template_shows_the_error_of_its_component(code: str, verdict: Severity, errors: Sequence[str]) -> None:
-    [warning] = codes.finding_types_by_code()[code].make_warnings_callback(lambda: [None, *errors])()
-    assert errors[0] in warning.text
-    assert_replayed(code, verdict, [warning])
+class FakeCore(SimpleNamespace):
+    """A router core with the given controllers. Any other controller has an empty component, and cannot be called."""
+
+    def __getattr__(self, name: str) -> object:
+        return Component(name=name) if name.endswith("component") else FakeCore()
+
+
+def core_warnings(name: str, **controllers: object) -> list[Finding]:
+    """Return the warnings of a component that the router builds around one of its controllers."""
+    core: Any = FakeCore(settings=SETTINGS_OF_ROUTER, external_names=None, **controllers)
+    parts = (part for stage in _core_components(core) for part in stage.parts)
+    return [warning for part in parts if part.name == name for warning in part.warnings()]
 
 
 # -- the core ---------------------------------------------------------------------------------------------------------
+
+
+async def test_a_full_disk() -> None:
+    store = WriteErrorTrackingStore(test_disk.FullStore())
+    with pytest.raises(DiskFull):
+        await store.commit([test_disk.ROW])
+    assert_replayed("state-not-stored", BROKEN, core_warnings("disk", state_store=store))
+
+
+def test_a_failed_sleeve() -> None:
+    sleeve = SimpleNamespace(run=None, failure="the sleeve process does not respond")
+    assert_replayed("sleeve-failed", WARNING, core_warnings("sleeve", sleeve=sleeve))
+
+
+def test_direct_links_that_the_kernel_refuses() -> None:
+    links: Any = SimpleNamespace(run=None, leave=None, host_wide_error="container traffic uses VXLAN: nft failed")
+    assert_replayed("direct-routing-failed", WARNING, DirectRoutingController([], [RANGE], links).component.warnings())
 
 
 async def test_a_vpn_route_inside_the_range(nursery: trio.Nursery) -> None:
     datapath: Any = SimpleNamespace(overlapping_routes=lambda _: [ForeignRoute(ip_network("10.40.0.0/16"), "tun0", ())])
     monitor = RouteOverlapMonitor(datapath, [RANGE], tuple)
     await nursery.start(monitor.reconciler.run)
-    warnings = codes.RANGE_OVERLAPS_ROUTE.make_warnings_callback(lambda: monitor.warnings)
-    assert_replayed("range-overlaps-route", WARNING, warnings())
+    assert_replayed("range-overlaps-route", WARNING, core_warnings("routes", range_watch=monitor))
 
 
 async def test_a_dns_server_that_cannot_bind(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
@@ -176,6 +204,14 @@ async def test_pods_that_bypass_weave(code: str, verdict: Severity, update: Sequ
     pods = PodNetworkSelectionStore(MemoryStore())
     await test_pods.report(pods, **dict([update]))
     assert_replayed(code, verdict, pods.component.warnings())
+
+
+async def test_a_service_label_without_a_port() -> None:
+    labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), AsyncHook())
+    await labels.handle_event(ContainerEvent("start", CONTAINER))
+    unused: dict[str, Any] = {field.name: None for field in fields(DockerIntegration)}
+    docker = DockerIntegration(**unused | {"service_labels": labels})
+    assert_replayed("service-label-invalid", BROKEN, docker.component.warnings())
 
 
 async def test_a_podman_port_without_ipv6_forwarding(
@@ -274,6 +310,30 @@ async def test_a_full_return_path(
     assert not list(host.dnat.component.warnings())
     host.kernel.stored[OVERFLOW] = ["tcp"]
     assert_replayed("return-path-full", BROKEN, host.dnat.component.warnings())
+
+
+async def test_an_egress_rule_for_a_container_on_an_old_router(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    bank = replace(endpoint("bank", "10.40.0.1/12"), labels={"app": "bank"})
+    mesh = MeshWithPeers(OLD_PEER)
+    rules = EgressRuleStore(mesh, ME, MemoryStore(), tmp_path / "weave.sock", is_state_outdated=False)
+    interfaces = ForeignInterfaceTracker("weave", list, lambda: None)
+    egress = EgressController(
+        SETTINGS_OF_ROUTER,
+        rules=rules,
+        clients=EgressClientTracker(rules, SimpleNamespace(local_endpoints=list), lambda: [bank], list, interfaces),
+        planner=SimpleNamespace(local_peer=ME, find_working_owner=lambda _address, _rule: ME),
+        tables=SimpleNamespace(is_egress_in_use=True, vip_requests={}, trigger_reconcile=Hook()),
+        routing=SimpleNamespace(
+            bypass_detector=SimpleNamespace(containers_bypassing_egress={}),
+            rerouter=SimpleNamespace(has_default_route=lambda _endpoint: True),
+        ),
+        mesh=mesh,
+        vips=test_dnat.Host(monkeypatch).vips,
+    )
+    rule = parse_egress_rule("192.0.2.60", ["label:app=bank"])
+    change = ChannelChange(NAME, RULES.encode_key(rule.egress_ip), RULES.encode(VersionedValue(1, rule)))
+    egress.component.gossip_handlers[RULES.channel]([change])
+    assert_replayed("egress-fault", WARNING, egress.component.warnings())
 
 
 # -- policy -----------------------------------------------------------------------------------------------------------
