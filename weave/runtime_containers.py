@@ -58,6 +58,8 @@ class RuntimeContainer:
     """The runtime's description of the state, such as `Exited (1) 5 minutes ago`."""
     pod_labels: Labels | None = field(default=None, repr=False)
     """For a Podman pod, the part of `labels` that does not come from the pod's containers."""
+    inherited_namespace_keys: tuple[str, ...] = ()
+    """The keys of the labels that decide a running container's policy namespace, and come from its image."""
 
 
 class Health(Enum):

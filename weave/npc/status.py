@@ -2,7 +2,7 @@
 
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
-                              /policy/matching?labels= · /policy/closed?address=&ports= · /policy/subjects ·
+                              /policy/matching?labels=&empty= · /policy/closed?address=&ports= · /policy/subjects ·
                               /metrics · POST /policy/reload?files= · POST /policy/missed
     TCP, read-only            GET /metrics · /ready · /live
 
@@ -561,11 +561,12 @@ def _get_selecting_policies(controller: PolicyController, request: Request) -> o
 
 
 def _get_matching_policies(controller: PolicyController, request: Request) -> object:
-    """Return the policies with a non-empty selector that match `?labels=`, which is a JSON object."""
+    """Return the policies that match the JSON object `?labels=`. Empty selectors count only with `?empty=true`."""
     labels = json.loads(request.query_params.get("labels", "{}"))
     if not isinstance(labels, dict) or not all(isinstance(value, str) for value in labels.values()):
         raise ValueError("labels must be a JSON object of strings")
-    return {"policies": list_policies_matching_labels(controller.policies, labels)}
+    includes_empty = request.query_params.get("empty") == "true"
+    return {"policies": list_policies_matching_labels(controller.policies, labels, includes_empty=includes_empty)}
 
 
 def _get_closed_ports(controller: PolicyController, request: Request) -> object:

@@ -144,6 +144,15 @@ POLICY_MISSES_NAMESPACE = FindingType(
     "empty value",
     basis=Basis.INFERRED,
 )
+POLICY_NAMESPACE_FROM_IMAGE = FindingType(
+    "policy-namespace-from-image",
+    "policy",
+    "the image of {container} has the label {label}, which puts the container in the namespace {namespace}, whose "
+    "policies may allow more than those of {intended}",
+    remedy="recreate the container with an empty label {label}; to keep the namespace, move the label from the image "
+    "to the container",
+    basis=Basis.INFERRED,
+)
 POLICY_NOT_ENFORCED = FindingType(
     "policy-not-enforced",
     "policy",

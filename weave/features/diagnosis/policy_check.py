@@ -30,6 +30,7 @@ from weave.features.diagnosis.gather.interfaces import read_links_by_container
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.policy import NpcClient
 from weave.foreign_interfaces import ForeignInterface
+from weave.labels import DEFAULT_NAMESPACE, NAMESPACE, Labels, namespaces_of
 from weave.runtime_containers import RuntimeContainer
 from weave.withheld_labels import public_labels
 
@@ -77,6 +78,7 @@ class PolicyCoverageChecker:
                 findings += await self._check_published_ports(host, container)
                 if container.container_id in attached:
                     findings += await self._check_pod_labels(host, container)
+                    findings += await self._check_image_namespace(host, container)
         except WeaveError as exc:
             findings.append(codes.POLICY_COVERAGE_NOT_CHECKED.finding(host, error=exc))
         return findings
@@ -122,6 +124,29 @@ class PolicyCoverageChecker:
         immediate = await self._list_matching_policies(replace(pod, labels=pod.pod_labels))
         delayed = [policy for policy in await self._list_matching_policies(pod) if policy not in immediate]
         return list(pod_label_findings(host, pod, delayed))
+
+    async def _check_image_namespace(self, host: str, container: RuntimeContainer) -> list[Finding]:
+        """Report an image that takes its container out of a namespace, or that changes its policies with a project."""
+        inherited = container.inherited_namespace_keys
+        actual = namespaces_of(container.labels)
+        intended = namespaces_of({key: value for key, value in container.labels.items() if key not in inherited})
+        if actual == intended:
+            return []
+        attached = next((row.labels for row in self._list_attachments() if row.container == container.container_id), {})
+        if attached.keys().isdisjoint(inherited) or namespaces_of(attached) != actual:
+            return []  # `weave attach` does not read the runtime's labels
+        if set(intended) <= set(actual) and not await self._can_project_loosen_policy(attached):
+            return []
+        return [
+            codes.POLICY_NAMESPACE_FROM_IMAGE.finding(
+                host, container=container.name, label=inherited[0], namespace=actual[0], intended=intended[0]
+            )
+        ]
+
+    async def _can_project_loosen_policy(self, labels: Labels) -> bool:
+        """Return whether a container has policies in `default` alone, and other policies with its Compose project."""
+        in_default = await self._npc_client.list_policies_selecting_labels({**labels, NAMESPACE: DEFAULT_NAMESPACE})
+        return bool(in_default) and in_default != await self._npc_client.list_policies_selecting_labels(labels)
 
     async def _check_published_ports(self, host: str, container: RuntimeContainer) -> list[Finding]:
         ports = sorted({(port.protocol, port.container_port) for port in container.networking.published_ports})

@@ -35,6 +35,7 @@ from weave.features.docker.extra_networks import DockerSecondaryNetworks
 from weave.features.docker.forward_policy import ForwardPolicyManager
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.health import DockerHealthTracker
+from weave.features.docker.images import ImageLabelReader
 from weave.features.docker.inventory import list_docker_containers
 from weave.features.docker.late_start import start_failed_containers
 from weave.features.docker.names import DockerDnsController
@@ -75,6 +76,7 @@ class DockerIntegration:
     forward_policy: ForwardPolicyManager
     bridge_names: BridgeNameTracker
     wait_until_forwarding_enabled: Callable[[], Awaitable[None]]
+    images: ImageLabelReader
 
     @property
     def component(self) -> Component:
@@ -91,7 +93,7 @@ class DockerIntegration:
         if not self.event_watcher.is_connected:
             return []
         networks = self.network_controller.registry.docker_network_names()
-        return await list_docker_containers(DockerApiClient(self.api_socket), networks)
+        return await list_docker_containers(DockerApiClient(self.api_socket), self.images, networks)
 
     async def remove_networks(self, *, force: bool, including_gateway: bool = False) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
@@ -234,4 +236,5 @@ def build_docker_integration(
         policy,
         bridge_names,
         datapath.wait_until_forwarding_enabled,
+        ImageLabelReader(engine),
     )

@@ -14,7 +14,7 @@ from weave.features.docker.engine import (
     translate_parse_errors,
 )
 from weave.features.docker.events import DockerEventWatcher
-from weave.labels import COMPOSE_IMAGE, COMPOSE_PREFIX, Labels, compose_service_of
+from weave.features.docker.images import ImageLabelReader
 from weave.runtime_containers import ContainerDetails, Health
 
 _HEALTH_BY_SUFFIX = {"(health: starting)": Health.STARTING, "(unhealthy)": Health.UNHEALTHY}
@@ -29,7 +29,7 @@ class DockerContainerReader:
     def __init__(self, engine: DockerApiClient, watcher: DockerEventWatcher) -> None:
         self._engine = engine
         self._watcher = watcher
-        self._image_labels: dict[str, Labels] = {}
+        self._images = ImageLabelReader(engine)
         self._inspected_ports: dict[str, frozenset[int]] = {}
 
     async def describe_containers(self) -> list[ContainerDetails]:
@@ -38,15 +38,14 @@ class DockerContainerReader:
             return []
         entries = cast("list[Mapping[str, Any]]", await self._engine.call("GET", "containers", "json"))
         with translate_parse_errors("the list of containers"):
-            images = {entry["ImageID"] for entry in entries}
-            self._image_labels = {image: labels for image, labels in self._image_labels.items() if image in images}
+            self._images.retain(entries)
             ids = {entry["Id"] for entry in entries}
             self._inspected_ports = {key: ports for key, ports in self._inspected_ports.items() if key in ids}
             return [
                 _parse_details(
                     entry,
                     await self._read_exposed_ports(entry),
-                    has_own_labels=await self._has_own_compose_labels(entry),
+                    has_own_labels=await self._images.has_own_compose_labels(entry),
                 )
                 for entry in entries
             ]
@@ -63,19 +62,6 @@ class DockerContainerReader:
                 numbers = (int(number[0]) for port in exposed if (number := _FIRST_PORT.match(port)))
                 self._inspected_ports[container] = frozenset(port for port in numbers if 0 < port <= MAX_PORT)
         return self._inspected_ports.get(container, frozenset())
-
-    async def _has_own_compose_labels(self, entry: Mapping[str, Any]) -> bool:
-        labels, image = entry.get("Labels") or {}, entry["ImageID"]
-        if compose_service_of(labels) is None:
-            return False
-        if labels.get(COMPOSE_IMAGE) == image:  # no image can contain its own digest
-            return True
-        if image not in self._image_labels:
-            with suppress(NoSuchObject):
-                description = await self._engine.inspect("images", image, "json")
-                self._image_labels[image] = (description.get("Config") or {}).get("Labels") or {}
-        inherited = self._image_labels.get(image, labels)
-        return any(key.startswith(COMPOSE_PREFIX) and inherited.get(key) != value for key, value in labels.items())
 
 
 def _parse_details(

@@ -1,6 +1,7 @@
 """List Docker's containers for `weave check` and `weave trace`."""
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Any, cast
 
 from weave.addresses import ip_address
@@ -13,15 +14,24 @@ from weave.features.docker.engine import (
     translate_parse_errors,
 )
 from weave.features.docker.hairpin import is_userland_proxy_disabled, run_iptables
+from weave.features.docker.images import ImageLabelReader
 from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 
 
-async def list_docker_containers(engine: DockerApiClient, weave_networks: Collection[str]) -> list[RuntimeContainer]:
+async def list_docker_containers(
+    engine: DockerApiClient, images: ImageLabelReader, weave_networks: Collection[str]
+) -> list[RuntimeContainer]:
     """Return all containers, running or not; raise `EnvironmentFailure` if Docker does not list them."""
     entries = cast("list[Mapping[str, Any]]", await engine.call("GET", "containers", "json", query={"all": "1"}))
     has_proxy = await _has_userland_proxy()
+    containers = []
     with translate_parse_errors("the list of containers"):
-        return [parse_container(entry, weave_networks, has_userland_proxy=has_proxy) for entry in entries]
+        images.retain(entries)
+        for entry in entries:
+            container = parse_container(entry, weave_networks, has_userland_proxy=has_proxy)
+            keys = await images.find_inherited_namespace_keys(entry) if container.is_running else ()
+            containers.append(replace(container, inherited_namespace_keys=keys))
+    return containers
 
 
 async def _has_userland_proxy() -> bool:

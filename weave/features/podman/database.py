@@ -47,6 +47,7 @@ class ContainerCreation:
     has_own_compose_labels: bool = False
     exposed_ports: frozenset[int] = frozenset()
     has_health_check: bool = False
+    image_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,8 @@ class PodmanContainer:
     creation: ContainerCreation = field(default_factory=ContainerCreation, compare=False)
     pod_labels: Labels | None = field(default=None, compare=False)
     """The labels that a pod has before any container joins it."""
+    members: tuple["ContainerConfig", ...] = field(default=(), compare=False)
+    """The containers of a pod."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +115,7 @@ def _parse_creation(config: Mapping[str, Any]) -> ContainerCreation:
         is_in_command or labels.get(COMPOSE_IMAGE) == f"sha256:{config.get('rootfsImageID')}",
         frozenset(map(int, (*(config.get("exposedPorts") or ()), *published))),
         ((config.get("healthcheck") or {}).get("Test") or ["NONE"])[0].upper() != "NONE",
+        str(config.get("rootfsImageID") or ""),
     )
 
 
@@ -245,13 +249,14 @@ def _look_up(configs: _SqliteConfigs | _BoltConfigs, container_ids: Collection[s
                 )
                 continue
             for pod in configs.pods(config.pod):
-                labels = merge_pod_labels(container_id, pod, configs.members(config.pod))
+                members = configs.members(config.pod)
                 containers[container_id] = PodmanContainer(
                     pod.name,
-                    labels,
+                    merge_pod_labels(container_id, pod, members),
                     is_pod=True,
                     networking=config.networking,
                     creation=config.creation,
                     pod_labels=merge_pod_labels(container_id, pod, [config]),
+                    members=tuple(members),
                 )
     return containers

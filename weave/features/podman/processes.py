@@ -7,6 +7,7 @@ start with /proc/PID/root, so they also work for a router in a container.
 
 import os
 import tomllib
+from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -68,6 +69,17 @@ def find_databases(proc: Path = PROC) -> Iterator[Path]:
             if (status.st_dev, status.st_ino) not in seen:
                 seen.add((status.st_dev, status.st_ino))
                 yield path
+
+
+def find_image_config(image_id: str, proc: Path = PROC) -> Path | None:
+    """Return the file with an image's OCI configuration. Podman names the file after its digest, in base64."""
+    name = "=" + b64encode(f"sha256:{image_id}".encode()).decode()
+    for process in list_podman_processes(proc):
+        with suppress(OSError):  # the process has exited
+            for directory in _list_storage_directories(process):
+                if path := next(process.resolve(directory).glob(f"*-images/{image_id}/{name}"), None):
+                    return path
+    return None
 
 
 def _is_host_root(directory: Path, proc: Path) -> bool:

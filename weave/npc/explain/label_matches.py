@@ -1,4 +1,4 @@
-"""Find the policies that are meant for a container which is not on the weave network. No I/O."""
+"""Find the policies that are meant for a container with certain labels, on the weave network or not. No I/O."""
 
 from dataclasses import replace
 
@@ -9,8 +9,13 @@ from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, Labels, Namespace, Pod, Tier
 
 
-def list_policies_matching_labels(cluster: ClusterSnapshot, labels: Labels) -> list[str]:
-    """Return the policies that would select a container. An empty selector means only weave's containers."""
+def list_policies_matching_labels(
+    cluster: ClusterSnapshot, labels: Labels, *, includes_empty: bool = False
+) -> list[str]:
+    """Return the policies that would select a container.
+
+    An empty selector means only weave's containers, so it counts only with `includes_empty`.
+    """
     homes = namespaces_of(labels)
     pod = Pod(homes[0], "", labels, (), is_also_in_default=len(homes) > 1)
     namespaces = {**{name: Namespace(name, {NAME_LABEL: name}) for name in homes}, **cluster.namespaces}
@@ -18,9 +23,9 @@ def list_policies_matching_labels(cluster: ClusterSnapshot, labels: Labels) -> l
     names = set()
     for direction in Direction:
         for policy in policies.selecting_policies(pod, direction):
-            if policy.pod_selector.requirements:
+            if includes_empty or policy.pod_selector.requirements:
                 names.add(f"{policy.namespace}/{policy.name}")
         for tier in Tier:
             selecting = policies.tier_policies(pod, direction, tier)
-            names.update(policy.name for policy in selecting if policy.pod_selector.requirements)
+            names.update(policy.name for policy in selecting if includes_empty or policy.pod_selector.requirements)
     return sorted(set(map(original_cilium_policy_name, names)))

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -26,6 +27,7 @@ from weave.features.diagnosis.trace.policy import NpcClient
 from weave.features.diagnosis.trace.published import PublishedPortTracer, observe_without_probes
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.foreign_interfaces import ForeignInterface
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, POD_NAME, POD_NAMESPACE
 from weave.npc.endpoints import HostNetwork, parse_router_endpoints
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.ruleset.compiler import RulesetCompiler
@@ -57,10 +59,10 @@ COMPONENTS = ComponentRegistry([Component(name="runtime", list_runtime_container
 
 
 @asynccontextmanager
-async def serve_policy(directory: Path) -> AsyncIterator[NpcClient]:
+async def serve_policy(directory: Path, *more: Any) -> AsyncIterator[NpcClient]:
     npc = controller(directory)
     npc.pod_source = PodSource.CONTAINERS
-    npc.policy_store.apply([upsert(POLICY)])
+    npc.policy_store.apply([*map(upsert, (POLICY, *more))])
     row = {**endpoint("10.32.0.7"), "container": "db", "labels": LABELS}
     _, endpoints = parse_router_endpoints({"generation": 1, "endpoints": [row]})
     placed = CompilerInputBuilder(npc.pod_source).build(npc.policy_store.snapshot, endpoints, (), HostNetwork(FOREIGN))
@@ -145,6 +147,43 @@ async def test_check_reports_a_policy_that_selects_a_pod_only_through_a_containe
     assert bool(findings) is is_reported
     if is_reported:
         assert_replayed("policy-labels-not-on-pod", WARNING, findings)
+
+
+SHOP = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"}
+OPEN_SHOP = POLICY | {"metadata": {"name": "open", "namespace": "shop"}, "spec": {"podSelector": {}, "ingress": [{}]}}
+
+
+@pytest.mark.parametrize(
+    ("own", "inherited", "is_reported"),
+    [
+        (LABELS, {NAMESPACE: "shop"}, True),
+        ({NAMESPACE: "prod"}, {POD_NAMESPACE: "shop", POD_NAME: "db"}, True),
+        (SHOP, {NAMESPACE: "default"}, True),
+        (LABELS, SHOP, True),
+        (LABELS, SHOP | {COMPOSE_PROJECT: "blog"}, False),
+        ({}, SHOP, False),
+        (LABELS, {NAMESPACE: "default"}, False),
+        (LABELS | {NAMESPACE: "shop"}, SHOP, False),
+    ],
+)
+async def test_check_reports_a_namespace_that_an_image_has_chosen(
+    tmp_path: Path, own: dict[str, str], inherited: dict[str, str], is_reported: bool
+) -> None:
+    labels = own | inherited
+
+    async def list_db() -> list[RuntimeContainer]:
+        return [RuntimeContainer("db", "db", labels, ContainerNetworking(), inherited_namespace_keys=tuple(inherited))]
+
+    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_db)])
+    attachments = list(ATTACHMENTS)
+    async with serve_policy(tmp_path, OPEN_SHOP) as client:
+        checker = PolicyCoverageChecker(client, components, lambda: attachments, tuple)
+        assert await checker.check(parse_status(report())) == []  # attached without the labels
+        attachments[0] = replace(attachments[0], labels=labels)
+        findings = await checker.check(parse_status(report()))
+    assert bool(findings) is is_reported
+    if is_reported:
+        assert_replayed("policy-namespace-from-image", WARNING, findings)
 
 
 async def test_check_reports_a_policy_label_without_effect_although_no_controller_runs(tmp_path: Path) -> None:

@@ -160,6 +160,10 @@ class NpcClient:
         """Return the policies with a non-empty selector that would select a container with these labels."""
         return await self._query_list("matching", "policies", labels=json.dumps(labels))
 
+    async def list_policies_selecting_labels(self, labels: Labels) -> list[str]:
+        """Return all policies that would select an attached container with these labels."""
+        return await self._query_list("matching", "policies", labels=json.dumps(labels), empty="true")
+
     async def evaluate_published_ports(self, address: IPAddress, ports: Sequence[tuple[str, int]]) -> Mapping[str, Any]:
         """Return a container's ports that are `closed` to unknown clients, and the deny rules that are `bypassed`."""
         listed = ",".join(f"{protocol}/{port}" for protocol, port in ports)
