@@ -48,6 +48,29 @@ class Stage(IntEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CheckInputs:
+    """What a component contributes to `weave check` and `weave trace`, besides its warnings."""
+
+    findings: Callable[[], Iterable[Finding]] = tuple
+    """The findings that `weave check` shows in addition to the warnings."""
+    query_findings: Callable[[], Awaitable[Sequence[Finding]]] | None = None
+    """Asks other processes or hosts for further findings about this host, for `weave check`."""
+    virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
+    """The service IPs and VIPs that `weave check` probes."""
+    explain_unreachable: Callable[[EndpointReport | None, IPAddress, str], Iterable[Finding]] = (
+        lambda _client, _destination, _service: ()
+    )
+    """Why this component keeps a client from reaching an address. A client outside the weave network is None.
+
+    The last argument names the probed service, because services can share an address; it is empty if there is none.
+    `weave check` calls it after a probe has failed, and searches for other causes only if no component has a reason."""
+    resolve_name: Callable[[str], Iterable[IPAddress]] = lambda _fqdn: ()
+    """The addresses of a name in the weave domain that the report does not list, as a destination of `weave check`."""
+    find_endpoint: Callable[[IPAddress], EndpointReport | None] = lambda _address: None
+    """The endpoint of an address that the report does not list. `weave check` counts its probes on that host."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Component:
     """A controller or feature as the router sees it: tasks, event handlers, metrics and warnings."""
 
@@ -90,25 +113,9 @@ class Component:
     metrics: Callable[[], Iterable[Metric]] = tuple
     warnings: Callable[[], Iterable[Finding]] = tuple
     """The warnings that `weave status` and `weave check` show."""
-    check_only_findings: Callable[[], Iterable[Finding]] = tuple
-    """The findings that `weave check` shows in addition to the warnings."""
-    query_findings: Callable[[], Awaitable[Sequence[Finding]]] | None = None
-    """Asks other processes or hosts for further findings about this host, for `weave check`."""
+    check: CheckInputs = field(default_factory=CheckInputs)
     list_runtime_containers: Callable[[], Awaitable[Sequence[RuntimeContainer]]] | None = None
     """Asks a container runtime for its running containers, for `weave check` and `weave trace`."""
-    virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
-    """The service IPs and VIPs that `weave check` probes."""
-    explain_unreachable: Callable[[EndpointReport | None, IPAddress, str], Iterable[Finding]] = (
-        lambda _client, _destination, _service: ()
-    )
-    """Why this component keeps a client from reaching an address. A client outside the weave network is None.
-
-    The last argument names the probed service, because services can share an address; it is empty if there is none.
-    `weave check` calls it after a probe has failed, and searches for other causes only if no component has a reason."""
-    resolve_name: Callable[[str], Iterable[IPAddress]] = lambda _fqdn: ()
-    """The addresses of a name in the weave domain that the report does not list, as a destination of `weave check`."""
-    find_endpoint: Callable[[IPAddress], EndpointReport | None] = lambda _address: None
-    """The endpoint of an address that the report does not list. `weave check` counts its probes on that host."""
     rejected_message_counts: Callable[[], Counter[str]] = Counter
     """Number of refused entries and messages of other peers, by reason."""
 
@@ -236,11 +243,11 @@ class ComponentRegistry:
 
     def check_only_findings(self) -> list[Finding]:
         """Return the findings of all components for `weave check`."""
-        return [finding for component in self.components for finding in component.check_only_findings()]
+        return [finding for component in self.components for finding in component.check.findings()]
 
     async def query_findings(self) -> list[Finding]:
         """Return the findings for which the components ask other processes or hosts."""
-        queries = [component.query_findings for component in self.components]
+        queries = [component.check.query_findings for component in self.components]
         return [finding for query in queries if query is not None for finding in await query()]
 
     async def list_runtime_containers(self, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
@@ -251,7 +258,7 @@ class ComponentRegistry:
 
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""
-        return [server for component in self.components for server in component.virtual_servers()]
+        return [server for component in self.components for server in component.check.virtual_servers()]
 
     def find_imported_service(self, address: IPAddress) -> VirtualServer | None:
         """Return the imported service that has this ClusterSet IP, if any. The status report lists no such services."""
@@ -266,16 +273,16 @@ class ComponentRegistry:
         return [
             step
             for component in self.components
-            for step in component.explain_unreachable(client, destination, service)
+            for step in component.check.explain_unreachable(client, destination, service)
         ]
 
     def find_endpoint(self, address: IPAddress) -> EndpointReport | None:
         """Return the endpoint of an address that the status report does not list; None if no component knows one."""
-        return next(filter(None, (component.find_endpoint(address) for component in self.components)), None)
+        return next(filter(None, (component.check.find_endpoint(address) for component in self.components)), None)
 
     def resolve_name(self, fqdn: str) -> list[IPAddress]:
         """Return the addresses of a name in the weave domain that the status report does not list."""
-        return [address for component in self.components for address in component.resolve_name(fqdn)]
+        return [address for component in self.components for address in component.check.resolve_name(fqdn)]
 
     def rejected_message_counts(self) -> Counter[str]:
         """Return the counts of rejected gossip entries and peer messages, by reason."""

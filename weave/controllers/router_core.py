@@ -19,7 +19,7 @@ from weave.controllers.cni.net import RuntimeLabelsHook, WeaveNetPlugin
 from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.cni.server import CniPlugin
 from weave.controllers.cni.spool import CniDelSpool
-from weave.controllers.component import Component, ComponentRegistry
+from weave.controllers.component import CheckInputs, Component, ComponentRegistry
 from weave.controllers.containers import endpoints
 from weave.controllers.containers.address_claims import AddressClaimController
 from weave.controllers.containers.addresses import AddressManager
@@ -463,7 +463,7 @@ class RouterCore:
             tasks=(self.containers.garbage_collector.run, self.containers.recovery.claim_orphaned_addresses),
             gossip_handlers={endpoints.CHANNEL: self._on_endpoints_changed},
             warnings=self.containers.recovery.warnings,
-            check_only_findings=self.containers.findings,
+            check=CheckInputs(findings=self.containers.findings),
         )
 
     @property

@@ -34,7 +34,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.report import Report
 from weave.api.trace import TraceReport
 from weave.config.settings import parse_settings
-from weave.controllers.component import Component, ComponentRegistry
+from weave.controllers.component import CheckInputs, Component, ComponentRegistry
 from weave.controllers.rpc import CHECKS_FEATURE, LAN_PROBES_FEATURE, MAX_BYTES
 from weave.features.diagnosis import facts
 from weave.features.diagnosis.facts import BridgePort, ListeningSocket, ProbeBurstResult, RouteLookup
@@ -156,9 +156,11 @@ def service(*, vip_owner: str = "", outdated_peers: Sequence[str] = (), **change
     rows: Any = [{**SERVICE, "Ports": ["80:80/tcp"], "Outside": vips, **changes}]
     component = Component(
         name="services",
-        virtual_servers=lambda: services.virtual_servers(rows),
-        check_only_findings=lambda: services.service_findings(rows),
-        explain_unreachable=lambda *ends: services.explain_failure(rows, outdated_peers, *ends, NetworkMap()),
+        check=CheckInputs(
+            virtual_servers=lambda: services.virtual_servers(rows),
+            findings=lambda: services.service_findings(rows),
+            explain_unreachable=lambda *ends: services.explain_failure(rows, outdated_peers, *ends, NetworkMap()),
+        ),
     )
     return everywhere(component=component, report_rows={"Services": rows, "Outside": rows[0]["Outside"]})
 

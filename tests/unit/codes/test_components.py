@@ -42,7 +42,7 @@ from weave.api.findings import Finding
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.cni.netavark import PortMapping
 from weave.config.settings import parse_settings
-from weave.controllers.component import Component, restore_component_states, start_component_tasks
+from weave.controllers.component import CheckInputs, Component, restore_component_states, start_component_tasks
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
@@ -241,7 +241,10 @@ async def test_an_address_in_an_isolated_network() -> None:
 
 
 def explaining(explain: Any) -> Component:
-    return Component(name="explanation", explain_unreachable=lambda client, address, _service: explain(client, address))
+    return Component(
+        name="explanation",
+        check=CheckInputs(explain_unreachable=lambda client, address, _service: explain(client, address)),
+    )
 
 
 JOINED = explaining(lambda _client, address: clusters.healthy().explain_unreachable_address(address, None))
@@ -394,7 +397,7 @@ async def test_a_policy_file_that_another_host_lacks(tmp_path: Path) -> None:
     await host.ensure_running()
     mesh.send.subscribe(answer)
     client = PolicyHostsClient(mesh, host.replica, host.supervisor, host, dict, tuple)
-    assert_replayed("policy-file-missing", WARNING, await client.component.query_findings())
+    assert_replayed("policy-file-missing", WARNING, await client.component.check.query_findings())
 
 
 async def test_a_boot_without_the_rules_of_weave_npc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -467,5 +470,5 @@ async def test_a_proxy_that_is_missing_or_never_polls(
     assert_replayed("site-proxy-silent", WARNING, host.warnings())
     host.running["far"] = ContainerDetails(container_id="far", name="far", labels=sites.SITE)
     await host.settle()
-    for_other_hosts = [finding.code for finding in host.sites.components[0].check_only_findings() if finding.host]
+    for_other_hosts = [finding.code for finding in host.sites.components[0].check.findings() if finding.host]
     assert for_other_hosts == ["site-no-shared-network", "site-proxy-silent"]

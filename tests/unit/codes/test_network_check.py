@@ -33,7 +33,7 @@ from weave.addresses import ip_address
 from weave.api.report import LinkCondition, Report
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.api.virtual_servers import VirtualServer
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import refuse_until_restart
 from weave.dns.rtypes import AAAA
 from weave.errors import EnvironmentFailure
@@ -298,7 +298,11 @@ SERVICES = [
         service(vip_owner="h1", Ports=["80:80/tcp", "443:80/tcp"]),
         h2(rpc_responses={"lan": None}),
     ),
-    case("too-many-addresses", OK, h1(component=Component(name="s", virtual_servers=many_services(MAX_ADDRESSES + 1)))),
+    case(
+        "too-many-addresses",
+        OK,
+        h1(component=Component(name="s", check=CheckInputs(virtual_servers=many_services(MAX_ADDRESSES + 1)))),
+    ),
 ]
 
 

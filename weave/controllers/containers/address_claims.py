@@ -16,7 +16,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.errors import NotFound
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.text.ids import short_id
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.address_conflicts import AddressConflict, find_address_conflicts
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID, AddressManager
 from weave.controllers.containers.exposure import HostExposure
@@ -75,7 +75,7 @@ class AddressClaimController:
             on_peers_changed=lambda _reachable: self.review_claims(),
             on_containers_changed=self._review_warnings,
             warnings=self._warnings,
-            check_only_findings=self._warnings,
+            check=CheckInputs(findings=self._warnings),
         )
 
     def review_claims(self) -> None:

@@ -18,7 +18,7 @@ from weave.api.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_
 from weave.api.text.ids import short_id
 from weave.api.via import FORWARDER_LABEL
 from weave.api.workloads import identify_workload
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import WeaveError
 from weave.labels import (
@@ -98,7 +98,7 @@ def build_ignored_label_component(containers: AttachmentManager) -> Component:
                 name = identify_workload(container, sorted(names), attachment.labels).container_name
                 yield from (ignored_label_finding(THIS_HOST, name, key) for key in ignored)
 
-    return Component(name="ignored labels", warnings=list_findings, check_only_findings=list_findings)
+    return Component(name="ignored labels", warnings=list_findings, check=CheckInputs(findings=list_findings))
 
 
 class LabelledServices:

@@ -16,7 +16,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.text.hosts import EXPOSE
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.isolation_ruleset import DOCKER_BRIDGES, HostIsolationConfig, Ports, isolation_tables
@@ -77,7 +77,7 @@ class NetworkIsolation:
         return Component(
             name="network isolation",
             tasks=(self._managed_table.run,),
-            explain_unreachable=self._explain_unreachable,
+            check=CheckInputs(explain_unreachable=self._explain_unreachable),
             on_containers_changed=self.schedule_reconcile,
         )
 

@@ -21,7 +21,7 @@ from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster
 from weave.connection_failures import FailureCode
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import endpoint_to_report
 from weave.controllers.disk import BackgroundStoreWriter
@@ -194,10 +194,12 @@ class ClusterController:
             name="clusters",
             warnings=self._warnings,
             rejected_message_counts=self._rejection_counts_by_reason,
-            check_only_findings=lambda: self._health_snapshot().findings(),
-            explain_unreachable=self._explain_unreachable,
-            resolve_name=self._resolve_dns_name,
-            find_endpoint=self._locate_endpoint,
+            check=CheckInputs(
+                findings=lambda: self._health_snapshot().findings(),
+                explain_unreachable=self._explain_unreachable,
+                resolve_name=self._resolve_dns_name,
+                find_endpoint=self._locate_endpoint,
+            ),
             on_peers_changed=lambda _reachable: self._reconciler.trigger(),
             tasks=(
                 self._reconciler.run,

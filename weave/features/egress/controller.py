@@ -17,7 +17,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.vip import vip_configuration_warnings
 from weave.api.virtual_servers import VirtualServer
 from weave.config.settings import Settings
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.records import attachment_to_endpoint
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
@@ -86,11 +86,13 @@ class EgressController:
             before_attach=self.apply_rules_before_attach,
             capabilities={FEATURE: True, HAS_VIA: self._allows_via},
             warnings=codes.EGRESS_FAULT.make_warnings_callback(self._warnings),
-            virtual_servers=lambda: [
-                VirtualServer("an egress IP", ip_address(row["Address"]), is_external_ip=True)
-                for row in self.reports()
-                if "Via" not in row
-            ],
+            check=CheckInputs(
+                virtual_servers=lambda: [
+                    VirtualServer("an egress IP", ip_address(row["Address"]), is_external_ip=True)
+                    for row in self.reports()
+                    if "Via" not in row
+                ]
+            ),
             rejected_message_counts=lambda: (
                 +Counter({"malformed egress rule": self._rules.replica.invalid_entry_count})
             ),

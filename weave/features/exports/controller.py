@@ -21,7 +21,7 @@ from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.virtual_servers import VirtualServer
 from weave.clusters import Cluster
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
@@ -116,8 +116,9 @@ class ServiceExportController:
             tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_clusterset_ip_allocation),
             gossip_handlers={CLUSTERSET_IPS.channel: replica.receive},
             warnings=self._warnings,
-            virtual_servers=self._virtual_servers,
-            explain_unreachable=self._explain_missing_backends,
+            check=CheckInputs(
+                virtual_servers=self._virtual_servers, explain_unreachable=self._explain_missing_backends
+            ),
             capabilities={ALLOCATES: True} if self._clusterset_ip_allocator.can_allocate else {},
             on_peers_changed=lambda _reachable: self.handle_topology_change(),
             on_containers_changed=self.publisher.reconciler.trigger,

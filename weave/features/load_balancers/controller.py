@@ -11,7 +11,7 @@ from store import Store
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
 from weave.cni.reading import JsonFields, decode_cni_config
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.presence.controller import PresenceController
 from weave.errors import LocalError
 from weave.features.balancing.hosts import UsableBackendHosts
@@ -74,8 +74,10 @@ class LoadBalancerServiceTracker:
             name="Kubernetes load balancers",
             restore_state=self.load_stored_services,
             on_peers_changed=lambda _reachable: self._update_pools_and_vips(),
-            check_only_findings=lambda: pending_service_findings(self._services.values()),
-            virtual_servers=lambda: virtual_servers(self._services.values()),
+            check=CheckInputs(
+                findings=lambda: pending_service_findings(self._services.values()),
+                virtual_servers=lambda: virtual_servers(self._services.values()),
+            ),
         )
 
     @property

@@ -24,7 +24,7 @@ from weave.api.ignored_labels import MAX_KEYS, ignored_pod_key_finding
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.errors import LocalError
 from weave.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_key_of, read_pod_labels
 from weave.logs import fields
@@ -89,7 +89,7 @@ class PodNetworkSelectionStore:
             name="networks of pods",
             restore_state=self.load_stored_selections,
             warnings=lambda: [*self._bypass_findings, *self._list_ignored_keys()],
-            check_only_findings=self._list_ignored_keys,
+            check=CheckInputs(findings=self._list_ignored_keys),
         )
 
     def _list_ignored_keys(self) -> list[Finding]:

@@ -17,7 +17,7 @@ from weave.api.findings import Finding
 from weave.api.policy_set import ENFORCE_TIMEOUT_S, EnforcementReport, EnforcementState, HostEnforcementReport
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.change_counter import GenerationCounter
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import MAX_QUEUED, Body, RpcChannel, call_all_hosts
 from weave.errors import WeaveError
 from weave.features.policy_set.controller import MAX_LISTED, PolicySetController, is_too_old
@@ -69,7 +69,7 @@ class PolicyHostsClient:
             name="policy requests",
             tasks=(self._rpc.run,),
             message_handlers={KIND: self._rpc.receive_message},
-            query_findings=self._find_open_containers,
+            check=CheckInputs(query_findings=self._find_open_containers),
             rejected_message_counts=self._rpc.dropped_message_counts.copy,
         )
 

@@ -17,7 +17,7 @@ from weave.api import codes
 from weave.api.errors import Conflict, NotFound
 from weave.api.findings import Finding
 from weave.api.revocation import RevocationHostReport, RevocationReport
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationAdmissionPolicy
 from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswordController, password_tag
@@ -127,7 +127,7 @@ class RevocationController:
             tasks=(self._reconciler.run, self._merge_reconciler.run, self._previous_password_controller.reconciler.run),
             rejected_message_counts=lambda: self._admission_policy.rejected_message_counts,
             on_peers_changed=self._peers_changed,
-            check_only_findings=self._list_findings,
+            check=CheckInputs(findings=self._list_findings),
         )
 
     def _list_findings(self) -> list[Finding]:

@@ -13,7 +13,7 @@ from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, duplicate_service_warnings
 from weave.api.text.ids import short_id
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.presence.controller import PresenceController
 from weave.features.services import findings
 from weave.features.services.compatibility import HAS_SERVICES, version_warnings
@@ -58,10 +58,12 @@ class ServiceStatusReader:
             report_rows=lambda: {"Services": self.reports()},
             metrics=self._metrics,
             warnings=self._warnings,
-            explain_unreachable=self._explain_failure,
-            check_only_findings=lambda: findings.service_findings(self.reports()),
-            virtual_servers=lambda: findings.virtual_servers(
-                self.reports(), self._tables.external_ips.port_conflicts()
+            check=CheckInputs(
+                explain_unreachable=self._explain_failure,
+                findings=lambda: findings.service_findings(self.reports()),
+                virtual_servers=lambda: findings.virtual_servers(
+                    self.reports(), self._tables.external_ips.port_conflicts()
+                ),
             ),
         )
 

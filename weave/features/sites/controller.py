@@ -20,7 +20,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import ServiceReport
 from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import RuntimeDirectory
@@ -105,7 +105,7 @@ class SiteController:
             on_containers_changed=self._handle_attachments_changed,
             report_rows=lambda: {"Sites": self.view().sites.rows},
             warnings=self._list_warnings,
-            check_only_findings=self._list_check_findings,
+            check=CheckInputs(findings=self._list_check_findings),
         )
         return (component,)
 

@@ -24,7 +24,7 @@ from weave.api.presence import HostState
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.vip import VipReport, invalid_vip_error, unowned_vip_findings
 from weave.config.settings import Settings
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
@@ -143,8 +143,10 @@ class VipController:
             message_handlers={CHANNEL: rpc.receive_message},
             warnings=lambda: unowned_vip_findings(self.vip_reports()),
             metrics=self._metrics,
-            explain_unreachable=lambda client, address, _service: (
-                () if client else explain_ownerless_vip(self.vip_reports(), address)
+            check=CheckInputs(
+                explain_unreachable=lambda client, address, _service: (
+                    () if client else explain_ownerless_vip(self.vip_reports(), address)
+                )
             ),
             rejected_message_counts=lambda: (
                 rpc.dropped_message_counts + Counter({"malformed outside address": self._claims.invalid_entry_count})

@@ -277,9 +277,7 @@ async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster
     )
 
     def findings() -> list[str]:
-        return [
-            severity_of(item) for item in e1.clusters.component.check_only_findings() if "--cluster-peer" in item.cause
-        ]
+        return [severity_of(item) for item in e1.clusters.component.check.findings() if "--cluster-peer" in item.cause]
 
     async with started(e1, e2):
         e1.mesh.connect([address_of(e2.mesh)])

@@ -94,7 +94,10 @@ async def test_a_lasting_hold_is_broken_until_a_rollback(
     await replica.change({"db": "{}"})
     replica.record_enforced_version(1)
     await hold.before_forwarding()
-    assert (len(list(hold.component.explain_unreachable(None, DB, ""))), list(hold.component.warnings())) == (1, [])
+    assert (len(list(hold.component.check.explain_unreachable(None, DB, ""))), list(hold.component.warnings())) == (
+        1,
+        [],
+    )
     await trio.sleep(ENFORCE_TIMEOUT_S)
     assert_replayed("policy-change-missed", BROKEN, hold.component.warnings())
     await replica.change({"db": None})

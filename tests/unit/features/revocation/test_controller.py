@@ -472,10 +472,10 @@ async def test_a_revoked_host_cannot_retire_the_new_password_of_a_host_that_stil
 async def test_a_replaced_password_is_reported_until_the_router_starts_with_the_new_password() -> None:
     a, x = map(Host, "ax")
     async with network((x, a)):
-        assert not a.revocations.component.check_only_findings()
+        assert not a.revocations.component.check.findings()
         await a.revocations.revoke({x.name})
-        assert_replayed("password-outdated", WARNING, a.revocations.component.check_only_findings())
+        assert_replayed("password-outdated", WARNING, a.revocations.component.check.findings())
     for password, is_reported in ((OLD, True), (a.password, False)):
         restarted = Host("a", password, a).revocations
         await restarted.admission_component.restore_state()
-        assert bool(restarted.component.check_only_findings()) is is_reported
+        assert bool(restarted.component.check.findings()) is is_reported

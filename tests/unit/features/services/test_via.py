@@ -38,7 +38,7 @@ async def test_a_service_without_a_forwarder_is_reported_with_its_hosts(host: Ho
     report = await host.services.commands.add(VIA)
     assert service_add_command(report) == "weave service add nas 445/tcp --check tcp:445 --to nas.lan --via home1"
     await trio.sleep(START_S + 1)
-    [finding] = host.services.status.component.check_only_findings()
+    [finding] = host.services.status.component.check.findings()
     assert_replayed("service-without-forwarder", BROKEN, [finding])
     assert "home1" in finding.text
 

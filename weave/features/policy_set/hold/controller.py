@@ -17,7 +17,7 @@ from weave.api.findings import Finding
 from weave.api.policy_set import ENFORCE_TIMEOUT_S
 from weave.api.report import EndpointReport
 from weave.api.text.formatting import abbreviate_list
-from weave.controllers.component import Component, Stage
+from weave.controllers.component import CheckInputs, Component, Stage
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.synced import POLL_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
@@ -94,7 +94,7 @@ class PolicyHoldController:
             on_peers_changed=lambda _reachable: self._reconciler.trigger(),
             on_containers_changed=self._on_containers_changed,
             warnings=self._warnings,
-            explain_unreachable=self._explain_unreachable,
+            check=CheckInputs(explain_unreachable=self._explain_unreachable),
         )
 
     async def apply(self) -> None:
