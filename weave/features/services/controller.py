@@ -88,9 +88,13 @@ class ServiceController:
                 DRAINS.channel: drains.receive,
                 ENDPOINTS: self.tables.endpoints_changed,
             },
-            capabilities=dict.fromkeys(
-                (HAS_SERVICES, HAS_SERVICES_V2, HAS_SERVICES_V3, HAS_DNS_CHECK, HAS_PUBLISH), True
-            ),
+            capabilities={
+                HAS_SERVICES: True,
+                HAS_SERVICES_V2: True,
+                HAS_SERVICES_V3: True,
+                HAS_DNS_CHECK: True,
+                HAS_PUBLISH: True,
+            },
             on_containers_changed=self.containers_changed,
             prepare_container=self.tables.wait_until_services_reachable,
             rejected_message_counts=lambda: (
