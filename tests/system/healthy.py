@@ -56,7 +56,8 @@ def _leave(net: World, _: ExitStack) -> None:
     net.container("h3", "gone")
     net.agreed("h1", "h2", "h3")
     net.lab.kill("h3")
-    net.wait("h1", lambda seen: not all(peer["Reachable"] for peer in seen["Router"]["Peers"]), "does not miss h3")
+    net.lab.reboot("h3", start=False)
+    net.wait("h1", lambda seen: not all(peer["CarriesTraffic"] for peer in seen["Router"]["Peers"]), "still sees h3")
     net.weave("h1", "rmpeer", "h3")
 
 

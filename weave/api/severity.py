@@ -236,6 +236,8 @@ FAILURES: Final = {
     "probes-rejected-in-sender",
     "probes-unanswered",
     "process-stopped",
+    "publish-host-ambiguous",
+    "publish-host-unknown",
     "range-owner-unreachable",
     "reconcile-failed",
     "rejected-upstream",

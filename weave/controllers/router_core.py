@@ -37,6 +37,7 @@ from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.containers.selector_keys import SelectorKeyController
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
+from weave.controllers.hosts.controller import HostController
 from weave.controllers.ipam_controller import IpamController
 from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.link_modes import PROVES
@@ -118,11 +119,13 @@ class RouterCore:
         self.store_writer = BackgroundStoreWriter(self.state_store)
         self.mirrored_store = MirroredStore(self.state_store, settings.socket, is_outdated=state.origin.is_outdated)
         self.component_registry = ComponentRegistry()
+        self.endpoint_watch = GenerationCounter(secrets.randbits(GENERATION_BITS))
         self._build_mesh(state, psks, admission_policy)
         self.ipam_controller = IpamController(settings, state, self.state_store, self.mesh)
         self.ipam = self.ipam_controller.allocators
         self._build_link_controllers(state, psks)
         self._build_presence(state)
+        self._build_host_directory()
         self._network_registry = NetworkRegistry(self.mirrored_store, self.mesh, self.local_peer)
         self._build_dns(state)
         self._build_container_controllers(state)
@@ -194,6 +197,26 @@ class RouterCore:
         self.presence = PresenceController(
             self.local_peer, self.mesh, self.linked, self.synced, prober, expects_peers=self.expects_peers
         )
+
+    def _build_host_directory(self) -> None:
+        self.hosts = HostController(
+            self.mesh,
+            self.presence,
+            self.settings.nickname,
+            self.settings.bridge,
+            targets=self.dial_targets,
+            store=self.state_store,
+            persister=self.store_writer,
+            synced=self.synced,
+            ring_owners=self.ipam_controller.ring_owners,
+            on_changed=self.endpoint_watch.increment,
+            stop_dialling=self.stop_dialling_removed_host,
+        )
+
+    def _live_remote_endpoints(self) -> list[Endpoint]:
+        """Return the endpoints of the hosts whose router is connected, or whose containers answer without it."""
+        live = self.presence.current.connected | self.presence.current.carrying
+        return [endpoint for endpoint in self.link_manager.endpoints() if endpoint.peer in live]
 
     def _local_endpoints(self) -> list[Endpoint]:
         return self.endpoint_publisher.local_endpoints()
@@ -267,13 +290,12 @@ class RouterCore:
         self.runtime_inventory = RuntimeInventory()
         settings = self.settings
         datapath = self.datapath
-        remote_endpoints = RemoteConflictChecker(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)
+        remote_endpoints = RemoteConflictChecker(self._live_remote_endpoints, self.mesh.core.nicknames)
         self.announced = GossipedAddressTracker(self.ipam_controller.set_remotely_used_addresses)
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
         self.endpoint_publisher = EndpointPublisher(self.mesh, self.local_peer, self._on_local_endpoints_changed)
-        self.endpoint_watch = GenerationCounter(secrets.randbits(GENERATION_BITS))
         self.exposure = HostExposure(
             store=self.state_store,
             datapath=datapath,
@@ -407,9 +429,9 @@ class RouterCore:
         }
 
     def _local_and_remote_used_ips(self) -> frozenset[IPInterface]:
-        """Return the addresses in use on this host and on reachable hosts."""
+        """Return the addresses in use on this host and on the hosts that are alive."""
         held = self.address_manager.allocated_interfaces()
-        endpoints = (*self.endpoint_publisher.local_endpoints(), *self.link_manager.reachable_endpoints())
+        endpoints = (*self.endpoint_publisher.local_endpoints(), *self._live_remote_endpoints())
         return held.union(*(endpoint.addresses for endpoint in endpoints))
 
     def dial_configured_peers(self) -> None:
@@ -531,6 +553,7 @@ class RouterCore:
         """Notify all components of the reachable peers."""
         self.presence.set_removed_hosts(self.mesh.core.removed_peers())
         self.presence.refresh()
+        self.hosts.refresh()
         self.component_registry.on_peers_changed(self.mesh.core.reachable_peers())
         self.endpoint_watch.increment()
 

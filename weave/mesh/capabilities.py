@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterable
 
 from weave.api.errors import Conflict
 from weave.api.text.formatting import abbreviate_list
-from weave.errors import LocalError
 from weave.mesh.views import PeerView
+from weave.names import PeerName
 
 MAX_LISTED_HOSTS = 10
 
@@ -26,30 +26,11 @@ def require_capability(peers: Iterable[PeerView], capability: str, option: str) 
         raise Conflict(f"cannot use {option}: the weave version on {hosts} is too old for it; upgrade weave there")
 
 
-def require_via_allowed(hosts: Iterable[PeerView], capability: str) -> None:
-    """Raise `Conflict` if one of these hosts advertises the capability as false, which `--no-via` causes."""
-    for peer in hosts:
-        if peer.features.get(capability) is False:
+def require_via_allowed(peers: Iterable[PeerView], hosts: Collection[PeerName], capability: str) -> None:
+    """Raise `Conflict` if one of the `hosts` advertises the capability as false, which `--no-via` causes."""
+    for peer in peers:
+        if peer.name in hosts and peer.features.get(capability) is False:
             raise Conflict(
                 f"--via {peer.nickname}: that host's router runs with --no-via; choose another host, or run "
                 "`weave config unset no-via` there"
             )
-
-
-def require_known_hosts(peers: Collection[PeerView], nicknames: Iterable[str], option: str) -> list[PeerView]:
-    """Return the hosts with these lower-case nicknames; raise `LocalError` if a nickname is unknown or ambiguous."""
-    hosts = []
-    for nickname in nicknames:
-        matches = [peer for peer in peers if peer.nickname.lower() == nickname]
-        matches = [peer for peer in matches if peer.reachable] or matches  # a rebuilt host replaces its old identity
-        if not matches:
-            raise LocalError(
-                f"{option} {nickname}: no host has that nickname; to list the hosts, run `weave status peers`"
-            )
-        if len(matches) > 1:
-            raise LocalError(
-                f"{option} {nickname}: {len(matches)} hosts have that nickname; rename one with "
-                "`weave config set nickname NAME`"
-            )
-        hosts += matches
-    return hosts

@@ -37,7 +37,6 @@ from weave.features.flow_cache import feature as flow_cache
 from weave.features.flows import feature as flows
 from weave.features.guest_bridges import feature as guest_bridges
 from weave.features.guest_bridges.controller import bridges_filtered_by_weave
-from weave.features.hosts import feature as hosts
 from weave.features.load_balancers import feature as load_balancers
 from weave.features.networks import feature as networks
 from weave.features.podman import feature as podman
@@ -82,13 +81,12 @@ class RouterComponents:
             guest_bridges.build(core),
             guard := policy_guard.build(core),
             vips := vip.build(core),
-            directory := hosts.build(core, vips.controller.protect_addresses),
             dnat := external_ips.build(core, vips.controller),
             kubernetes := load_balancers.build(core, vips.controller, dnat.controller),
-            balancer := services.build(core, vips.controller, dnat.controller, directory.controller),
-            egress.build(core, vips.controller, directory.controller),
+            balancer := services.build(core, vips.controller, dnat.controller),
+            egress.build(core, vips.controller),
             bgp.build(core, vips.controller, balancer.controller, dnat.controller, kubernetes.controller),
-            policies := policy_set.build(core, directory.controller.nicknames, guard.controller.is_npc_required),
+            policies := policy_set.build(core, guard.controller.is_npc_required),
             secondary := networks.build(core),
             netavark := podman.build(
                 core, partial(balancer.controller.commands.add, from_label=True), restart_after_upgrade
@@ -97,7 +95,7 @@ class RouterComponents:
                 core, balancer.controller, secondary.controller.pods, restart, self.create_invitation
             ),
             exports.build(core, joined.controller, balancer.controller),
-            revocations := revocation.build(core, gate, directory.controller, joined.controller),
+            revocations := revocation.build(core, gate, joined.controller),
             cache := flow_cache.build(core),
             counters := flows.build(core, balancer.controller, cache.controller),
             checks := diagnosis.build(core, self.report, counters.controller, secondary.controller.interfaces),
@@ -110,7 +108,6 @@ class RouterComponents:
         self.cni = CniServer(secondary.controller.cni_plugins, core.spool.drop_spooled_del, netavark.controller)
         self.secondary_interfaces = secondary.controller.interfaces
         self.pod_interfaces = secondary.controller.pods
-        self.hosts = directory.controller
         self.clusters = joined.controller
         self.flows = counters.controller
         self.docker = engine.controller
@@ -269,6 +266,8 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
         replace(core.foreign_interfaces.component, stage=Stage.BEFORE_CONTAINERS),  # before the policy guard
         replace(core.synced.component, stage=Stage.BEFORE_CONTAINERS),
         replace(core.presence.component, stage=Stage.BEFORE_CONTAINERS),
+        core.hosts.recovery_component,
+        core.hosts.component,
         Component(name="local containers", stage=Stage.CONTAINERS, parts=containers),
         Component(name="tunnels", stage=Stage.LINKS, parts=links),
     )

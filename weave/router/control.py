@@ -17,8 +17,10 @@ from weave.addresses import IPAddress, IPInterface, ip_interface
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses
 from weave.api.errors import Conflict, NotFound, RouterNotReady
+from weave.api.presence import HostState
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
+from weave.controllers.hosts.nicknames import match_for_removal
 from weave.controllers.peer_state import persist_dial_targets
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.upstream import read_host_resolvers
@@ -29,6 +31,10 @@ from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.names import PeerName
 from weave.router.components import RouterComponents
+from weave.system.concurrency import poll_until
+
+PRESENCE_VERDICT_S = 5.0
+"""How long `weave rmpeer` waits for the probes of a host that may just have been switched off. They take up to 3 s."""
 
 
 class StopCallback(Protocol):
@@ -84,13 +90,15 @@ class RouterControl:
             await persist_dial_targets(self._core.state_store, (), targets, port=self._core.settings.port)
         await self._core.store_writer.reconciler.reconcile_now()  # deletes the stored discovered peers
 
-    async def take_over_ranges(self, peer: str) -> int:
+    async def take_over_ranges(self, peer: str, *, force: bool = False) -> int:
         """Remove a dead peer, given by name or nickname; return the number of addresses that were taken over."""
         ipam, mesh = self._core.ipam, self._core.mesh
         name = self._find_peer_to_remove(peer)
+        if not force:
+            await self._refuse_live_host(name, peer)
         if ipam is not None and any(view.owners for view in ipam.views()):
             count = await ipam.take_over_ranges(name)
-        elif mesh.core.is_reachable(name):
+        elif name in self._core.presence.current.connected:
             raise peer_alive_error(peer)
         elif any(
             decode_ring_membership(entry.key, entry.value or b"")
@@ -103,20 +111,32 @@ class RouterControl:
         await self._core.store_writer.reconciler.reconcile_now()
         return count
 
+    async def _refuse_live_host(self, peer: PeerName, selector: str) -> None:
+        """Raise `Conflict` if a host is alive although its router is not connected."""
+        presence = self._core.presence
+
+        def is_tunnel_only() -> bool:
+            return presence.current.state_of(peer) is HostState.UP and peer not in presence.current.connected
+
+        with trio.move_on_after(PRESENCE_VERDICT_S):
+            await poll_until(lambda: not is_tunnel_only())
+        if is_tunnel_only():
+            raise Conflict(
+                f"{selector} still answers through the tunnel, although its router is unreachable; switch the host "
+                "off or run `weave reset --force` there, and try again"
+            )
+        if presence.current.state_of(peer) is HostState.RESTARTING:
+            raise Conflict(f"the router of {selector} is restarting; if it does not return, try again in a minute")
+
     def _find_peer_to_remove(self, selector: str) -> PeerName:
-        ipam, mesh = self._core.ipam, self._core.mesh.core
-        owners = {owner.peer for view in ([] if ipam is None else ipam.views()) for owner in view.owners}
-        known = dict.fromkeys(owners | mesh.removed_peers(), "") | self.components.hosts.nicknames()
-        known |= {name: nickname or known.get(name, "") for name, nickname in mesh.nicknames().items()}
-        wanted = selector.removesuffix(".")
-        matches = sorted(
-            name for name, nickname in known.items() if wanted in (name, nickname.removesuffix(".") or name)
-        )
+        core = self._core
+        owners, presence = core.ipam_controller.ring_owners(), core.presence.current
+        known = dict.fromkeys(owners.union(presence.states), "") | core.hosts.nicknames()
+        known |= {name: nickname or known.get(name, "") for name, nickname in core.mesh.core.nicknames().items()}
+        matches = sorted(match_for_removal(known, selector, last_resort=presence.connected).candidates)
         if not matches:
             raise NotFound(f"there is no peer {selector}; `weave status peers` and `weave status ipam` list them")
-        # A host that was rebuilt has its old nickname and a new peer name.
-        matches = [name for name in matches if not mesh.is_reachable(name)] or matches
-        unnamed = sorted(name for name in owners if not mesh.is_reachable(name) and not known[name])
+        unnamed = sorted(name for name in owners - presence.connected if not known[name])
         if unnamed and matches == [self._core.local_peer]:
             raise Conflict(
                 f"{selector} is this host; if it has lost its state file, specify its old peer name. "
@@ -179,7 +199,7 @@ class RouterControl:
 
     def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
-        return self.components.hosts.host_addresses_snapshot()
+        return self._core.hosts.host_addresses_snapshot()
 
     def foreign_interfaces(self) -> Sequence[ForeignInterface]:
         """Return the local containers' interfaces on other bridges."""

@@ -1,9 +1,10 @@
-"""The addresses in a peer record, and a stored host. Allowed: a host that survives the state file, `WireError`."""
+"""The lists in a peer record, and a stored host. Allowed: a host that survives the state file, `WireError`."""
 
 from contextlib import suppress
 
 from store.changes import Put
-from weave.features.hosts.directory import FEATURE, HostDirectory, decode_host
+from weave.controllers.hosts.directory import FEATURE, HostDirectory, decode_host
+from weave.controllers.hosts.nicknames import FORMER_NICKNAMES
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.wire import WireError, pack, unpack
@@ -16,7 +17,21 @@ def target(data: bytes) -> None:
         decode_host(data)
     with suppress(WireError):
         directory = HostDirectory({})
-        peer = PeerView(NAME, "h1", 1, "", False, True, 1, 3, 3, (), (), {FEATURE: unpack(data)}, ())
+        peer = PeerView(
+            NAME,
+            "h1",
+            1,
+            "",
+            False,
+            True,
+            1,
+            3,
+            3,
+            (),
+            (),
+            dict.fromkeys((FEATURE, FORMER_NICKNAMES), unpack(data)),
+            (),
+        )
         [row] = directory.merge_peer_records([peer])
         assert isinstance(row, Put)
         assert decode_host(row.value) == directory.hosts[NAME]

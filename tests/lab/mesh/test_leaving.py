@@ -97,11 +97,13 @@ def test_rmpeer_reclaims_the_address_space_of_dead_peers_only(net: World) -> Non
     assert "there is no peer nobody" in net.refused("h1", "rmpeer", "nobody")
     assert shares(net.report("h1")) == before
     net.lab.kill("h3")
-    net.wait("h1", lambda seen: not peer(seen, "h3")["Reachable"], "still thinks that h3 is there")
+    net.lab.cut("h1", "h3")  # the bridge of h3 answers without a router
+    net.wait("h1", lambda seen: not peer(seen, "h3")["CarriesTraffic"], "still thinks that h3 is there")
     assert net.weave("h1", "rmpeer", "h3").strip() == f"{before['h3']} IPs taken over from h3"
     for host in ("h1", "h2"):
         seen = net.wait(host, lambda seen: "h3" not in shares(seen), "still sees h3 own addresses")
         assert shares(seen)["h1"] == before["h1"] + before["h3"]
+    net.lab.heal()
     net.lab.start("h3")
     net.connected(*HOSTS)
     net.wait("h3", lambda seen: shares(seen).get("h3") == 1, "does not reclaim exactly its bridge address")

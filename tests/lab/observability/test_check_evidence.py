@@ -16,7 +16,7 @@ import pytest
 
 from tests.lab.observability import echo
 from tests.lab.observability.remedies import BRIDGE_NF, FAULTS, NO_TABLE, SERVER, Fault, rule
-from tests.lab.world import LAB, TRUSTED, World, world
+from tests.lab.world import LAB, TRUSTED, World, peer, world
 from weave.features.diagnosis.gather import probes as gather_probes
 from weave.lab.names import namespace, underlay_address
 from weave.lab.probes import run_in_background
@@ -543,6 +543,8 @@ def test_the_printed_command_reclaims_the_addresses_of_a_dead_host(network: Netw
     net, fault = network.net, Fault("ipam-owners-unreachable", "h1", "true", checks_path=False)
     subnet = ip_network(f"{network.addresses['db']}/16", strict=False)
     net.lab.kill("h2")
+    net.lab.cut("h1", "h2")  # the containers of h2 answer without a router
+    net.wait("h1", lambda seen: not peer(seen, "h2")["CarriesTraffic"], "still sees h2")
     with (
         net.box("h1", "late") as box,
         run_in_background(net.lab, "h1", "weave", "attach", f"net:{[*subnet.subnets(8)][-1]}", box.netns),

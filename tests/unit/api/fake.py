@@ -611,7 +611,7 @@ class FakeControl:
             "a" * 32, "192.0.2.1", 600, has_password=self.the_report["Router"]["Encryption"], id="5f2c9a01"
         )
 
-    async def take_over_ranges(self, peer: str) -> int:
+    async def take_over_ranges(self, peer: str, *, force: bool = False) -> int:
         if peer == "crash":
             raise ZeroDivisionError("a secret")
         if peer not in ("h2", YOU):

@@ -46,6 +46,7 @@ from weave.controllers.component import CheckInputs, Component, restore_componen
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
+from weave.controllers.hosts import controller as hosts
 from weave.controllers.links.direct import DirectRoutingController
 from weave.controllers.lww import VersionedValue
 from weave.controllers.names.name_servers import DnsServerController
@@ -64,7 +65,6 @@ from weave.features.egress.gossip import RULES
 from weave.features.egress.rule_store import EgressRuleStore
 from weave.features.exports.findings import explain_missing_backends
 from weave.features.external_ips.dnat import OVERFLOW
-from weave.features.hosts import controller as hosts
 from weave.features.networks.pods import PodNetworkSelectionStore
 from weave.features.podman import ports as podman_ports
 from weave.features.policy_guard import controller as policy_guard
@@ -174,9 +174,10 @@ async def test_a_host_with_too_many_addresses(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(hosts, "Netlink", nullcontext)
     monkeypatch.setattr(hosts.inspection, "list_addresses", lambda _netlink: addresses)
     store = MemoryStore()
-    controller = hosts.HostAddressController(
+    controller = hosts.HostController(
         FakeMesh(),
-        ME,
+        ScriptedPresence(ME),
+        "h1",
         "weave",
         targets=(),
         store=store,
@@ -184,7 +185,6 @@ async def test_a_host_with_too_many_addresses(monkeypatch: pytest.MonkeyPatch) -
         synced=InitialGossipSync(ME, expects_peers=False),
         ring_owners=tuple,
         on_changed=Hook(),
-        protect_addresses=Hook(),
         stop_dialling=Hook(),
     )
     assert_replayed("too-many-host-addresses", WARNING, controller.component.warnings())
@@ -331,6 +331,7 @@ async def test_an_egress_rule_for_a_container_on_an_old_router(tmp_path: Path, m
             rerouter=SimpleNamespace(has_default_route=lambda _endpoint: True),
         ),
         mesh=mesh,
+        hosts=hosts.HostDirectory({}),
         vips=test_dnat.Host(monkeypatch).vips,
     )
     rule = parse_egress_rule("192.0.2.60", ["label:app=bank"])

@@ -199,7 +199,8 @@ async def test_deleted_node_is_reclaimed_once_it_is_unreachable(scene, caplog):
     caplog.set_level("INFO")
     taken = []
 
-    async def take_over(peer):
+    async def take_over(peer, *, force):
+        assert force, "the machine of a deleted node may still answer probes"
         taken.append((peer, scene.cluster.record["leaving"][peer]["by"]))
         return 42
 

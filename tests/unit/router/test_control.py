@@ -1,13 +1,19 @@
 """Control API operations on routers with unusual components: no IPAM, other clusters, duplicate nicknames."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.controllers.presence.fakes import ScriptedPresence
 from weave.api.errors import Conflict, RouterNotReady
+from weave.api.presence import HostState
+from weave.controllers.presence.view import Presence
 from weave.errors import LocalError
 from weave.ipam.encoding.entries import encode_free_space
 from weave.router.control import RouterControl
@@ -19,8 +25,8 @@ def components() -> Any:
     components = Mock(state_store=MemoryStore(), settings=SimpleNamespace(port=6783))
     components.core = components
     components.hosts.nicknames = components.mesh.core.nicknames = dict
-    components.mesh.core.removed_peers = frozenset
-    components.mesh.core.is_reachable = lambda _peer: False
+    components.ipam_controller.ring_owners = set
+    components.presence.current = Presence.of_connected("me")
     components.mesh.core.is_local_peer_cloned.return_value = False
     components.store_writer.reconciler.reconcile_now = AsyncMock()
     return components
@@ -41,7 +47,7 @@ async def test_a_duplicate_nickname_selects_a_peer_only_if_exactly_one_is_dead(c
     control = RouterControl(components, Mock())
     with pytest.raises(Conflict, match="2 peers are called h1: new, old"):
         await control.take_over_ranges("h1")
-    components.mesh.core.is_reachable = lambda peer: peer == "new"
+    components.presence.current = Presence.of_connected("new")
     await control.take_over_ranges("h1")
     ipam.take_over_ranges.assert_awaited_once_with("old")
     components.mesh.remove_peer.assert_called_once_with("old")
@@ -50,7 +56,7 @@ async def test_a_duplicate_nickname_selects_a_peer_only_if_exactly_one_is_dead(c
 async def test_rmpeer_without_ipam_removes_only_an_unreachable_host_without_a_ring(components: Any) -> None:
     components.ipam = None
     components.hosts.nicknames = lambda: {"up": "h1", "in-ring": "h2", "plain": "h3"}
-    components.mesh.core.is_reachable = lambda peer: peer == "up"
+    components.presence.current = Presence.of_connected("up")
     hint = SimpleNamespace(key=b"free4", value=encode_free_space(bytes(8), 3))
     components.mesh.core.gossip_entries_of = lambda _channel, peer: [hint] if peer == "in-ring" else []
     control = RouterControl(components, Mock())
@@ -61,12 +67,36 @@ async def test_rmpeer_without_ipam_removes_only_an_unreachable_host_without_a_ri
     components.mesh.remove_peer.assert_called_once_with("plain")
 
 
+@pytest.mark.parametrize(("state", "error"), [(HostState.UP, "still answers"), (HostState.RESTARTING, "is restarting")])
+async def test_rmpeer_refuses_a_host_that_is_alive_without_its_router(
+    components: Any, autojump_clock: MockClock, state: HostState, error: str
+) -> None:
+    components.ipam = None
+    components.mesh.core.gossip_entries_of.return_value = []
+    components.presence.current = replace(components.presence.current, states={"alive": state})
+    control = RouterControl(components, Mock())
+    with pytest.raises(Conflict, match=error):
+        await control.take_over_ranges("alive")
+    assert await control.take_over_ranges("alive", force=True) == 0
+
+
+async def test_rmpeer_waits_for_the_probes_of_a_host_that_was_just_lost(
+    components: Any, autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    components.ipam = None
+    components.mesh.core.gossip_entries_of.return_value = []
+    components.presence = presence = ScriptedPresence("me")
+    await nursery.start(presence.run)
+    presence.reach("dead")
+    presence.reach()
+    assert await RouterControl(components, Mock()).take_over_ranges("dead") == 0
+
+
 async def test_rmpeer_of_the_local_nickname_lists_the_dead_peers_without_a_nickname(components: Any) -> None:
     components.local_peer = "new"
     components.mesh.core.nicknames = Mock(return_value={"new": "h1"})
-    components.mesh.core.is_reachable = lambda peer: peer == "new"
-    owners = [SimpleNamespace(peer="old")]
-    components.ipam.views.return_value = [SimpleNamespace(owners=owners)]
+    components.presence.current = Presence.of_connected("new")
+    components.ipam_controller.ring_owners = lambda: {"old"}
     with pytest.raises(Conflict, match="without a known nickname: old"):
         await RouterControl(components, Mock()).take_over_ranges("h1")
 

@@ -278,6 +278,12 @@ PUBLISHED_PORT_TAKEN = FindingType(
     "{nickname} does not publish port {port} of the service {service}: {user} has the port",
     remedy="free the port on {nickname}, or publish another port; `ss -tulpn` and `docker ps` list the ports in use",
 )
+PUBLISH_HOST_AMBIGUOUS = FindingType(
+    "publish-host-ambiguous",
+    "service",
+    "the service {service} is not published on {nickname}: several hosts have that nickname",
+    remedy="remove the host that must not publish if it is dead, or rename it: `weave config set nickname NAME`",
+)
 PUBLISH_HOST_UNKNOWN = FindingType(
     "publish-host-unknown",
     "service",

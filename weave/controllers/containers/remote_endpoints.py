@@ -38,7 +38,7 @@ class RemoteConflictChecker:
     def __init__(
         self, endpoints: Callable[[], Iterable[Endpoint]], nicknames: Callable[[], Mapping[PeerName, str]] = dict
     ) -> None:
-        """The callback `endpoints` returns the reachable peers' endpoints, whose MACs and IPs count as in use."""
+        """The callback `endpoints` returns the endpoints of live hosts, whose MACs and IPs count as in use."""
         self._list_remote_endpoints = endpoints
         self._nicknames = nicknames
 

@@ -189,7 +189,6 @@ class RingEntry:
     first_ip: str
     address_count: int
     owner_name: str
-    version: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,10 +328,7 @@ def parse_ipam(ipam: IpamReport) -> IpamStatus:
         range=ip_network(ipam["Range"], strict=False),
         default_subnet=ipam["DefaultSubnet"],
         consensus=_parse_consensus(ipam["Paxos"]),
-        ring=[
-            RingEntry(row["Token"], row["Size"], row["Nickname"] or row["Peer"], row["Version"])
-            for row in ipam["Entries"]
-        ],
+        ring=[RingEntry(row["Token"], row["Size"], row["Nickname"] or row["Peer"]) for row in ipam["Entries"]],
         owners=[
             RangeOwner(row["Peer"], row["Nickname"] or row["Peer"], row["IPs"], row["Reachable"])
             for row in ipam["Owners"]

@@ -20,6 +20,7 @@ from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.records import attachment_to_endpoint
+from weave.controllers.hosts.directory import HostDirectory
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.clients import EgressClientTracker
 from weave.features.egress.container_routing import ContainerRoutingController
@@ -28,7 +29,7 @@ from weave.features.egress.planner import EgressPlanner
 from weave.features.egress.report import (
     duplicate_selector_warnings,
     egress_reports,
-    no_via_warnings,
+    via_host_warnings,
     via_version_warnings,
 )
 from weave.features.egress.rule_store import EgressRuleStore
@@ -36,7 +37,7 @@ from weave.features.egress.state import select_egress_ips, source_route_limit_wa
 from weave.features.egress.table_controller import FEATURE, HOST_ADDRESSES, EgressTableController
 from weave.features.vip.controller import VipController
 from weave.logs import fields
-from weave.mesh.capabilities import require_capability, require_known_hosts, require_via_allowed
+from weave.mesh.capabilities import require_capability, require_via_allowed
 from weave.mesh.service import MeshService
 
 log = logging.getLogger("weave.egress")
@@ -59,6 +60,7 @@ class EgressController:
         tables: EgressTableController,
         routing: ContainerRoutingController,
         mesh: MeshService,
+        hosts: HostDirectory,
         vips: VipController,
     ) -> None:
         self._container_ranges = settings.container_ranges
@@ -71,6 +73,7 @@ class EgressController:
         self._tables = tables
         self._routing = routing
         self._mesh = mesh
+        self._hosts = hosts
         self._vips = vips
 
     @property
@@ -127,7 +130,7 @@ class EgressController:
         if len(self._rules.all_rules()) >= MAX_RULES:
             raise Conflict(f"limit of {MAX_RULES} egress IPs reached; remove one with `weave egress rm ADDRESS`")
         if rule.via_host:
-            require_via_allowed(require_known_hosts(self._mesh.core.peers(), [rule.via_host], "--via"), HAS_VIA)
+            require_via_allowed(self._mesh.core.peers(), [self._hosts.require(rule.via_host, "--via")], HAS_VIA)
             return
         await self._vips.check_address_available(rule.egress_ip)
         if self._has_bgp and not await self._vips.is_on_lan(rule.egress_ip):
@@ -167,7 +170,9 @@ class EgressController:
         for report in reports:
             if "Via" in report:
                 report["Problems"] += via_version_warnings(core.peers(), HAS_VIA, outdated)
-                report["Problems"] += no_via_warnings(core.peers(), HAS_VIA, report["Via"])
+                report["Problems"] += via_host_warnings(
+                    core.peers(), HAS_VIA, report["Via"], self._hosts.find(report["Via"])
+                )
         return reports
 
     async def apply_rules_before_attach(self, attachment: ContainerAttachment) -> None:

@@ -17,12 +17,11 @@ from weave.features.egress.planner import EgressPlanner
 from weave.features.egress.reroute import ContainerRerouter
 from weave.features.egress.rule_store import EgressRuleStore
 from weave.features.egress.table_controller import EGRESS_CONTAINER, EgressTableController
-from weave.features.hosts.controller import HostAddressController
 from weave.features.vip.controller import VipController
 from weave.features.vip.feature import VipFeature
 
 
-def build(core: RouterCore, vips: VipFeature, hosts: HostAddressController) -> Component:
+def build(core: RouterCore, vips: VipFeature) -> Component:
     """Build the egress controller, which requests its egress IPs from `vips`."""
     core.address_manager.reserve_owner_id(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
     settings, attachments = core.settings, core.containers.attachments
@@ -40,7 +39,7 @@ def build(core: RouterCore, vips: VipFeature, hosts: HostAddressController) -> C
         datapath=core.datapath,
         vips=vips.controller,
         presence=core.presence,
-        peers_with_nickname=hosts.peers_with_nickname,
+        hosts=core.hosts.directory,
     )
     tables = _build_tables(core, rules, clients, planner, vips.controller)
     host_routing = HostRoutingController(
@@ -61,6 +60,7 @@ def build(core: RouterCore, vips: VipFeature, hosts: HostAddressController) -> C
         planner=planner,
         tables=tables,
         routing=routing,
+        hosts=core.hosts.directory,
         mesh=core.mesh,
         vips=vips.controller,
     )
@@ -95,6 +95,7 @@ def _build_tables(
     )
     core.datapath.restore_table_before_snat(tables.managed)
     core.presence.on_changed.subscribe(tables.trigger_reconcile)
+    core.hosts.directory.on_matches_changed.subscribe(tables.trigger_reconcile)
     return tables
 
 

@@ -1,10 +1,11 @@
 """Find the host that SNATs each client, and describe the resulting contents of this host's egress tables."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.api.egress import EgressRule
 from weave.config.settings import Settings
+from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.presence.controller import PresenceController
 from weave.features.egress.clients import EgressClientTracker
 from weave.features.egress.ruleset import EgressBridge, EgressTableContents
@@ -36,7 +37,7 @@ class EgressPlanner:
         datapath: Datapath,
         vips: VipController,
         presence: PresenceController,
-        peers_with_nickname: Callable[[str], frozenset[PeerName]],
+        hosts: HostDirectory,
     ) -> None:
         self.local_peer = presence.current.local_peer
         self.bridge = EgressBridge(settings.bridge, datapath.bridge_mac, derive_peer_mac(_MAC_PURPOSE, self.local_peer))
@@ -47,14 +48,14 @@ class EgressPlanner:
         self._datapath = datapath
         self._vips = vips
         self._presence = presence
-        self._peers_with_nickname = peers_with_nickname
+        self._hosts = hosts
 
     def build_table_contents(
         self, all_clients: Collection[EgressClient], requests: Mapping[IPAddress, VipRequest]
     ) -> EgressTableContents:
         """Return the contents of the tables for the clients of all hosts."""
         owned = self._vips.owned_vips() | self._vips.vips_kept_at_shutdown
-        via_peers = {host: self._find_via_peer(host) for host in {client.via_host for client in all_clients} if host}
+        via_peers = {host: self._hosts.find(host).peer for host in {client.via_host for client in all_clients} if host}
 
         def gateway(client: EgressClient) -> str:
             # The owner's kernel keeps forwarding while its router restarts. A former owner drops the packets.
@@ -99,10 +100,5 @@ class EgressPlanner:
         """Return the host that SNATs for an egress IP or the key of a rule; None if no working host does."""
         if rule is None or not rule.via_host:
             return self._vips.owner(address)
-        peer = self._find_via_peer(rule.via_host)
+        peer = self._hosts.find(rule.via_host).peer
         return peer if peer in self._presence.current.carrying else None
-
-    def _find_via_peer(self, nickname: str) -> PeerName | None:
-        """Return the host of a rule, also while it is down. A rebuilt host replaces its former identity."""
-        peers = self._peers_with_nickname(nickname)
-        return min(peers & self._presence.current.carrying or peers, default=None)

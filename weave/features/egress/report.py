@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from weave.addresses import IPAddress
 from weave.api.egress import LABEL, EgressReport, EgressRule
 from weave.api.text.ids import short_id
+from weave.controllers.hosts.nicknames import HostMatch
 from weave.features.egress.state import EgressClient, address_sort_key, rule_precedence
 from weave.mesh.views import PeerView
 from weave.names import PeerName
@@ -93,13 +94,18 @@ def via_version_warnings(peers: Iterable[PeerView], capability: str, without_egr
     ]
 
 
-def no_via_warnings(peers: Iterable[PeerView], capability: str, via_host: str) -> list[str]:
-    """Return a warning if the host of a rule with `--via` refuses that role."""
+def via_host_warnings(peers: Iterable[PeerView], capability: str, via_host: str, match: HostMatch) -> list[str]:
+    """Return a warning if the host of a rule with `--via` is ambiguous, or refuses that role."""
+    if match.is_ambiguous:
+        return [
+            f"several hosts have the nickname {via_host}, so none of them forwards; rename one with "
+            "`weave config set nickname NAME`"
+        ]
     return [
         f"the router on {via_host} runs with --no-via, so the outbound traffic of the selected containers is dropped; "
         "choose another host, or run `weave config unset no-via` there"
         for peer in peers
-        if peer.nickname.lower() == via_host and peer.features.get(capability) is False
+        if peer.name == match.peer and peer.features.get(capability) is False
     ]
 
 

@@ -1,7 +1,7 @@
 """Register the policy set with the router."""
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 from weave.config.settings import Settings
@@ -21,15 +21,12 @@ from weave.features.policy_set.storage import ReplicaStorage
 from weave.features.policy_set.supervisor import MarkerFile, NpcSupervisor
 from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
-from weave.names import PeerName
 from weave.nft.admission import has_policy_admission_table
 
 
-def build(
-    core: RouterCore, members: Callable[[], Mapping[PeerName, str]], npc_has_policies: Callable[[], bool]
-) -> Feature[PolicySetService]:
+def build(core: RouterCore, npc_has_policies: Callable[[], bool]) -> Feature[PolicySetService]:
     """Build the replica of the set, and the supervisor of `weave-npc`. A Kubernetes node runs neither."""
-    settings = core.settings
+    settings, members = core.settings, core.hosts.nicknames
     is_kubernetes_node = settings.expect_agent or settings.is_in_pod
     replica = _build_replica(core, is_kubernetes_node=is_kubernetes_node)
     if core.ipam is not None:  # without a ring, every reconnect is reported as a join

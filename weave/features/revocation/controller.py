@@ -18,6 +18,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.findings import Finding
 from weave.api.revocation import RevocationHostReport, RevocationReport
 from weave.controllers.component import CheckInputs, Component
+from weave.controllers.hosts.nicknames import match_for_removal
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationAdmissionPolicy
 from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswordController, password_tag
@@ -180,14 +181,8 @@ class RevocationController:
         """Resolve a nickname or a peer name to a peer name. A peer name is accepted even if the peer is unknown."""
         if selector.count(":") > 1:
             return parse_peer_name(selector)
-        peers = sorted(
-            peer
-            for peer, nickname in self._nicknames().items()
-            if nickname.removesuffix(".") == selector.removesuffix(".")
-        )
-        peers = [
-            peer for peer in peers if peer not in self._admission_policy.keyring.revoked_peers
-        ] or peers  # a reinstalled host
+        revoked = self._admission_policy.keyring.revoked_peers
+        peers = sorted(match_for_removal(self._nicknames(), selector, last_resort=revoked).candidates)
         if not peers:
             raise NotFound(f"there is no host {selector}; `weave status peers` and `weave status ipam` list the hosts")
         if len(peers) > 1:

@@ -7,7 +7,6 @@ from weave.config.settings import Settings
 from weave.controllers.component import Feature, Stage
 from weave.controllers.router_core import RouterCore
 from weave.features.clusters.feature import JoinedClusters
-from weave.features.hosts.controller import HostAddressController
 from weave.features.revocation import routes
 from weave.names import PeerName
 
@@ -26,7 +25,7 @@ def build_gate(settings: Settings, me: PeerName, psks: tuple[bytes, ...]) -> "Re
 
 
 def build(
-    core: RouterCore, gate: "RevocationAdmissionPolicy | None", hosts: HostAddressController, clusters: JoinedClusters
+    core: RouterCore, gate: "RevocationAdmissionPolicy | None", clusters: JoinedClusters
 ) -> Feature["RevocationController | None"]:
     """Build the revocation controller, if the mesh has a `gate` from `build_gate`."""
     controller = None
@@ -45,7 +44,7 @@ def build(
             core.mirrored_store,
             TunnelRevocationCallbacks(core.link_manager.set_psks, core.link_manager.remove_links_to_unknown_peers),
             hosts=KnownHostLookups(
-                lambda: {**hosts.nicknames(), **clusters.remote_host_nicknames()},
+                lambda: {**core.hosts.nicknames(), **clusters.remote_host_nicknames()},
                 clusters.public_keys_of,
                 clusters.is_awaiting_first_remote_cluster,
             ),

@@ -7,6 +7,7 @@ from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.errors import Conflict
 from weave.api.services import ANY, ServiceReport, ServiceSpec
 from weave.api.via import check_target_addresses
+from weave.controllers.hosts.directory import HostDirectory
 from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import require_capable_hosts
 from weave.features.services.dns_names import ServiceNameRegistrar
@@ -36,6 +37,7 @@ class ServiceCommands:
         tables: ServiceTableController,
         status: ServiceStatusReader,
         mesh: MeshService,
+        hosts: HostDirectory,
         container_ranges: Sequence[IPNetwork],
     ) -> None:
         self._state = state
@@ -45,6 +47,7 @@ class ServiceCommands:
         self._tables = tables
         self._status = status
         self._mesh = mesh
+        self._hosts = hosts
         self._container_ranges = container_ranges
 
     async def add(
@@ -57,7 +60,7 @@ class ServiceCommands:
         self._dns_names.validate_name(spec.name)
         check_target_addresses(spec.targets, self._container_ranges)
         present = self._state.definitions.get(spec.name)
-        require_capable_hosts(spec, None if present is None else present.spec, self._mesh.core.peers())
+        require_capable_hosts(spec, None if present is None else present.spec, self._mesh.core.peers(), self._hosts)
         self._tables.publisher.check_ports_available(spec)
         replaced = await self._registry.add(spec, requests, from_label=from_label)
         await self._tables.wait_until_applied(spec.name)

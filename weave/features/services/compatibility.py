@@ -4,8 +4,9 @@ from collections.abc import Collection, Iterator, Mapping
 
 from weave.api.services import ServiceSpec
 from weave.api.text.formatting import abbreviate_list
+from weave.controllers.hosts.directory import HostDirectory
 from weave.features.services.gossip import Service, legacy_health_check, legacy_port_list
-from weave.mesh.capabilities import require_capability, require_known_hosts, require_via_allowed
+from weave.mesh.capabilities import require_capability, require_via_allowed
 from weave.mesh.views import PeerView
 
 HAS_SERVICES = "services"
@@ -24,7 +25,9 @@ MAX_NAMES = 10
 """The number of hosts or services that a warning lists."""
 
 
-def require_capable_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers: Collection[PeerView]) -> None:
+def require_capable_hosts(
+    spec: ServiceSpec, present: ServiceSpec | None, peers: Collection[PeerView], directory: HostDirectory
+) -> None:
     """Raise `LocalError` if a member is too old for a service, or if the service names a host that cannot serve it.
 
     The hosts that the `present` definition names already may be down.
@@ -32,11 +35,12 @@ def require_capable_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers:
     if spec.via_hosts:
         require_capability(peers, HAS_VIA, "--via")
         added = [host for host in spec.via_hosts if present is None or host not in present.via_hosts]
-        require_via_allowed(require_known_hosts(peers, added, "--via"), HAS_VIA)
+        require_via_allowed(peers, [directory.require(host, "--via") for host in added], HAS_VIA)
     if spec.publish_hosts:
         require_capability(peers, HAS_PUBLISH, "--publish")
         added = [host for host in spec.publish_hosts if present is None or host not in present.publish_hosts]
-        require_known_hosts(peers, added, "--publish")
+        for host in added:
+            directory.require(host, "--publish")
 
 
 def version_warnings(services: Mapping[str, Service], hosts: Collection[tuple[str, Collection[str]]]) -> Iterator[str]:

@@ -7,7 +7,6 @@ from weave.controllers.component import Feature
 from weave.controllers.replicated import GossipTable, ReplicatedMap
 from weave.controllers.router_core import RouterCore
 from weave.features.external_ips.dnat import DnatController
-from weave.features.hosts.controller import HostAddressController
 from weave.features.services import routes
 from weave.features.services.backend_controller import BackendController
 from weave.features.services.balancer import ClientSideLoadBalancer
@@ -29,16 +28,14 @@ from weave.features.vip.controller import VipController
 from weave.features.vip.feature import VipFeature
 
 
-def build(
-    core: RouterCore, vips: VipFeature, dnat: DnatController, hosts: HostAddressController
-) -> Feature[ServiceController]:
+def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[ServiceController]:
     """Build the service controller, which requests its external IPs from `vips`."""
     state = ServiceState()
     networks = core.networks.registry
     state.set_network_map(networks.network_map)
     networks.on_changed.subscribe(lambda: state.set_network_map(networks.network_map))
     backends = _build_backends(core, state)
-    publisher = _build_publisher(core, state, backends.tracker, dnat, hosts)
+    publisher = _build_publisher(core, state, backends.tracker, dnat)
     tables = _build_tables(core, state, backends.tracker, publisher, vips.controller, dnat)
     services = _build_controller(core, state, backends, tables, vips.controller)
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: services.containers_changed())
@@ -76,11 +73,7 @@ def _build_backends(core: RouterCore, state: ServiceState) -> BackendController:
 
 
 def _build_publisher(
-    core: RouterCore,
-    state: ServiceState,
-    local_backends: LocalBackendTracker,
-    dnat: DnatController,
-    hosts: HostAddressController,
+    core: RouterCore, state: ServiceState, local_backends: LocalBackendTracker, dnat: DnatController
 ) -> PortPublisher:
     publisher = PortPublisher(
         core.settings,
@@ -92,8 +85,8 @@ def _build_publisher(
         gateways=core.vip_gateways,
         attachments=core.containers.attachments,
         bridge_addresses=core.datapath.bridge_addresses,
-        host_addresses=lambda: hosts.local_addresses,
-        peers_with_nickname=hosts.peers_with_nickname,
+        host_addresses=lambda: core.hosts.local_addresses,
+        hosts=core.hosts.directory,
     )
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: publisher.bridge_addresses_changed())
     return publisher
@@ -160,6 +153,7 @@ def _build_controller(
         tables=tables,
         status=status,
         mesh=mesh,
+        hosts=core.hosts.directory,
         container_ranges=core.settings.container_ranges,
     )
     return ServiceController(

@@ -80,6 +80,7 @@ class ViaController:
         core.networks.registry.on_changed.subscribe(self._reconciler.trigger)
         core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._reconciler.trigger())
         core.presence.on_changed.subscribe(self._reconciler.trigger)
+        core.hosts.directory.on_matches_changed.subscribe(self._reconciler.trigger)
         core.runtime_inventory.describe_containers.subscribe(self._describe_containers)
 
     @property
@@ -111,10 +112,7 @@ class ViaController:
             common_subnets=core.address_manager.default_subnets,
             project_networks=core.networks.subnet_allocator.find_project_networks(),
             resolutions=self._resolver.resolutions,
-            shares_nickname=any(
-                peer.reachable and not peer.is_self and peer.nickname.lower() == core.settings.nickname.lower()
-                for peer in core.mesh.core.peers()
-            ),
+            is_ambiguous=lambda hosts: all(core.hosts.directory.find(host).peer != core.local_peer for host in hosts),
         )
         return plan_forwarders(self._list_services(), host)
 

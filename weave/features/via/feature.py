@@ -26,8 +26,11 @@ def build(core: RouterCore, services: ServiceController, restart: Callable[[], A
     """Build the loader of the controller. `restart` restarts the router after an upgrade."""
 
     def list_services(names: Iterable[str] | None = None) -> list[Service]:
-        nickname = core.settings.nickname.lower()
-        return [service for service in services.definitions(names).values() if nickname in service.spec.via_hosts]
+        return [
+            service
+            for service in services.definitions(names).values()
+            if any(core.local_peer in core.hosts.directory.find(host).candidates for host in service.spec.via_hosts)
+        ]
 
     def build_controller() -> "ViaController":
         from weave.features.via.controller import ViaController
@@ -48,6 +51,8 @@ def build(core: RouterCore, services: ServiceController, restart: Callable[[], A
         if core.vip_gateways.forwards_for_host_addresses or list_services(names):
             with suppress(RouterNotReady):  # `LazyFeature` retries, and reports the error
                 via.load()
+
+    core.hosts.directory.on_matches_changed.subscribe(load_if_needed)
 
     async def load_after_sync(task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()

@@ -4,7 +4,7 @@ A forwarder always has an address in the common subnet, from which it reaches th
 the networks of its clients. The service follows its backends into these networks, like any other service.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -100,8 +100,8 @@ class ViaHost:
     project_networks: Mapping[IPNetwork, str]
     """The isolated networks that a forwarder joins unless the service has `--address`."""
     resolutions: Mapping[str, Resolution]
-    shares_nickname: bool = False
-    """Whether another reachable host has this nickname. Its LAN may have a different device at the target's address."""
+    is_ambiguous: Callable[[Sequence[str]], bool] = lambda _via_hosts: False
+    """Whether `--via` may mean another host instead, whose LAN may have a different device at the target's address."""
 
 
 @dataclass(slots=True)
@@ -128,7 +128,7 @@ def plan_forwarders(services: Iterable[Service], host: ViaHost) -> Plan:
         common = next((subnet for subnet in host.common_subnets if subnet.version == version), None)
         if not host.is_enabled:
             plan.findings.append(codes.VIA_DISABLED.finding(service=spec.name))
-        elif host.shares_nickname:
+        elif host.is_ambiguous(spec.via_hosts):
             plan.findings.append(codes.VIA_NICKNAME_AMBIGUOUS.finding(service=spec.name))
         elif common is None:
             plan.refuse(spec.name, ",".join(spec.targets), f"the router has no IPv{version} range")

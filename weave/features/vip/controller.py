@@ -26,6 +26,7 @@ from weave.api.vip import VipReport, invalid_vip_error, unowned_vip_findings
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import LocalError, WeaveError
@@ -74,10 +75,12 @@ class VipController:
         presence: PresenceController,
         exposure: HostExposure,
         synced: InitialGossipSync,
+        hosts: HostDirectory,
     ) -> None:
         self._settings = settings
         self._mesh = mesh
         self._presence = presence
+        self._hosts = hosts
         self._local_peer = me = presence.current.local_peer
         self._host_exposure = exposure
         self._initial_sync = synced
@@ -106,6 +109,7 @@ class VipController:
         self._create_lifecycle()
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._driver.invalidate())
         presence.on_changed.subscribe(self._driver.invalidate)
+        hosts.on_matches_changed.subscribe(self._driver.invalidate)
 
     def _create_lifecycle(self) -> None:
         """Create the lifecycle's driver, and the monitors that supply its inputs."""
@@ -341,12 +345,8 @@ class VipController:
 
     def _preferred_owners(self, vip: IPAddress) -> frozenset[PeerName]:
         request = self._merged_requests[vip]
-        return self._nicknames_to_peers(request.owner_policy.preferred_hosts) or request.preferred_owners
-
-    def _nicknames_to_peers(self, names: Collection[str]) -> frozenset[PeerName]:
-        """Return the peers with these nicknames, which must be in lower case."""
-        nicknames = self._mesh.core.nicknames() if names else {}
-        return frozenset(peer for peer, nickname in nicknames.items() if nickname.lower() in names)
+        named = (self._hosts.find(nickname).peer for nickname in request.owner_policy.preferred_hosts)
+        return frozenset(filter(None, named)) or request.preferred_owners
 
     def _reachable_peers(self) -> frozenset[PeerName]:
         """Return the hosts that take part in the election. The claims of a host that has just rebooted are void."""
@@ -457,7 +457,8 @@ class VipController:
             return IneligibilityReason(IneligibilityCode.RESERVED_ADDRESS, (f"reserved for {user}",))
         if host.is_drained:
             return DRAINED
-        return EXCLUDED if self._local_peer in self._nicknames_to_peers(request.owner_policy.excluded_hosts) else None
+        excluded = map(self._hosts.find, request.owner_policy.excluded_hosts)
+        return EXCLUDED if any(self._local_peer in match.candidates for match in excluded) else None
 
     def _forwarding_reason(
         self, vip: IPAddress, request: VipRequest, host: HostEligibilityState

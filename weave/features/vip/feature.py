@@ -23,7 +23,10 @@ class VipFeature:
 
     def __init__(self, core: RouterCore) -> None:
         settings = core.settings
-        self.controller = VipController(settings, core.mesh, core.presence, core.exposure, core.synced)
+        self.controller = VipController(
+            settings, core.mesh, core.presence, core.exposure, core.synced, core.hosts.directory
+        )
+        core.hosts.on_protected_addresses.subscribe(self.protect_addresses)
         self.drain = HostDrainController(core.mirrored_store, self.controller, settings.nickname)
         self.drain.on_drain_changed.subscribe(core.vip_gateways.set_drained)
         self._core = core

@@ -139,9 +139,9 @@ class RouterClient(_UnixSocketClient):
         await self._request_or_raise("POST", "expose", body={"masquerade": True})
 
     async def take_over_ranges(self, peer: str) -> None:
-        """Take over the addresses of a dead peer, if that peer owned any addresses."""
+        """Take over the addresses of a deleted node, if it owned any. Its machine may still answer probes."""
         try:
-            await self._request_or_raise("DELETE", "peer", peer)
+            await self._request_or_raise("DELETE", "peer", peer, body={"force": True})
         except Refused as exc:
             if exc.status != 404:
                 raise

@@ -32,7 +32,7 @@ async def _hand_over_ranges(control: RouterControl, _call: ApiCall) -> ApiReply:
 
 async def _take_over_ranges(control: RouterControl, call: ApiCall) -> ApiReply:
     peer = call.path_parameters["peer"]
-    count = await control.take_over_ranges(peer)
+    count = await control.take_over_ranges(peer, force=call.bool_argument("force"))
     return ApiReply(f"{count} IPs taken over from {peer}", {"peer": peer, "addresses": count})
 
 
@@ -88,6 +88,11 @@ def api_operations(control: RouterControl) -> tuple[Operation, ...]:
             "Take over the address space of a dead peer",
             partial(_take_over_ranges, control),
             "how many addresses were taken over",
+            argument_specs=(
+                ArgumentSpec(
+                    "force", ArgumentType.FLAG, "Also remove a host that restarts or still carries traffic.", True
+                ),
+            ),
             openapi_tag="mesh",
             timeout_s=WAIT_DEADLINE_S,
         ),

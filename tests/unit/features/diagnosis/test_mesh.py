@@ -147,6 +147,7 @@ def taken_over(reported: Report) -> None:
     unreachable(reported)
     assert reported["IPAM"] is not None
     reported["IPAM"]["Entries"][0]["Version"] = 100
+    reported["Router"]["Peers"][-1]["State"] = "removed"
 
 
 def forgotten(reported: Report) -> None:
@@ -426,3 +427,11 @@ def test_the_code_of_a_connection_failure_outweighs_its_text() -> None:
     row["Failure"] = {"Code": "timeout", "Cause": "connection refused", "Remedy": ""}
     reported["Router"]["Connections"].append(row)
     assert [finding.code for finding in mesh_findings(parse_status(reported))] == ["peer-connect-timeout"]
+
+
+def test_a_dead_host_without_addresses_is_reported_after_another_host_was_removed() -> None:
+    reported = healthy()
+    taken_over(reported)
+    peers = reported["Router"]["Peers"]
+    peers.append({**peers[-1], "Name": "y", "NickName": "h4", "State": "unreachable"})
+    assert {finding.other_host for finding in mesh_findings(parse_status(reported))} == {"h4"}

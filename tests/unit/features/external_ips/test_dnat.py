@@ -10,6 +10,7 @@ from trio.testing import MockClock
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
+from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.synced import InitialGossipSync
 from weave.features.balancing.connections import BackendPoolSnapshot
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
@@ -49,6 +50,7 @@ class Host:
             self.presence,
             SimpleNamespace(on_bridge_addresses_published=Hook()),
             InitialGossipSync(self.me, expects_peers=False),
+            HostDirectory({}),
         )
         self.endpoints: list[Endpoint] = []
         self.dnat = DnatController(

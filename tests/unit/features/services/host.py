@@ -20,6 +20,7 @@ from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import GossipedAddressTracker
+from weave.controllers.hosts.directory import HostDirectory, HostRecord
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
@@ -122,8 +123,12 @@ class Host:
         )
         self.presence = ScriptedPresence(ME)
         self.networks = SimpleNamespace(network_map=NetworkMap(), on_changed=Hook())
+        self.directory = HostDirectory({})
+        self.on_protected_addresses = Hook()
+        self.set_hosts({ME: HostRecord("h1", frozenset()), PEER: HostRecord("vps", frozenset())})
         router: Any = SimpleNamespace(
             presence=self.presence,
+            hosts=self,
             retained_endpoints=self._endpoints,
             joined_cluster_container_ips=tuple,
             settings=settings,
@@ -154,16 +159,16 @@ class Host:
         )
         vips = VipFeature(router)
         self.dnat = external_ips.build(router, vips).controller
-        self.nicknames = {"h1": ME, "vps": PEER}
-        self.services = feature.build(router, vips, self.dnat, hosts=self).controller
+        self.services = feature.build(router, vips, self.dnat).controller
         self.publisher = self.services.tables.publisher
 
     @property
     def local_addresses(self) -> list[IPAddress]:
         return self.host_addresses
 
-    def peers_with_nickname(self, nickname: str) -> frozenset[PeerName]:
-        return frozenset(filter(None, [self.nicknames.get(nickname)]))
+    def set_hosts(self, hosts: dict[PeerName, HostRecord]) -> None:
+        self.directory.restore(hosts)
+        self.directory.update_matches(self.presence.current)
 
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self.presence.run)

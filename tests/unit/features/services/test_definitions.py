@@ -9,7 +9,9 @@ from weave.addresses import parse_address, parse_ip_interface
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import ServiceSpec, parse_service_label
 from weave.api.via import forwarder_selector
+from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.lww import VersionedValue
+from weave.controllers.presence.view import Presence
 from weave.errors import LocalError
 from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import (
@@ -141,6 +143,13 @@ def peer_view(nickname: str, features: Mapping[str, object], *, is_reachable: bo
     return PeerView(PeerName(nickname), nickname, 1, "", False, is_reachable, 6783, 3, 3, (), (), features, ())
 
 
+def require_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers: list[PeerView]) -> None:
+    directory = HostDirectory({})
+    directory.merge_peer_records(peers)
+    directory.update_matches(Presence.of_connected(peers[0].name, (peer.name for peer in peers if peer.reachable)))
+    require_capable_hosts(spec, present, peers, directory)
+
+
 CURRENT = {HAS_VIA: True, HAS_PUBLISH: True}
 VIA = replace(service("nas 445").spec, selector=forwarder_selector("nas"), targets=("nas.lan",), via_hosts=("home1",))
 PUBLISHED = replace(service("mail 25").spec, publish_hosts=("home1",))
@@ -160,14 +169,14 @@ def test_a_service_is_refused_with_the_host_that_cannot_serve_it(
     spec: ServiceSpec, peers: list[PeerView], error: str
 ) -> None:
     with pytest.raises(LocalError, match=error):
-        require_capable_hosts(spec, None, peers)
+        require_hosts(spec, None, peers)
 
 
 def test_a_host_that_has_turned_off_its_role_is_refused_as_via_host() -> None:
     with pytest.raises(Conflict, match="--no-via"):
-        require_capable_hosts(VIA, None, [peer_view("home1", {HAS_VIA: False})])
-    require_capable_hosts(VIA, None, [peer_view("home1", CURRENT), peer_view("vps", {HAS_VIA: False})])
+        require_hosts(VIA, None, [peer_view("home1", {HAS_VIA: False})])
+    require_hosts(VIA, None, [peer_view("home1", CURRENT), peer_view("vps", {HAS_VIA: False})])
 
 
 def test_a_service_can_be_edited_while_one_of_its_hosts_is_down() -> None:
-    require_capable_hosts(VIA, VIA, [peer_view("vps", CURRENT)])
+    require_hosts(VIA, VIA, [peer_view("vps", CURRENT)])

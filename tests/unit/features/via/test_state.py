@@ -39,7 +39,7 @@ def test_each_address_gets_a_forwarder_that_the_service_selects() -> None:
 
 
 def test_no_host_forwards_under_an_ambiguous_nickname() -> None:
-    plan = plan_forwarders([service("192.168.1.20")], replace(HOST, shares_nickname=True))
+    plan = plan_forwarders([service("192.168.1.20")], replace(HOST, is_ambiguous=lambda _hosts: True))
     assert plan.forwarders == {}
     assert_replayed("via-nickname-ambiguous", WARNING, plan.findings)
 

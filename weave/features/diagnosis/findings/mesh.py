@@ -16,8 +16,6 @@ WARNING_LOSS_PERCENT = 5.0
 """The packet loss that triggers a warning. Lower loss is normal: an overloaded host drops some sleeve packets."""
 BROKEN_LOSS_PERCENT = 50.0
 """The packet loss above which a link is reported as broken."""
-TAKEN_OVER = 100
-"""The minimum version of an IPAM ring entry that `weave rmpeer` took over (`TAKEOVER_BUMP` of the allocator)."""
 NO_ROUTER = (FailureCode.UNRESOLVED, FailureCode.REFUSED, FailureCode.NO_ROUTE, FailureCode.TIMEOUT)
 """The connection failures that an address gives before its host is installed."""
 NO_ANSWER = (FailureCode.UNRESOLVED, FailureCode.NO_ROUTE, FailureCode.TIMEOUT, FailureCode.DEAD)
@@ -84,13 +82,8 @@ def are_all_peers_unreachable(status: RouterStatus) -> bool:
 
 
 def peers_excluding_removed(status: RouterStatus) -> list[Peer]:
-    """Return all peers except those that `weave rmpeer` removed.
-
-    A removed peer is unreachable and owns no addresses, because another peer took over its ranges.
-    """
-    owners = {owner.peer for ipam in status.ipam_statuses for owner in ipam.owners if owner.ip_count}
-    is_taken_over = any(entry.version >= TAKEN_OVER for ipam in status.ipam_statuses for entry in ipam.ring)
-    return [peer for peer in status.peers if peer.is_reachable or not is_taken_over or peer.name in owners]
+    """Return all peers except those that have left by `weave rmpeer` or `weave reset`."""
+    return [peer for peer in status.peers if peer.state is not HostState.REMOVED]
 
 
 def _range_owners_not_in_topology(status: RouterStatus) -> list[RangeOwner]:

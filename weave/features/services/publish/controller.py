@@ -22,6 +22,7 @@ from weave.api.findings import Finding
 from weave.api.services import PublishReport, ServicePort, ServiceSpec
 from weave.config.settings import Settings
 from weave.controllers.component import Component
+from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
 from weave.controllers.presence.controller import PresenceController
@@ -76,7 +77,7 @@ class PortPublisher:
         attachments: Callable[[], Iterable[ContainerAttachment]],
         bridge_addresses: Callable[[], Collection[IPInterface]],
         host_addresses: Callable[[], Collection[IPAddress]],
-        peers_with_nickname: Callable[[str], frozenset[PeerName]],
+        hosts: HostDirectory,
     ) -> None:
         self._nickname = settings.nickname
         self._container_ranges = settings.container_ranges
@@ -90,7 +91,7 @@ class PortPublisher:
         self._attachments = attachments
         self._bridge_addresses = bridge_addresses
         self._host_addresses = host_addresses
-        self._peers_with_nickname = peers_with_nickname
+        self._hosts = hosts
         self._services: dict[str, Service] = {}
         """The services that any host publishes."""
         self._backend_hosts: UsableBackendHosts | None = None
@@ -106,6 +107,7 @@ class PortPublisher:
         self._poll = Reconciler("published-ports", self._poll_host, impact="published ports are not confirmed")
         dnat.mark_backend_pools_incomplete(PUBLISHED_PORTS)
         gateways.on_prepared.subscribe(self._set_pools)
+        hosts.on_matches_changed.subscribe(self._set_pools)
 
     @property
     def component(self) -> Component:
@@ -128,7 +130,7 @@ class PortPublisher:
         """Raise `Conflict` if a service would publish a reserved port, or the port of another service."""
         if spec.publish_hosts:
             others = (service.spec for service in self._state.services().values())
-            check_ports_available(spec, others, self._reserved_ports)
+            check_ports_available(spec, others, self._reserved_ports, lambda host: self._hosts.find(host).peer or host)
 
     def update(self, names: Collection[str], hosts: UsableBackendHosts) -> None:
         """Apply the definitions and the backends of these services. The first call must name all services."""
@@ -173,11 +175,12 @@ class PortPublisher:
         return [self._report(spec, host) for host in spec.publish_hosts]
 
     def _report(self, spec: ServiceSpec, host: str) -> PublishReport:
-        peers = self._peers_with_nickname(host) & self._presence.current.carrying
-        statuses = self._statuses.entries_by_peer(spec.name)
-        status = next((statuses[peer] for peer in sorted(peers) if peer in statuses), None)
+        peer = self._hosts.find(host).peer
+        if peer is None or peer not in self._presence.current.carrying:
+            return {"Host": host, "State": "unreachable", "Conflicts": []}
+        status = self._statuses.entries_by_peer(spec.name).get(peer)
         if status is None or status.ports != spec.ports:
-            return {"Host": host, "State": "pending" if peers else "unreachable", "Conflicts": []}
+            return {"Host": host, "State": "pending", "Conflicts": []}
         return {
             "Host": host,
             "State": "published",
@@ -187,7 +190,15 @@ class PortPublisher:
     # --- reconciliation ------------------------------------------------------------------------------------------
 
     def _find_publishing_hosts(self, spec: ServiceSpec) -> frozenset[PeerName]:
-        return frozenset[PeerName]().union(*map(self._peers_with_nickname, spec.publish_hosts))
+        """Return the hosts that may publish a service.
+
+        This host does not publish under an ambiguous nickname. The other candidates keep their return path, because
+        their routers may be down or older.
+        """
+        matches = [self._hosts.find(host) for host in spec.publish_hosts]
+        return frozenset[PeerName]().union(
+            *(match.candidates - {self._local_peer} if match.is_ambiguous else match.candidates for match in matches)
+        )
 
     def _set_pools(self) -> None:
         if self._backend_hosts is None:
@@ -286,7 +297,10 @@ class PortPublisher:
         for name, service in sorted(self._services.items()):
             for report in self.reports(service.spec):
                 host = report["Host"]
-                if not self._peers_with_nickname(host):
+                match = self._hosts.find(host)
+                if match.is_ambiguous:
+                    yield codes.PUBLISH_HOST_AMBIGUOUS.finding(service=name, nickname=host)
+                if match.is_unknown:
                     yield codes.PUBLISH_HOST_UNKNOWN.finding(service=name, nickname=host)
                 for taken in report["Conflicts"]:
                     yield codes.PUBLISHED_PORT_TAKEN.finding(

@@ -38,11 +38,17 @@ def reserved_ports(control_port: int, vxlan_port: int) -> PortUsers:
     }
 
 
-def check_ports_available(spec: ServiceSpec, others: Iterable[ServiceSpec], reserved: PortUsers) -> None:
-    """Raise `Conflict` if a port to publish is reserved, or if one of the hosts publishes it for another service."""
+def check_ports_available(
+    spec: ServiceSpec, others: Iterable[ServiceSpec], reserved: PortUsers, identify_host: Callable[[str], str] = str
+) -> None:
+    """Raise `Conflict` if a port to publish is reserved, or if one of the hosts publishes it for another service.
+
+    `identify_host` returns the same value for all nicknames of one host.
+    """
     others = [other for other in others if other.name != spec.name]
     for host in spec.publish_hosts:
-        published = {port: _describe(other) for other in others if host in other.publish_hosts for port in other.ports}
+        on_host = (other for other in others if identify_host(host) in map(identify_host, other.publish_hosts))
+        published = {port: _describe(other) for other in on_host for port in other.ports}
         for port in spec.ports:
             for users, state in ((reserved, "reserved for"), (published, "published for")):
                 if (conflict := _find_conflict(port, users)) is not None:

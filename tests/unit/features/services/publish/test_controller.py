@@ -8,11 +8,13 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
-from tests.unit.features.services.host import PEER, Host
+from tests.unit.features.services.host import ME, PEER, Host
 from tests.unit.threads import run_without_thread
 from weave.api.address_request import parse_address_requests
+from weave.api.errors import Conflict
 from weave.api.services import ServiceSpec, parse_service_label, publish_warnings
-from weave.api.severity import WARNING
+from weave.api.severity import BROKEN, WARNING
+from weave.controllers.hosts.directory import HostRecord
 from weave.features.external_ips import dnat
 from weave.features.services import commands
 from weave.features.services.gossip import Backend, BackendState
@@ -110,7 +112,25 @@ async def test_a_later_listener_is_reported_and_gets_the_open_udp_flows(
 
 async def test_a_host_that_has_left_is_reported(host: PublishingHost, autojump_clock: MockClock) -> None:
     await host.services.commands.add(mail("former"))
-    assert_replayed("publish-host-unknown", WARNING, host.publisher.component.warnings())
+    assert_replayed("publish-host-unknown", BROKEN, host.publisher.component.warnings())
+
+
+async def test_a_renamed_host_keeps_its_ports(host: PublishingHost, autojump_clock: MockClock) -> None:
+    host.set_hosts({ME: HostRecord("edge", frozenset(), ("h1",))})
+    assert not publish_warnings([await host.services.commands.add(mail("h1"))])
+    assert "weave_host_ports" in await host.transactions()
+    with pytest.raises(Conflict, match="published for the service mail"):
+        await host.services.commands.add(replace(mail("edge"), name="other"))
+
+
+async def test_an_ambiguous_nickname_publishes_on_no_host(host: PublishingHost, autojump_clock: MockClock) -> None:
+    host.reach(PEER)
+    host.set_hosts(dict.fromkeys((ME, PEER), HostRecord("h1", frozenset())))
+    await host.services.commands.add(mail("h1"))
+    assert "weave_host_ports" not in await host.transactions()
+    assert_replayed("publish-host-ambiguous", BROKEN, host.publisher.component.warnings())
+    host.set_hosts({ME: HostRecord("h1", frozenset())})
+    assert "weave_host_ports" in await host.transactions()
 
 
 async def test_ipv6_is_not_published_without_forwarding(host: PublishingHost, autojump_clock: MockClock) -> None:

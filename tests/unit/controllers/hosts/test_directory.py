@@ -2,7 +2,7 @@
 
 from store.changes import Put
 from weave.addresses import ip_address
-from weave.features.hosts.directory import FEATURE, HostDirectory, decode_host, encode_addresses
+from weave.controllers.hosts.directory import FEATURE, HostDirectory, decode_host, encode_addresses
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 

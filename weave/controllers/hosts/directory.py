@@ -1,4 +1,4 @@
-"""The addresses of all hosts, including hosts that are down, and their encoding. No I/O.
+"""The nicknames and addresses of all hosts, including hosts that are down, and their encoding. No I/O.
 
 A host lists its addresses in its peer record, under `addrs`. An older router relays that list but publishes none,
 so only its advertised underlay addresses are known.
@@ -13,6 +13,10 @@ from dataclasses import dataclass
 
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress, ip_address
+from weave.controllers.hosts.nicknames import FORMER_NICKNAMES, HostMatch, decode_former_nicknames, match_nicknames
+from weave.controllers.presence.view import Presence
+from weave.errors import LocalError
+from weave.hooks import Hook
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.wire import Plain, expect_list, expect_map, expect_str, pack, unpack
@@ -25,10 +29,16 @@ MAX_ADDRESSES = 1024
 
 @dataclass(frozen=True, slots=True)
 class HostRecord:
-    """The nickname and the addresses of one host."""
+    """The nicknames and the addresses of one host."""
 
     nickname: str
     addresses: frozenset[IPAddress]
+    former_nicknames: tuple[str, ...] = ()
+
+    @property
+    def nicknames(self) -> tuple[str, ...]:
+        """Return the current nickname, and then the former ones."""
+        return self.nickname, *self.former_nicknames
 
     @property
     def sorted_addresses(self) -> tuple[str, ...]:
@@ -59,40 +69,79 @@ def _strip_port(target: str) -> str:
     return target.partition(":")[0] if target.count(":") == 1 else target.partition("]")[0].removeprefix("[")
 
 
+def _encode_host(host: HostRecord) -> bytes:
+    return pack({"a": encode_addresses(host.addresses), "f": [*host.former_nicknames], "n": host.nickname})
+
+
 def decode_host(row: bytes) -> HostRecord:
     """Decode a host's nickname and addresses from a row of the state file; raise `WireError` if the row is invalid."""
     body = expect_map(unpack(row), "a host")
     return HostRecord(
-        expect_str(body.get("n"), "a nickname"), _decode_addresses(expect_list(body.get("a"), "addresses"))
+        expect_str(body.get("n"), "a nickname"),
+        _decode_addresses(expect_list(body.get("a"), "addresses")),
+        decode_former_nicknames(body.get("f")),
     )
 
 
 class HostDirectory:
-    """Merges the peer records of the mesh with the stored hosts."""
+    """Merges the peer records of the mesh with the stored hosts, and resolves nicknames for all components."""
 
     def __init__(self, stored: Mapping[PeerName, HostRecord]) -> None:
         self.hosts = dict(stored)
         self._last_decoded_peer_fields: dict[PeerName, object] = {}
         """The fields of each peer record that were last decoded."""
+        self._matches: Mapping[str, HostMatch] = {}
+        self.on_matches_changed = Hook[[]]()
+        """Called after `find` has got another answer for any nickname."""
+
+    def find(self, nickname: str) -> HostMatch:
+        """Return the host that a lower-case nickname means, even if that host is down."""
+        return self._matches.get(nickname, HostMatch())
+
+    def require(self, nickname: str, option: str) -> PeerName:
+        """Return the host that a command's option names; raise `LocalError` if the nickname is unknown or ambiguous."""
+        match = self.find(nickname)
+        if match.is_ambiguous:
+            raise LocalError(
+                f"{option} {nickname}: {len(match.candidates)} hosts have that nickname; rename one with "
+                "`weave config set nickname NAME`"
+            )
+        if match.peer is None:
+            raise LocalError(
+                f"{option} {nickname}: no host has that nickname; to list the hosts, run `weave status peers`"
+            )
+        return match.peer
+
+    def update_matches(self, presence: Presence) -> None:
+        """Resolve all nicknames again, after a change of the hosts or of their states."""
+        matches = match_nicknames({peer: host.nicknames for peer, host in self.hosts.items()}, presence)
+        if matches != self._matches:
+            self._matches = matches
+            self.on_matches_changed()
+
+    def restore(self, stored: Mapping[PeerName, HostRecord]) -> None:
+        """Replace the hosts with those of the state file."""
+        self.hosts = dict(stored)
+        self._last_decoded_peer_fields.clear()
 
     def merge_peer_records(self, peers: Iterable[PeerView]) -> list[Change]:
         """Merge the current peer records into the directory; return the database rows to store."""
         rows: list[Change] = []
         for peer in peers:
-            listed = peer.features.get(FEATURE)
-            record = (peer.nickname, peer.addresses, listed)
+            listed, former = peer.features.get(FEATURE), peer.features.get(FORMER_NICKNAMES)
+            record = (peer.nickname, peer.addresses, listed, former)
             if (
                 not peer.uid or self._last_decoded_peer_fields.get(peer.name) == record
             ):  # a peer without a record has no uid
                 continue
             self._last_decoded_peer_fields[peer.name] = record
             items = listed[:MAX_ADDRESSES] if isinstance(listed, list | tuple) else ()
-            host = HostRecord(peer.nickname, _decode_addresses([*peer.addresses, *items]))
+            host = HostRecord(
+                peer.nickname, _decode_addresses([*peer.addresses, *items]), decode_former_nicknames(former)
+            )
             if self.hosts.get(peer.name) != host:
                 self.hosts[peer.name] = host
-                rows.append(
-                    Put(TABLE, peer.name.encode(), pack({"a": encode_addresses(host.addresses), "n": host.nickname}))
-                )
+                rows.append(Put(TABLE, peer.name.encode(), _encode_host(host)))
         return rows
 
     def hosts_or_connection_targets(self, targets: Iterable[str]) -> Mapping[str, HostRecord]:

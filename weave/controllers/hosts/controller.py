@@ -1,6 +1,7 @@
-"""Publish this host's addresses in the mesh, and report the addresses of all hosts to `weave-npc`.
+"""Publish this host's addresses and former nicknames in the mesh, and keep the directory of hosts up to date.
 
-These addresses and this host's default gateways are also the protected addresses, which must not work as VIPs.
+`weave-npc` gets the addresses of all hosts. These addresses and this host's default gateways are also the protected
+addresses, which must not work as VIPs.
 """
 
 import logging
@@ -15,10 +16,20 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.control import HostAddresses
 from weave.api.findings import Finding
-from weave.controllers.component import Component
+from weave.controllers.component import Component, Stage
 from weave.controllers.disk import BackgroundStoreWriter
+from weave.controllers.hosts.directory import (
+    FEATURE,
+    MAX_ADDRESSES,
+    TABLE,
+    HostDirectory,
+    decode_host,
+    encode_addresses,
+)
+from weave.controllers.hosts.nicknames import FORMER_NICKNAMES, retain_former_nicknames
+from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import InitialGossipSync
-from weave.features.hosts.directory import FEATURE, MAX_ADDRESSES, TABLE, HostDirectory, decode_host, encode_addresses
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.service import MeshService
@@ -44,13 +55,14 @@ IPVS_DEVICE = "kube-ipvs0"
 _GROUPS = (nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV6_IFADDR, nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV6_ROUTE)
 
 
-class HostAddressController:
-    """Keeps the addresses of all hosts up to date."""
+class HostController:
+    """Feeds the directory from the state file, the mesh and presence."""
 
     def __init__(
         self,
         mesh: MeshService,
-        local_peer: PeerName,
+        presence: PresenceController,
+        nickname: str,
         bridge: str,
         *,
         targets: Sequence[str],
@@ -59,16 +71,15 @@ class HostAddressController:
         synced: InitialGossipSync,
         ring_owners: Callable[[], Collection[PeerName]],
         on_changed: Callable[[], None],
-        protect_addresses: Callable[[Mapping[IPAddress, str]], None],
         stop_dialling: Callable[[PeerName, Collection[IPAddress]], None],
     ) -> None:
-        """`protect_addresses` gets the addresses of all hosts and this host's gateways, each with a description.
-
-        `stop_dialling` gets each removed host, with the addresses that no other host has.
-        """
+        """`stop_dialling` gets each removed host, with the addresses that no other host has."""
         self._stop_dialling = stop_dialling
         self._mesh = mesh
-        self._local_peer = local_peer
+        self._presence = presence
+        self._local_peer = presence.current.local_peer
+        self._nickname = nickname
+        self._former_nicknames: tuple[str, ...] = ()
         self._bridge = bridge
         self._connection_targets = targets
         self._store = store
@@ -76,10 +87,12 @@ class HostAddressController:
         self._initial_sync = synced
         self._ipam_range_owners = ring_owners
         self._on_changed = on_changed
-        self._host_directory = HostDirectory({})
+        self.directory = HostDirectory({})
+        self._unstored_rows: list[Change] = []
         self._local_addresses = self._read_addresses()
         self._default_gateways = frozenset[IPAddress]()
-        self._protect_addresses = protect_addresses
+        self.on_protected_addresses = Hook[[Mapping[IPAddress, str]]]()
+        """Called with the addresses of all hosts and this host's gateways, each with a description."""
         self._host_addresses: list[HostAddresses] = []
         self._is_host_list_complete = False
         self._started_at = trio.current_time()
@@ -97,13 +110,19 @@ class HostAddressController:
             resync_s=RESYNC_S,
             impact="network policy does not know the current addresses of other hosts",
         )
+        presence.on_changed.subscribe(self.refresh)
+
+    @property
+    def recovery_component(self) -> Component:
+        """Return the recovery of the directory. The first peer record must have this host's former nicknames."""
+        return Component(name="stored hosts", stage=Stage.BEFORE_MESH, restore_state=self._load_stored_hosts)
 
     @property
     def component(self) -> Component:
-        """Return the tasks and handlers that the router runs for this feature."""
+        """Return the tasks and handlers that the router runs for this controller."""
         return Component(
             name="host addresses",
-            restore_state=self._load_stored_hosts,
+            stage=Stage.BEFORE_CONTAINERS,
             warnings=self._warnings,
             tasks=(
                 self._watch_address_changes,
@@ -112,7 +131,6 @@ class HostAddressController:
                 self._merge_after_initial_sync,
             ),
             capabilities={FEATURE: encode_addresses(self._local_addresses)},
-            on_peers_changed=lambda _reachable: self._merge_reconciler.trigger(),
         )
 
     def host_addresses_snapshot(self) -> tuple[list[HostAddresses], bool]:
@@ -122,13 +140,16 @@ class HostAddressController:
     def nicknames(self) -> dict[PeerName, str]:
         """Return the nicknames of all hosts that were not removed, even if they have been down for a long time."""
         removed = self._mesh.core.removed_peers()
-        return {name: host.nickname for name, host in self._host_directory.hosts.items() if name not in removed}
+        return {name: host.nickname for name, host in self.directory.hosts.items() if name not in removed}
 
-    def peers_with_nickname(self, nickname: str) -> frozenset[PeerName]:
-        """Return the hosts that have a lower-case nickname, including hosts that are down."""
-        removed = self._mesh.core.removed_peers()
-        nicknames = self.nicknames() | {peer: name for peer, name in self._mesh.core.nicknames().items() if name}
-        return frozenset(peer for peer, name in nicknames.items() if name.lower() == nickname and peer not in removed)
+    def refresh(self) -> None:
+        """Read the peer records. The nicknames change at once; the addresses and the state file follow."""
+        self._update_directory()
+        self._merge_reconciler.trigger()
+
+    def _update_directory(self) -> None:
+        self._unstored_rows += self.directory.merge_peer_records(self._mesh.core.peers())
+        self.directory.update_matches(self._presence.current)
 
     @property
     def local_addresses(self) -> frozenset[IPAddress]:
@@ -147,8 +168,21 @@ class HostAddressController:
                 stored[PeerName(key.decode())] = decode_host(row)
             except (WireError, UnicodeDecodeError) as exc:
                 log.warning("ignoring an invalid host in the state file", extra=fields(reason=exc))
-        self._host_directory = HostDirectory(stored)
+        self.directory.restore(stored)
         self._is_host_list_complete = bool(stored)
+        if self._local_peer in stored:
+            self._former_nicknames = retain_former_nicknames(stored[self._local_peer].nicknames, [self._nickname])
+        if self._former_nicknames:
+            self._mesh.core.add_features({FORMER_NICKNAMES: [*self._former_nicknames]})
+
+    def _release_taken_nicknames(self) -> None:
+        """Give up the former nicknames that a connected host has, so that its roles do not return while it is down."""
+        connected = self._presence.current.connected
+        in_use = (host.nickname for peer, host in self.directory.hosts.items() if peer in connected)
+        retained = retain_former_nicknames(self._former_nicknames, in_use)
+        if retained != self._former_nicknames:
+            self._mesh.set_feature(FORMER_NICKNAMES, [*retained])
+            self._former_nicknames = retained
 
     async def _merge_after_initial_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -157,37 +191,37 @@ class HostAddressController:
         self._on_changed()  # weave-npc waits for the end of the sync
 
     async def _merge_peer_records(self) -> None:
-        peers = self._mesh.core.peers()
-        rows = self._host_directory.merge_peer_records(peers)
-        known = {peer.name for peer in peers}
-        if self._host_directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
-            rows += self._host_directory.retain_peers(known.union(self._ipam_range_owners()))
+        self._release_taken_nicknames()
+        self._update_directory()
+        rows, self._unstored_rows = self._unstored_rows, []
+        known = {peer.name for peer in self._mesh.core.peers()}
+        if self.directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
+            rows += self.directory.retain_peers(known.union(self._ipam_range_owners()))
         rows += self._forget_removed_hosts()
         was_complete = self._is_host_list_complete
         self._is_host_list_complete = self._is_host_list_complete or self._initial_sync.is_finished()
         if rows:
             self._store_writer.enqueue(rows)
+            self.directory.update_matches(self._presence.current)
         if rows or was_complete != self._is_host_list_complete or not self._host_addresses:
             self._host_addresses = [
                 HostAddresses(name, host.nickname, name == self._local_peer, host.sorted_addresses)
-                for name, host in sorted(
-                    self._host_directory.hosts_or_connection_targets(self._connection_targets).items()
-                )
+                for name, host in sorted(self.directory.hosts_or_connection_targets(self._connection_targets).items())
             ]
             self._report_addresses()
             self._on_changed()
 
     def _forget_removed_hosts(self) -> list[Change]:
-        hosts, removed = self._host_directory.hosts, self._mesh.core.removed_peers()
+        hosts, removed = self.directory.hosts, self._mesh.core.removed_peers()
         for name in sorted(removed & hosts.keys()):
             in_use = (host.addresses for other, host in hosts.items() if other not in removed)
             self._stop_dialling(name, hosts[name].addresses.difference(*in_use))
-        return self._host_directory.retain_peers(hosts.keys() - removed)
+        return self.directory.retain_peers(hosts.keys() - removed)
 
     def _report_addresses(self) -> None:
-        self._protect_addresses(
+        self.on_protected_addresses(
             dict.fromkeys(self._default_gateways, "the default gateway")
-            | self._host_directory.address_users(self._connection_targets)
+            | self.directory.address_users(self._connection_targets)
             | dict.fromkeys(self._local_addresses, "this host")
         )
 
