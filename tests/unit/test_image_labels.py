@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from tests.unit.features.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.features.docker import inventory
 from weave.features.docker.engine import NoSuchObject
-from weave.features.docker.images import ImageLabelReader
 from weave.features.podman.inventory import list_podman_containers
 from weave.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, POD_NAMESPACE, Labels
 
@@ -56,7 +56,9 @@ async def list_no_rules(_command: str) -> str:
 async def test_docker(image: Labels | None, own: Labels, expected: object, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inventory, "run_iptables", list_no_rules)
     engine: Any = Engine(image, own)
-    [container] = await inventory.list_docker_containers(engine, ImageLabelReader(engine), ())
+    runtimes = RuntimeInventory()
+    inventory.DockerInventory(engine, runtimes, lambda: True, tuple)
+    [container] = await runtimes.list_containers()
     assert container.inherited_namespace_keys == expected
 
 

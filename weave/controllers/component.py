@@ -27,7 +27,6 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
 from weave.mesh.service import AuthenticatedPeer
 from weave.names import PeerName
-from weave.runtime_containers import RuntimeContainer
 from weave.system.reconciler import running_reconcilers
 from weave.wire import Plain
 
@@ -114,8 +113,6 @@ class Component:
     warnings: Callable[[], Iterable[Finding]] = tuple
     """The warnings that `weave status` and `weave check` show."""
     check: CheckInputs = field(default_factory=CheckInputs)
-    list_runtime_containers: Callable[[], Awaitable[Sequence[RuntimeContainer]]] | None = None
-    """Asks a container runtime for its running containers, for `weave check` and `weave trace`."""
     rejected_message_counts: Callable[[], Counter[str]] = Counter
     """Number of refused entries and messages of other peers, by reason."""
 
@@ -249,12 +246,6 @@ class ComponentRegistry:
         """Return the findings for which the components ask other processes or hosts."""
         queries = [component.check.query_findings for component in self.components]
         return [finding for query in queries if query is not None for finding in await query()]
-
-    async def list_runtime_containers(self, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
-        """Return the containers of the runtimes that the components are connected to."""
-        queries = [component.list_runtime_containers for component in self.components]
-        containers = [container for query in queries if query is not None for container in await query()]
-        return [container for container in containers if container.is_running or includes_stopped]
 
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""

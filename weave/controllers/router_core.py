@@ -15,7 +15,7 @@ from weave.controllers.address_space import IpamAddressSpace
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.cni import spool
 from weave.controllers.cni.ipam import IpamPlugin
-from weave.controllers.cni.net import RuntimeLabelsHook, WeaveNetPlugin
+from weave.controllers.cni.net import WeaveNetPlugin
 from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.cni.server import CniPlugin
 from weave.controllers.cni.spool import CniDelSpool
@@ -286,7 +286,6 @@ class RouterCore:
             self.record_store.is_syncing.subscribe(lambda: not self.synced.is_finished())
 
     def _build_container_controllers(self, state: LocalPeerState) -> None:
-        self.runtime_labels = RuntimeLabelsHook()
         self.runtime_inventory = RuntimeInventory()
         settings = self.settings
         datapath = self.datapath
@@ -363,6 +362,7 @@ class RouterCore:
             address_manager=self.address_manager,
             name_registrar=self.name_registrar,
             endpoint_publisher=self.endpoint_publisher,
+            runtime_inventory=self.runtime_inventory,
             ranges=settings.ipalloc_range,
             used_addresses=self._local_and_remote_used_ips,
             remote_endpoints=self.link_manager.reachable_endpoints,
@@ -421,7 +421,7 @@ class RouterCore:
                 containers=self.containers,
                 readiness=readiness,
                 mount_namespace=settings.plugin_mount_namespace,
-                runtime_labels=self.runtime_labels,
+                runtime_inventory=self.runtime_inventory,
             ),
             "weave-ipam": IpamPlugin(
                 host=host, address_manager=self.address_manager, leases=self.leases, readiness=readiness

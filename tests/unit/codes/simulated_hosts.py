@@ -27,6 +27,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.api.fake import EXPOSE, ME, SERVICE, YOU, report
+from tests.unit.controllers.containers.inventory import inventory_of
 from weave.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.api.check import CheckReport, HopKind
 from weave.api.client import NotRunning
@@ -408,6 +409,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "foreign_interfaces": (),
     "inspect": _inspect_container,
     "last_unanswered_query": None,
+    "runtime_containers": (),
     "next_hop": _find_next_hop,
     "options": (),
     "report_rows": {},
@@ -481,6 +483,7 @@ class _Router:
             "flows": lambda _query: _run_without_thread(list),
             "secondary_interfaces": tuple,
             "components": ComponentRegistry([read("component")]),
+            "inventory": inventory_of(*read("runtime_containers")),
             "foreign_interfaces": partial(read, "foreign_interfaces"),
         }
         self.diagnosis = DiagnosisService(_parse_options(read("options")), **dependencies)

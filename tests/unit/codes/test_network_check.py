@@ -100,10 +100,7 @@ def npc_status(source: dict[str, object] | None = None, **status: object) -> Cha
 
 
 def runtime(*containers: RuntimeContainer) -> Change:
-    async def list_containers() -> Sequence[RuntimeContainer]:
-        return containers
-
-    return h1(component=Component(name="runtime", list_runtime_containers=list_containers))
+    return h1(runtime_containers=containers)
 
 
 def container(name: str, labels: dict[str, str] | None = None, **networking: Any) -> RuntimeContainer:

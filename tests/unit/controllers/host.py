@@ -28,6 +28,7 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import attachment_copies
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.removed_names import DnsNameTombstones
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.runtime_table import RuntimeTable
 from weave.dns import RecordStore
@@ -236,6 +237,7 @@ class FakeHost:
     network_registry: NetworkRegistry
     """The registry that the record store reads. `build_networks` replaces it, as a restart does."""
     external_names: None = None
+    runtime_inventory: RuntimeInventory = field(default_factory=RuntimeInventory)
 
     async def state(self) -> object:
         """Return everything that there is of containers, addresses and names, to be compared."""

@@ -6,7 +6,7 @@ by container and interface, so that a container can have several; the network's 
 
 import logging
 import os
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -29,9 +29,9 @@ from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import ipam_owner_id
 from weave.controllers.containers.rollback import rollback_on_error
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.dns.labels import qualify_name
 from weave.errors import LocalError, WeaveError
-from weave.hooks import QueryHook
 from weave.labels import Labels
 from weave.logs import fields
 from weave.net import BandwidthLimit, Datapath
@@ -40,9 +40,6 @@ from weave.policy_labels import encode_policy_labels, override_labels
 log = logging.getLogger("weave.cni")
 
 BITS = 8
-
-RuntimeLabelsHook = QueryHook[[str, Path], Awaitable[Labels]]
-"""Asks for the labels that a runtime has for a container id and a network namespace, but does not pass to a plugin."""
 
 
 class WeaveNetPlugin:
@@ -58,11 +55,11 @@ class WeaveNetPlugin:
         containers: AttachmentManager,
         readiness: CniAddPreconditions,
         mount_namespace: Path | None = None,
-        runtime_labels: RuntimeLabelsHook | None = None,
+        runtime_inventory: RuntimeInventory | None = None,
     ) -> None:
         """Delegated IPAM plugins run in `mount_namespace`, if it is set."""
         self._run_delegated_plugin = partial(run_delegated_plugin, mount_namespace=mount_namespace)
-        self._runtime_labels = runtime_labels or RuntimeLabelsHook()
+        self._runtime_inventory = runtime_inventory or RuntimeInventory()
         self._settings = host
         self._datapath = datapath
         self._address_manager = address_manager
@@ -193,10 +190,8 @@ class WeaveNetPlugin:
 
     async def _collect_labels(self, call: CniCall) -> Labels:
         """Return the container's labels. Those of the CNI request take precedence over those of the runtime."""
-        reading = self._runtime_labels.first_result(call.container, Path(call.netns))
-        return override_labels(
-            {} if reading is None else await reading, encode_policy_labels(plan.container_labels(call))
-        )
+        from_runtime = await self._runtime_inventory.read_labels(call.container, Path(call.netns))
+        return override_labels(from_runtime, encode_policy_labels(plan.container_labels(call)))
 
     def _build_attach_spec(
         self, call: CniCall, requests: Sequence[AddressRequest], routes: Sequence[ResultRoute], labels: Labels

@@ -1,28 +1,57 @@
-"""`RuntimeInventory`: the running containers with all their labels, from every runtime.
+"""`RuntimeInventory`: what Docker and Podman know about this host's containers.
 
-Endpoints have only the labels that policies can select on. A feature that needs more reads them here on demand, so a
-host without such a feature queries no runtime.
+The runtimes register here, and the check, sites, DNS and CNI ADD read here. The two lists are read on demand, so a
+check sees the current state, and a host without sites polls no runtime. Runtimes push the health of their containers.
 """
 
 from collections.abc import Awaitable, Sequence
+from pathlib import Path
+from typing import TypeVar
 
 from weave.hooks import Hook, QueryHook
-from weave.runtime_containers import ContainerDetails
+from weave.labels import Labels
+from weave.runtime_containers import ContainerDetails, RuntimeContainer
+
+T = TypeVar("T")
 
 
 class RuntimeInventory:
-    """Connects the runtimes to the features that read containers."""
+    """Combines all runtimes. A stopped runtime has no containers; a failing runtime raises `EnvironmentFailure`."""
 
     def __init__(self) -> None:
+        self.container_sources = QueryHook[[], Awaitable[Sequence[RuntimeContainer]]]()
+        self.detail_sources = QueryHook[[], Awaitable[Sequence[ContainerDetails]]]()
+        self.label_sources = QueryHook[[str, Path], Awaitable[Labels]]()
+        """A source takes a container's id and network namespace, and returns None for another runtime's container."""
         self.on_changed = Hook[[]]()
         """A runtime calls this hook when a container has started or stopped, or its name or health has changed."""
-        self.describe_containers = QueryHook[[], Awaitable[Sequence[ContainerDetails]]]()
-        """Each runtime subscribes. A runtime that is not running returns no container."""
+        self.on_health_reported = Hook[[]]()
+        self._unhealthy_by_runtime: dict[str, frozenset[str]] = {}
 
-    async def list_containers(self) -> list[ContainerDetails]:
-        """Return the running containers; raise `EnvironmentFailure` if a runtime fails."""
-        containers: list[ContainerDetails] = []
-        for describe in self.describe_containers:
-            if (pending := describe()) is not None:
-                containers += await pending
-        return containers
+    async def list_containers(self, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
+        """Return the containers, on the weave network or not, with the labels that policies can select on."""
+        containers = await _collect(self.container_sources)
+        return [container for container in containers if container.is_running or includes_stopped]
+
+    async def list_details(self) -> list[ContainerDetails]:
+        """Return the running containers with all their labels, which may have secrets."""
+        return await _collect(self.detail_sources)
+
+    async def read_labels(self, container: str, netns: Path) -> Labels:
+        """Return the labels of a container whose runtime passes no labels to CNI plugins; otherwise no labels."""
+        pending = self.label_sources.first_result(container, netns)
+        return {} if pending is None else await pending
+
+    @property
+    def unhealthy_containers(self) -> frozenset[str]:
+        """Return the ids of the containers that fail their runtime's health check."""
+        return frozenset[str]().union(*self._unhealthy_by_runtime.values())
+
+    def set_unhealthy_containers(self, runtime: str, containers: frozenset[str]) -> None:
+        """Replace the unhealthy containers of one runtime."""
+        self._unhealthy_by_runtime[runtime] = containers
+        self.on_health_reported()
+
+
+async def _collect(sources: QueryHook[[], Awaitable[Sequence[T]]]) -> list[T]:
+    return [container for source in sources if (pending := source()) is not None for container in await pending]

@@ -10,6 +10,7 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.allocation_timeouts import AllocationTimeouts
 from weave.controllers.networks.compose import duplicate_volume_findings
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
@@ -34,6 +35,7 @@ class NetworkController:
         address_manager: AddressManager,
         name_registrar: NameRegistrar,
         endpoint_publisher: EndpointPublisher,
+        runtime_inventory: RuntimeInventory,
         ranges: tuple[IPNetwork, ...],
         used_addresses: Callable[[], Collection[IPInterface]],
         remote_endpoints: Callable[[], Iterable[Endpoint]],
@@ -52,8 +54,8 @@ class NetworkController:
         self.dns_interceptor = DnsInterceptor(name_registrar, registry, endpoint_publisher, dns_standby, synced)
         self._endpoint_publisher = endpoint_publisher
         self._list_remote_endpoints = remote_endpoints
-        self._unhealthy_ids_by_runtime: dict[str, frozenset[str]] = {}
-        """The ids of the containers that fail their health check, by runtime."""
+        self._runtime_inventory = runtime_inventory
+        runtime_inventory.on_health_reported.subscribe(self._publish_unhealthy_container_ips)
         if name_registrar.is_enabled:
             registry.on_changed.subscribe(name_registrar.record_store.networks_changed)
 
@@ -73,11 +75,6 @@ class NetworkController:
         """Return the networks of all hosts."""
         return self.registry.network_reports()
 
-    def set_unhealthy_containers(self, runtime: str, containers: frozenset[str]) -> None:
-        """Make DNS on all hosts omit these containers of a runtime, while a healthy container has the same name."""
-        self._unhealthy_ids_by_runtime[runtime] = containers
-        self._publish_unhealthy_container_ips()
-
     def _list_warnings(self) -> list[Finding]:
         endpoints = (*self._endpoint_publisher.local_endpoints(), *self._list_remote_endpoints())
         return [
@@ -92,7 +89,7 @@ class NetworkController:
 
     def _publish_unhealthy_container_ips(self) -> None:
         """Publish the IPs that DNS omits: those of unhealthy containers, and temporary IPs, which clients may cache."""
-        containers = frozenset[str]().union(*self._unhealthy_ids_by_runtime.values())
+        containers = self._runtime_inventory.unhealthy_containers
         endpoints = (
             self._endpoint_publisher.local_endpoints()
             if containers or self.previous_addresses.reserved_ips_by_name

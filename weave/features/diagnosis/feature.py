@@ -44,6 +44,7 @@ def build(
             current_flows,
             secondary.attachments,
             core.component_registry,
+            core.runtime_inventory,
             lambda: core.foreign_interfaces.interfaces,
         )
 

@@ -21,6 +21,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.flows import FlowQuery
 from weave.controllers.component import ComponentRegistry
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import CHECKS_FEATURE, Body, PeerMustRestartError, RpcChannel, call_all_hosts
 from weave.errors import WeaveError
 from weave.features.diagnosis.address_check import FLOWS_S, AddressChecker, Flows
@@ -96,6 +97,7 @@ class NetworkChecker:
         addresses: AddressChecker,
         flows: Flows,
         components: ComponentRegistry,
+        inventory: RuntimeInventory,
     ) -> None:
         self._mesh = mesh
         self._rpc = calls
@@ -105,6 +107,7 @@ class NetworkChecker:
         self._address_checker = addresses
         self._query_flow_reports = flows
         self._components = components
+        self._inventory = inventory
 
     async def read_suspects(self, hosts: Collection[str]) -> list[Finding]:
         """Return the findings about the settings of some hosts, and about those hosts that are unreachable."""
@@ -146,7 +149,7 @@ class NetworkChecker:
     async def handle_container_request(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the reasons why the local containers with a name are not on the weave network."""
         name, status = expect_str(request.get("n"), "a name", max_len=MAX_TEXT), self._cached_status()
-        containers = await self._components.list_runtime_containers(includes_stopped=True)
+        containers = await self._inventory.list_containers(includes_stopped=True)
         attached = {endpoint.container_id for endpoint in status.endpoints if endpoint.is_local}
         return encode_findings(
             [*absent_container_findings(status.nickname, name, containers, attached)], structured=True

@@ -13,6 +13,7 @@ from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
 from weave.controllers.component import ComponentRegistry
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.errors import WeaveError
 from weave.features.diagnosis.findings.containers import container_display_name, dns_names_by_container
 from weave.features.diagnosis.findings.policy_coverage import (
@@ -47,6 +48,7 @@ class PolicyCoverageChecker:
         self,
         policy: NpcClient,
         components: ComponentRegistry,
+        inventory: RuntimeInventory,
         attachments: Callable[[], Sequence[ContainerAttachment]],
         foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
         selector_keys: Callable[[], Collection[str]] = tuple,
@@ -54,6 +56,7 @@ class PolicyCoverageChecker:
         self._selector_keys = selector_keys
         self._npc_client = policy
         self._components = components
+        self._inventory = inventory
         self._list_attachments = attachments
         self._list_foreign_interfaces = foreign_interfaces
 
@@ -66,7 +69,7 @@ class PolicyCoverageChecker:
         try:
             findings += await self._check_interfaces(status)
             attached = {attachment.container for attachment in self._list_attachments()}
-            containers = await self._components.list_runtime_containers()
+            containers = await self._inventory.list_containers()
             attached |= {attachment.container for attachment in self._list_attachments()}  # started in the meantime
             findings += ineffective_label_findings(host, containers, self._list_attachments())
             for container, networks in list_containers_outside_weave(containers, attached):
@@ -86,7 +89,7 @@ class PolicyCoverageChecker:
     async def _check_labels_only(self, host: str) -> list[Finding]:
         """Find policy labels outside the weave network. Other checks report a runtime that does not respond."""
         with trio.move_on_after(RUNTIME_TIMEOUT_S), suppress(WeaveError):
-            containers = await self._components.list_runtime_containers()
+            containers = await self._inventory.list_containers()
             return list(ineffective_label_findings(host, containers, self._list_attachments()))
         return []
 

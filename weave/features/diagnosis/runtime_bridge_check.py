@@ -8,7 +8,7 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding
-from weave.controllers.component import ComponentRegistry
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.errors import WeaveError
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.runtime_bridges import RoutedContainer, runtime_bridge_findings
@@ -23,9 +23,9 @@ from weave.runtime_containers import PublishedPort
 class RuntimeBridgeChecker:
     """Evaluates the host's forwarding sysctls and firewall for each such bridge. Sends no probes."""
 
-    def __init__(self, reader: KernelStateReader, components: ComponentRegistry) -> None:
+    def __init__(self, reader: KernelStateReader, inventory: RuntimeInventory) -> None:
         self._kernel_reader = reader
-        self._components = components
+        self._inventory = inventory
 
     async def check(self, status: RouterStatus) -> list[Finding]:
         """Return the findings of this host."""
@@ -50,7 +50,7 @@ class RuntimeBridgeChecker:
         with trio.move_on_after(RUNTIME_TIMEOUT_S), suppress(WeaveError):
             return {
                 container.container_id: container.networking.published_ports[:MAX_PORTS]
-                for container in await self._components.list_runtime_containers()
+                for container in await self._inventory.list_containers()
             }
         return {}
 

@@ -21,6 +21,7 @@ from weave.api.trace import TraceReport
 from weave.config.settings import Settings
 from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, RpcChannel
 from weave.defaults import NPC_SOCKET_NAME
@@ -75,6 +76,7 @@ class DiagnosisService:
         flows: Flows,
         secondary_interfaces: Callable[[], Iterable[SecondaryInterfaceAttachment]],
         components: ComponentRegistry,
+        inventory: RuntimeInventory,
         foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
     ) -> None:
         self._secondary_interfaces = secondary_interfaces
@@ -84,9 +86,7 @@ class DiagnosisService:
             settings.socket.with_name(NPC_SOCKET_NAME), is_expected=settings.expect_npc
         )
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
-        self._published_tracer = PublishedPortTracer(
-            self.tracer, components, containers.attachments, foreign_interfaces
-        )
+        self._published_tracer = PublishedPortTracer(self.tracer, inventory, containers.attachments, foreign_interfaces)
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
         calls = RpcChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
         self._capture_server = CaptureServer(linked, reader, status, tunnels)
@@ -96,7 +96,7 @@ class DiagnosisService:
         self._lan_checker = LanPathChecker(mesh, calls, paths, prober, self.tracer, status)
         addresses = AddressChecker(paths, self._lan_checker, components, status, flows)
         coverage = PolicyCoverageChecker(
-            policy, components, containers.attachments, foreign_interfaces, lambda: containers.selector_keys
+            policy, components, inventory, containers.attachments, foreign_interfaces, lambda: containers.selector_keys
         )
         self._network_checker = NetworkChecker(
             mesh=mesh,
@@ -109,12 +109,13 @@ class DiagnosisService:
                 coverage.check,
                 names.check_local_resolvers,
                 paths.traffic_checker.check_local_containers,
-                RuntimeBridgeChecker(reader, components).check,
+                RuntimeBridgeChecker(reader, inventory).check,
                 check_guest_bridges,
             ),
             addresses=addresses,
             flows=flows,
             components=components,
+            inventory=inventory,
         )
         self._connection_checker = ConnectionChecker(addresses, names, self._network_checker, components, status)
         self.support_bundles = BundleCollector(settings, calls, report)

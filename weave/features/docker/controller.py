@@ -18,6 +18,7 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.containers.runtime_labels import DefineService
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
@@ -34,9 +35,7 @@ from weave.features.docker.events import DockerEventWatcher
 from weave.features.docker.extra_networks import DockerSecondaryNetworks
 from weave.features.docker.forward_policy import ForwardPolicyManager
 from weave.features.docker.hairpin import HairpinRule
-from weave.features.docker.health import DockerHealthTracker
-from weave.features.docker.images import ImageLabelReader
-from weave.features.docker.inventory import list_docker_containers
+from weave.features.docker.inventory import DockerInventory
 from weave.features.docker.late_start import start_failed_containers
 from weave.features.docker.names import DockerDnsController
 from weave.features.docker.reattach import ContainerReattacher
@@ -46,7 +45,6 @@ from weave.features.networks.controller import SecondaryInterfaceController
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net import Datapath
-from weave.runtime_containers import RuntimeContainer
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.docker")
@@ -76,7 +74,6 @@ class DockerIntegration:
     forward_policy: ForwardPolicyManager
     bridge_names: BridgeNameTracker
     wait_until_forwarding_enabled: Callable[[], Awaitable[None]]
-    images: ImageLabelReader
 
     @property
     def component(self) -> Component:
@@ -85,15 +82,7 @@ class DockerIntegration:
             name="Docker",
             tasks=(self.run, self.guard_forwarding),
             warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings),
-            list_runtime_containers=self._list_containers,
         )
-
-    async def _list_containers(self) -> list[RuntimeContainer]:
-        """Return the containers. A request to a stopped Docker would start it through socket activation."""
-        if not self.event_watcher.is_connected:
-            return []
-        networks = self.network_controller.registry.docker_network_names()
-        return await list_docker_containers(DockerApiClient(self.api_socket), self.images, networks)
 
     async def remove_networks(self, *, force: bool, including_gateway: bool = False) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
@@ -181,6 +170,7 @@ def build_docker_integration(
     containers: AttachmentManager,
     name_registrar: NameRegistrar,
     networks: NetworkController,
+    runtime_inventory: RuntimeInventory,
     secondary_interfaces: SecondaryInterfaceController,
     gateways: Callable[[], Sequence[IPInterface]],
     define_service: DefineService,
@@ -202,9 +192,12 @@ def build_docker_integration(
     bridge_names = BridgeNameTracker(daemon, networks)
     watcher.on_connected.subscribe(bridge_names.resync)
     watcher.on_event.subscribe(bridge_names.handle_event)
-    health = DockerHealthTracker(engine, networks)
-    watcher.on_connected.subscribe(health.resync)
-    watcher.on_event.subscribe(health.handle_event)
+    inventory = DockerInventory(
+        engine, runtime_inventory, lambda: watcher.is_connected, networks.registry.docker_network_names
+    )
+    watcher.on_changed.subscribe(runtime_inventory.on_changed)
+    watcher.on_connected.subscribe(inventory.resync_health)
+    watcher.on_event.subscribe(inventory.handle_event)
     driver = DockerDriver(
         local_peer=local_peer,
         daemon=daemon,
@@ -236,5 +229,4 @@ def build_docker_integration(
         policy,
         bridge_names,
         datapath.wait_until_forwarding_enabled,
-        ImageLabelReader(engine),
     )

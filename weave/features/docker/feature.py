@@ -19,7 +19,6 @@ def build(
     if core.settings.docker_socket is None:
         return Feature(name="Docker", controller=None)
     from weave.features.docker.controller import build_docker_integration
-    from weave.features.docker.details import DockerContainerReader
 
     docker = build_docker_integration(
         core.settings.docker_socket,
@@ -31,11 +30,9 @@ def build(
         containers=core.containers,
         name_registrar=core.name_registrar,
         networks=core.networks,
+        runtime_inventory=core.runtime_inventory,
         secondary_interfaces=secondary_interfaces,
         gateways=lambda: core.exposure.exposed_ips_with_masquerade,
         define_service=partial(services.commands.add, from_label=True),
     )
-    reader = DockerContainerReader(docker.daemon.engine, docker.event_watcher)
-    core.runtime_inventory.describe_containers.subscribe(reader.describe_containers)
-    docker.event_watcher.on_changed.subscribe(core.runtime_inventory.on_changed)
     return Feature(name="Docker", stage=Stage.AFTER_LINKS, controller=docker, parts=(docker.component,))

@@ -12,10 +12,10 @@ from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import PODMAN_PREFIX, NetworkEntry
 from weave.features.podman.health import HealthLogReader
-from weave.hooks import Hook
 from weave.runtime_containers import Health
 from weave.system.reconciler import Reconciler
 
@@ -38,15 +38,16 @@ class PodmanController:
         networks: NetworkController,
         containers: AttachmentManager,
         exposure: HostExposure,
+        inventory: RuntimeInventory,
         network_files: Path = NETWORK_FILES,
     ) -> None:
         self._network_controller = networks
         self._attachment_manager = containers
         self._host_exposure = exposure
+        self._inventory = inventory
         self._network_config_directory = network_files
         self.health: dict[str, Health] = {}
         """The health of the containers that have had a health check."""
-        self.on_health_changed = Hook[[]]()
         self._health_logs = HealthLogReader()
         self._config_file_deadlines: dict[str, float] = {}
         """The end of `NEW_NETWORK_S` for each new network whose file has not appeared yet, by registry key."""
@@ -125,9 +126,9 @@ class PodmanController:
         previous = self.health
         self.health = {key: health for key, health in previous.items() if key in containers} | read
         unhealthy = frozenset(key for key, health in self.health.items() if health is Health.UNHEALTHY)
-        self._network_controller.set_unhealthy_containers("podman", unhealthy)
+        self._inventory.set_unhealthy_containers("podman", unhealthy)
         if self.health != previous:
-            self.on_health_changed()
+            self._inventory.on_changed()
 
     async def _sync_networks(self) -> None:
         """Withdraw the removed networks, and gossip the networks in use that the state file lacks."""

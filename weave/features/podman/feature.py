@@ -45,10 +45,9 @@ def build(
     def read_cni_labels(container: str, netns: Path) -> Awaitable[Labels] | None:
         return read_labels(container) if is_podman_cni_container(container, netns) else None
 
-    core.runtime_labels.subscribe(read_cni_labels)
-    return Feature(
-        name="Podman", controller=handle_request, parts=(podman.component,), list_runtime_containers=_list_containers
-    )
+    core.runtime_inventory.label_sources.subscribe(read_cni_labels)
+    core.runtime_inventory.container_sources.subscribe(_list_containers)
+    return Feature(name="Podman", controller=handle_request, parts=(podman.component,))
 
 
 async def _list_containers() -> list[RuntimeContainer]:
@@ -77,14 +76,13 @@ def _build_plugin(core: RouterCore, define_service: DefineService) -> "NetavarkP
     from weave.features.podman.ports import PublishedPortController
 
     settings = core.settings
-    controller = PodmanController(core.networks, core.containers, core.exposure)
+    controller = PodmanController(core.networks, core.containers, core.exposure, core.runtime_inventory)
     labels = PodmanLabelController(core.containers, define_service)
 
     async def describe_containers() -> list[ContainerDetails]:
         return labels.describe_containers(controller.health)
 
-    core.runtime_inventory.describe_containers.subscribe(describe_containers)
-    controller.on_health_changed.subscribe(core.runtime_inventory.on_changed)
+    core.runtime_inventory.detail_sources.subscribe(describe_containers)
     labels.on_labels_read.subscribe(core.runtime_inventory.on_changed)
     return NetavarkPlugin(
         networks=core.networks,

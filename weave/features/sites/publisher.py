@@ -68,7 +68,7 @@ class ContainerPublisher:
         if not self._settings().proxies:
             self._running = {}
             return
-        running = {details.container_id: details for details in await self._core.runtime_inventory.list_containers()}
+        running = {details.container_id: details for details in await self._core.runtime_inventory.list_details()}
         attached = {attachment.container for attachment in self._core.containers.attachments()}
         self._running = {key: details for key, details in self._running.items() if key in attached} | running
         self.reconciler.trigger()

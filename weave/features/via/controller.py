@@ -81,7 +81,7 @@ class ViaController:
         core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._reconciler.trigger())
         core.presence.on_changed.subscribe(self._reconciler.trigger)
         core.hosts.directory.on_matches_changed.subscribe(self._reconciler.trigger)
-        core.runtime_inventory.describe_containers.subscribe(self._describe_containers)
+        core.runtime_inventory.detail_sources.subscribe(self._describe_containers)
 
     @property
     def components(self) -> Sequence[Component]:

@@ -28,6 +28,7 @@ def build_networks(home: FakeHost, ranges: Sequence[IPNetwork] = (RANGE,)) -> Ne
         address_manager=home.address_manager,
         name_registrar=home.name_registrar,
         endpoint_publisher=home.endpoint_publisher,
+        runtime_inventory=home.runtime_inventory,
         ranges=tuple(ranges),
         remote_endpoints=tuple,
         dns_standby=StandbyDnsProcess(Path("/nonexistent/weave.sock")),

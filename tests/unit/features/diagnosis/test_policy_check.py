@@ -12,12 +12,13 @@ import trio
 
 from tests.unit.api.fake import report
 from tests.unit.codes.assertions import assert_replayed
+from tests.unit.controllers.containers.inventory import inventory_of
 from tests.unit.npc.test_npc_service import controller, endpoint
 from tests.unit.npc.test_npc_source import upsert
 from weave.addresses import ip_address, ip_interface
 from weave.api.control import ContainerAttachment
 from weave.api.severity import BROKEN, WARNING, is_broken, severity_of
-from weave.controllers.component import Component, ComponentRegistry
+from weave.controllers.component import ComponentRegistry
 from weave.features.diagnosis.judge.verdict import judge
 from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.status import parse_status
@@ -47,15 +48,11 @@ POLICY = {
 }
 
 
-async def list_containers() -> list[RuntimeContainer]:
-    return [
-        RuntimeContainer("db", "db", LABELS, PUBLISHING),
-        RuntimeContainer("native", "native", LABELS, ContainerNetworking(uses_host_network=True)),
-        RuntimeContainer("other", "other", {}, ContainerNetworking(uses_host_network=True)),
-    ]
-
-
-COMPONENTS = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_containers)])
+INVENTORY = inventory_of(
+    RuntimeContainer("db", "db", LABELS, PUBLISHING),
+    RuntimeContainer("native", "native", LABELS, ContainerNetworking(uses_host_network=True)),
+    RuntimeContainer("other", "other", {}, ContainerNetworking(uses_host_network=True)),
+)
 
 
 @asynccontextmanager
@@ -83,7 +80,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def test_check_reports_an_ungoverned_container_and_a_closed_port(tmp_path: Path) -> None:
     async with serve_policy(tmp_path) as client:
-        checker = PolicyCoverageChecker(client, COMPONENTS, lambda: ATTACHMENTS, lambda: FOREIGN)
+        checker = PolicyCoverageChecker(client, ComponentRegistry(), INVENTORY, lambda: ATTACHMENTS, lambda: FOREIGN)
         ungoverned, closed = await checker.check(parse_status(report()))
     assert (ungoverned.code, is_broken(ungoverned), "native" in ungoverned.cause) == ("policy-not-enforced", True, True)
     assert (severity_of(closed), closed.remedy.endswith('{"ports": [{"port": 80, "protocol": "TCP"}]}')) == (
@@ -101,7 +98,7 @@ async def test_a_published_port_has_the_verdict_of_its_container(
 ) -> None:
     async with serve_policy(tmp_path) as client:
         tracer = Tracer(mesh=Mock(), reader=Mock(), policy=client, status=Mock())
-        ports = PublishedPortTracer(tracer, COMPONENTS, lambda: ATTACHMENTS, lambda: FOREIGN)
+        ports = PublishedPortTracer(tracer, INVENTORY, lambda: ATTACHMENTS, lambda: FOREIGN)
         assert await ports.trace(parse_status(report()), source, destination, parse_flow("8081")) is None
         trace = await ports.trace(parse_status(report()), source, destination, parse_flow("8080"))
     assert trace is not None
@@ -114,15 +111,12 @@ async def test_a_published_port_has_the_verdict_of_its_container(
 async def test_check_reports_a_policy_that_matches_only_a_sidecar(
     tmp_path: Path, owner_labels: dict[str, str], expected: list[str]
 ) -> None:
-    async def list_pair() -> list[RuntimeContainer]:
-        return [
-            RuntimeContainer("db", "vpn", owner_labels, ContainerNetworking()),
-            RuntimeContainer("sidecar", "sidecar", LABELS, ContainerNetworking(netns_owner="db")),
-        ]
-
-    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_pair)])
+    inventory = inventory_of(
+        RuntimeContainer("db", "vpn", owner_labels, ContainerNetworking()),
+        RuntimeContainer("sidecar", "sidecar", LABELS, ContainerNetworking(netns_owner="db")),
+    )
     async with serve_policy(tmp_path) as client:
-        checker = PolicyCoverageChecker(client, components, lambda: ATTACHMENTS, lambda: FOREIGN)
+        checker = PolicyCoverageChecker(client, ComponentRegistry(), inventory, lambda: ATTACHMENTS, lambda: FOREIGN)
         if expected:
             assert_replayed("policy-misses-shared-netns", BROKEN, await checker.check(parse_status(report())))
         assert [finding.code for finding in await checker.check(parse_status(report()))] == expected
@@ -137,12 +131,11 @@ async def test_check_reports_a_policy_that_selects_a_pod_only_through_a_containe
 ) -> None:
     labels = pod_labels | container_labels
 
-    async def list_pod() -> list[RuntimeContainer]:
-        return [RuntimeContainer("db", "shop", labels, ContainerNetworking(), pod_labels=pod_labels)]
-
-    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_pod)])
+    inventory = inventory_of(RuntimeContainer("db", "shop", labels, ContainerNetworking(), pod_labels=pod_labels))
     async with serve_policy(tmp_path) as client:
-        checker = PolicyCoverageChecker(client, components, lambda: [replace(ATTACHMENTS[0], labels=labels)], tuple)
+        checker = PolicyCoverageChecker(
+            client, ComponentRegistry(), inventory, lambda: [replace(ATTACHMENTS[0], labels=labels)], tuple
+        )
         findings = await checker.check(parse_status(report()))
     assert bool(findings) is is_reported
     if is_reported:
@@ -171,13 +164,12 @@ async def test_check_reports_a_namespace_that_an_image_has_chosen(
 ) -> None:
     labels = own | inherited
 
-    async def list_db() -> list[RuntimeContainer]:
-        return [RuntimeContainer("db", "db", labels, ContainerNetworking(), inherited_namespace_keys=tuple(inherited))]
-
-    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_db)])
+    inventory = inventory_of(
+        RuntimeContainer("db", "db", labels, ContainerNetworking(), inherited_namespace_keys=tuple(inherited))
+    )
     attachments = list(ATTACHMENTS)
     async with serve_policy(tmp_path, OPEN_SHOP) as client:
-        checker = PolicyCoverageChecker(client, components, lambda: attachments, tuple)
+        checker = PolicyCoverageChecker(client, ComponentRegistry(), inventory, lambda: attachments, tuple)
         assert await checker.check(parse_status(report())) == []  # attached without the labels
         attachments[0] = replace(attachments[0], labels=labels)
         findings = await checker.check(parse_status(report()))
@@ -189,14 +181,13 @@ async def test_check_reports_a_namespace_that_an_image_has_chosen(
 async def test_check_reports_a_policy_label_without_effect_although_no_controller_runs(tmp_path: Path) -> None:
     labels = {"weave.allow": "web"}
 
-    async def list_labelled() -> list[RuntimeContainer]:
-        return [
-            RuntimeContainer("db", "db", labels, PUBLISHING),
-            RuntimeContainer("native", "native", labels, ContainerNetworking(uses_host_network=True)),
-            RuntimeContainer("sidecar", "sidecar", labels, ContainerNetworking(netns_owner="db")),
-        ]
-
-    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_labelled)])
-    checker = PolicyCoverageChecker(NpcClient(tmp_path / "npc.sock"), components, lambda: ATTACHMENTS, tuple)
+    inventory = inventory_of(
+        RuntimeContainer("db", "db", labels, PUBLISHING),
+        RuntimeContainer("native", "native", labels, ContainerNetworking(uses_host_network=True)),
+        RuntimeContainer("sidecar", "sidecar", labels, ContainerNetworking(netns_owner="db")),
+    )
+    checker = PolicyCoverageChecker(
+        NpcClient(tmp_path / "npc.sock"), ComponentRegistry(), inventory, lambda: ATTACHMENTS, tuple
+    )
     findings = await checker.check(parse_status(report()))
     assert [finding.code for finding in findings] == ["policy-label-not-attached", *["policy-label-not-enforced"] * 2]

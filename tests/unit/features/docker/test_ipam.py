@@ -99,7 +99,7 @@ async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_ne
         assert assigned == {"10.32.0.70/26", "10.32.0.130/26", *previous.values()}
         reserved = driver._network_controller.previous_addresses.reserved_ips_by_name["web"]
         assert {f"{address}/26" for address in reserved} == {*previous.values()}
-        driver._network_controller.set_unhealthy_containers("docker", frozenset())
+        home.runtime_inventory.set_unhealthy_containers("docker", frozenset())
         resolved = home.record_store.resolve_in_networks((b"web", *home.record_store.apex), [""])
         assert {answer.address for answer in resolved} == {*reserved}, "DNS returns an IP that the next restart removes"
 

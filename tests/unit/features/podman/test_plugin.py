@@ -69,7 +69,7 @@ async def podman_host(
     async with fake_host(absent_peers=absent_peers) as home:
         networks = build_networks(home)
         networks.dns_interceptor.add_interface = AsyncMock(return_value=True)  # needs a kernel
-        controller = PodmanController(networks, home.containers, home.exposure, directory)
+        controller = PodmanController(networks, home.containers, home.exposure, home.runtime_inventory, directory)
         plugin = NetavarkPlugin(
             networks=networks,
             controller=controller,

@@ -54,7 +54,7 @@ class Host:
         (me,) = mesh.core.reachable_peers()
         self.records = RecordStore(me=me)
         self.inventory = RuntimeInventory()
-        self.inventory.describe_containers.subscribe(self._describe)
+        self.inventory.detail_sources.subscribe(self._describe)
         core: Any = SimpleNamespace(
             mesh=mesh,
             local_peer=me,

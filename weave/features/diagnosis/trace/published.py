@@ -13,7 +13,7 @@ from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
 from weave.api.trace import TraceReport
-from weave.controllers.component import ComponentRegistry
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.errors import LocalError
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.gather.interfaces import read_host_addresses
@@ -83,12 +83,12 @@ class PublishedPortTracer:
     def __init__(
         self,
         tracer: Tracer,
-        components: ComponentRegistry,
+        inventory: RuntimeInventory,
         attachments: Callable[[], Sequence[ContainerAttachment]],
         foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
     ) -> None:
         self._tracer = tracer
-        self._components = components
+        self._inventory = inventory
         self._list_attachments = attachments
         self._list_foreign_interfaces = foreign_interfaces
 
@@ -130,7 +130,7 @@ class PublishedPortTracer:
 
     async def _find_server(self, host_ip: IPAddress, flow: TracedFlow) -> tuple[str, PublishedServer] | None:
         """Return the name and the description of the weave container that publishes a port."""
-        for container in await self._components.list_runtime_containers():
+        for container in await self._inventory.list_containers():
             networking = container.networking
             for port in networking.published_ports:
                 if port.accepts(host_ip, flow.protocol, flow.port) and (
