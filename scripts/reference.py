@@ -1,4 +1,4 @@
-"""Generate the reference of commands, router options and findings from the code. `make format` runs it."""
+"""Generate the reference of commands, options, findings and the packet path from the code. `make format` runs it."""
 
 import argparse
 import re
@@ -13,6 +13,9 @@ from weave.api.findings import FindingType, join_cause_and_fix
 from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING, default_severity
 from weave.cli.app import GROUPS, OLDER_SPELLINGS, weave
 from weave.config.options import argparse_actions_by_option, build_parser
+from weave.nft.marks import MARKS, Mark
+from weave.nft.routing import RESERVATIONS, Reservation
+from weave.nft.stages import STAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by scripts/reference.py. Do not edit. -->"
@@ -151,13 +154,52 @@ def _finding_row(known: FindingType) -> tuple[str, ...]:
     )
 
 
+def render_packet_path() -> Iterator[str]:
+    """Yield the paragraphs of the page of the packet path. The text above its registry is written by hand."""
+    page = (ROOT / "docs" / "packet-path.md").read_text(encoding="utf-8")
+    yield page.partition("\n## Registry\n")[0].rstrip()
+    yield "## Registry"
+    yield "### Stages"
+    yield (
+        "At each hook, the lowest priority runs first. `weave/nft/hooks.py` lists every base chain in that order. "
+        "All NAT chains run in the stage DNAT or SNAT; their own priorities only order them within that stage."
+    )
+    stages = [(stage.name, ", ".join(stage.hooks), _format_range(stage.priorities), stage.purpose) for stage in STAGES]
+    yield render_table(("stage", "hooks", "priorities", "purpose"), stages)
+    yield "### Marks"
+    yield "`weave/nft/marks.py` also lists the chains that read and clear each mark."
+    for kind in dict.fromkeys(mark.kind for mark in MARKS):
+        rows = [_mark_row(mark) for mark in MARKS if mark.kind == kind]
+        yield render_table((f"{kind} mark", "value", "meaning", "set in", "also used by"), rows)
+    yield "### Routing tables, rules and queues"
+    yield render_table(("namespace", "kind", "number", "purpose"), [*map(_reservation_row, RESERVATIONS)])
+
+
+def _format_range(numbers: range, template: str = "{}") -> str:
+    return " to ".join(map(template.format, sorted({numbers[0], numbers[-1]})))
+
+
+def _mark_row(mark: Mark) -> tuple[str, ...]:
+    value = _format_range(mark.values, "`{:#010x}`") + (f", mask `{mark.mask:#010x}`" if mark.field_mask else "")
+    tables = sorted({f"`{table.name}`" for table in mark.set_by})
+    return f"`{mark.name}`", value, mark.purpose, ", ".join(tables), mark.other_users
+
+
+def _reservation_row(reservation: Reservation) -> tuple[str, ...]:
+    first, count = reservation.first, reservation.count
+    numbers = f"from {first}" if count is None else _format_range(range(first, first + count))
+    return reservation.namespace.value, reservation.kind.value, numbers, reservation.purpose
+
+
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
-    pages = {"commands": render_commands, "options": render_options, "diagnosis": render_diagnosis}
-    return {
-        ROOT / "docs" / "reference" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n"
-        for name, render in pages.items()
+    pages = {
+        "reference/commands": render_commands,
+        "reference/options": render_options,
+        "reference/diagnosis": render_diagnosis,
+        "packet-path": render_packet_path,
     }
+    return {ROOT / "docs" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n" for name, render in pages.items()}
 
 
 if __name__ == "__main__":
