@@ -288,6 +288,24 @@ def test_the_site_label_does_not_bypass_a_router_of_another_entry_point(lab: Doc
         lab.docker["h3"].run("rm", "-f", "guarded")
 
 
+def test_the_site_label_does_not_serve_the_path_of_a_stopped_login(lab: DockerHosts) -> None:
+    login = {"traefik.enable": "true", "traefik.http.routers.gate.rule": "Host(`notes.test`) && PathPrefix(`/cgi-bin`)"}
+
+    def request_path() -> str:
+        return request(lab.net, TRAEFIKS[0], "notes.test", path="/cgi-bin/index.cgi")
+
+    start(lab.docker["h3"], "gate", "notes/gate", login, "--expose=80")
+    try:
+        start(lab.docker["h3"], "notes", "notes/web", {"weave.site": "notes.test 80"})
+        expect(lab, TRAEFIKS[0], "notes.test", "notes")
+        lab.docker["h3"].run("rm", "-f", "gate")
+        lab.net.until(request_path, "404 page not found".__eq__, "the path is not reserved", SETTLE_S)
+        lab.net.weave("h1", "sites", "release", "notes")
+        lab.net.until(request_path, "notes".__eq__, "the path is not released", SETTLE_S)
+    finally:
+        lab.docker["h3"].call("rm", "-f", "gate", "notes")
+
+
 def test_a_site_can_share_the_network_namespace_of_another_container(lab: DockerHosts) -> None:
     docker = lab.docker["h3"]
     detached = ("run", "-d", "--stop-signal=KILL")
