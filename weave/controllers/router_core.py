@@ -54,6 +54,7 @@ from weave.controllers.names.service_names import KubernetesDnsController
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
+from weave.controllers.networks.lan_guard import LanGuard
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.controllers.peer_state import TARGETS_TABLE, LocalPeerState, StateFileOrigin, incarnation_store_write
@@ -369,12 +370,14 @@ class RouterCore:
             dns_standby=StandbyDnsProcess(settings.socket),
             synced=self.synced,
         )
+        self.lan_guard = LanGuard(settings.bridge, self.exposure)
         self.vip_gateways = VipGatewayController(
             settings.socket,
             settings.bridge,
             datapath=self.datapath,
             exposure=self.exposure,
             isolation=isolation,
+            lan_guard=self.lan_guard,
             subnet_allocator=self.networks.subnet_allocator,
         )
 

@@ -4,6 +4,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 from weave.cni.netavark import PortMapping
 from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
+from weave.controllers.networks.lan_guard import lan_guard_table
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import build_table
 from weave.features.balancing.slots import assign_hash_slots
@@ -17,7 +18,6 @@ from weave.features.podman.ruleset import published_ports_table
 from weave.features.policy_set.hold.ruleset import hold_table
 from weave.features.policy_set.hold.state import HeldAddress
 from weave.features.services.publish.ruleset import PublishedAddress, reply_source_table
-from weave.features.via.ruleset import host_table
 from weave.features.vip.eligibility import Nic
 from weave.foreign_interfaces import ForeignInterface
 from weave.net.bridge.dns_address import dns_forwarding_table
@@ -89,7 +89,7 @@ TABLES = [
     anti_spoofing_table([], match_nd_target=can_match_nd_target("nftables v0.9.8")),
     build_flow_counter_table(),
     reroute_table("eth1", 1376, FIRST, [V4]),
-    host_table({}, "weave", [V4, V6]),
+    lan_guard_table({}, "weave", [V4, V6]),
     published_ports_table(
         [(address, PortMapping("tcp", host_ip, 8080, 80)) for address in (FIRST, SIX) for host_ip in (None, address)],
         [V4, V6],

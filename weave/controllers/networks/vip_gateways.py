@@ -2,7 +2,7 @@
 
 Any host can become the owner of a VIP, so every host sets up these things, in this order, and removes them in reverse:
 
-    1. isolation rules that close the container range to the LAN, except through DNAT
+    1. isolation rules that close the container range to the LAN, except through DNAT; the LAN guard, if needed
     2. IPv4 forwarding, and accept rules in the host's firewall
     3. a gateway IP in each network of the VIP's backends
 
@@ -21,6 +21,7 @@ from weave.controllers.component import Component, Stage
 from weave.controllers.containers.exposure import GatewayPurpose, HostExposure
 from weave.controllers.networks.forwarded_subnets import ForwardedSubnets
 from weave.controllers.networks.isolation import NetworkIsolation
+from weave.controllers.networks.lan_guard import LanGuard
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import EnvironmentFailure, WeaveError
@@ -50,8 +51,8 @@ class GatewayUser(Enum):
 
 VIP_USERS = (GatewayUser.SERVICES, GatewayUser.EGRESS)
 """The users whose addresses fail over. The work of the other users stays on a drained host."""
-HOST_ADDRESS_USERS = (GatewayUser.EGRESS_HOSTS, GatewayUser.PUBLISHED_PORTS)
-"""The users of one host's own addresses. They make the hosts of all sites forward."""
+LAN_GUARD_USERS = (GatewayUser.EGRESS_HOSTS, GatewayUser.PUBLISHED_PORTS, GatewayUser.VIA)
+"""The users that make hosts forward at sites whose LAN the containers must not reach."""
 
 
 class VipGatewayController:
@@ -65,6 +66,7 @@ class VipGatewayController:
         datapath: Datapath,
         exposure: HostExposure,
         isolation: NetworkIsolation,
+        lan_guard: LanGuard,
         subnet_allocator: SubnetAllocator,
     ) -> None:
         self.on_prepared = Hook[[]]()
@@ -73,6 +75,7 @@ class VipGatewayController:
         self._bridge = bridge
         self._host_exposure = exposure
         self._isolation = isolation
+        self._lan_guard = lan_guard
         self._subnet_allocator = subnet_allocator
         self._forwarded = ForwardedSubnets(control_socket, datapath.set_vip_subnets)
         self._subnets_by_user: dict[GatewayUser, Mapping[IPAddress, frozenset[IPNetwork]]] = {}
@@ -98,7 +101,7 @@ class VipGatewayController:
         """Return the recovery and the task. The recovery precedes that of `weave expose`, which writes the firewall."""
         return Component(
             name="VIP gateways",
-            tasks=(self._reconciler.run,),
+            tasks=(self._lan_guard.run, self._reconciler.run),
             parts=(Component(name="VIP firewall", stage=Stage.BEFORE_CONTAINERS, restore_state=self._restore),),
         )
 
@@ -118,17 +121,6 @@ class VipGatewayController:
     def requested_ip_versions(self) -> frozenset[int]:
         """Return the IP versions for which any feature has requested gateways."""
         return frozenset(vip.version for request in self._subnets_by_user.values() for vip in request)
-
-    @property
-    def forwards_for_host_addresses(self) -> bool | None:
-        """Return whether `HOST_ADDRESS_USERS` have requested gateways; None until all of them have made a request."""
-        requests = [self._subnets_by_user.get(user) for user in HOST_ADDRESS_USERS]
-        return None if None in requests else any(requests)
-
-    async def release(self, user: GatewayUser) -> None:
-        """Withdraw a feature's request, and wait until it has no effect; raise `EnvironmentFailure` on failure."""
-        self.request(user, {})
-        await self._reconciler.reconcile_now()
 
     def set_routed_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Replace the further subnets that the host must forward, and in which it needs no gateway IP."""
@@ -171,13 +163,19 @@ class VipGatewayController:
         subnets = {subnet for request in requests for of_vip in request.values() for subnet in of_vip}
         gateways = set(filter(self._subnet_allocator.is_in_ipam_range, subnets))
         forwarded = subnets.union(self._routed_subnets or ())
-        if len(requests) < len(GatewayUser) or self._routed_subnets is None:
+        needs_lan_guard = any(map(self._subnets_by_user.get, LAN_GUARD_USERS))
+        has_all_requests = len(requests) == len(GatewayUser) and self._routed_subnets is not None
+        if not has_all_requests:
             gateways |= self._host_exposure.vip_gateway_subnets
             forwarded |= self._forwarded.subnets
         try:
             for subnet in sorted(self._host_exposure.vip_gateway_subnets - gateways, key=str):
                 await self._host_exposure.remove_vip_gateway(subnet)
+            if needs_lan_guard:
+                await self._lan_guard.set_enabled(True)
             await self._set_forwarded_subnets(frozenset(outermost_subnets(forwarded)))
+            if has_all_requests and not needs_lan_guard:
+                await self._lan_guard.set_enabled(False)
             if self._is_drained:
                 gateways &= self._subnets_without_vip()
             await self._add_gateways(gateways - self._host_exposure.vip_gateway_subnets)

@@ -3,9 +3,7 @@
 A *forwarder* is a network namespace that is attached like a container, and NATs a service's ports to one address on the
 host's LAN. It is an ordinary backend, so health checks, failover, policy, flows and exports need no code of their own.
 
-The host's table is loaded before the host forwards anything, and deleted last. A restarted router changes nothing
-until it has synced. A host without a forwarder also has the table while it forwards for `--publish` or `egress --via`,
-because these must not open its LAN either.
+A restarted router changes nothing until it has synced.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -13,7 +11,6 @@ from functools import partial
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.api.sites import SITE_LABEL
 from weave.controllers.component import Component
 from weave.controllers.networks.vip_gateways import GatewayUser
@@ -23,24 +20,18 @@ from weave.features.services.controller import ServiceController
 from weave.features.services.gossip import Service
 from weave.features.via.forwarders import ForwarderManager, find_source
 from weave.features.via.resolver import TargetResolver
-from weave.features.via.ruleset import host_table
+from weave.features.via.ruleset import host_snat_rules
 from weave.features.via.state import Forwarder, Plan, ViaHost, plan_forwarders
 from weave.net.host import sysctl
-from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
-from weave.nft.hooks import VIA
-from weave.nft.managed import ManagedTable
-from weave.nft.table import Table
 from weave.runtime_containers import ContainerDetails, Health
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.02
 _HEALTH_BY_STATE = {"up": Health.HEALTHY, "draining": Health.HEALTHY, "down": Health.UNHEALTHY}
 
-SourceAndTarget = tuple[IPAddress, IPAddress]
-
 
 class ViaController:
-    """Owns this host's forwarders and the table `weave_via`."""
+    """Owns this host's forwarders."""
 
     def __init__(
         self, core: RouterCore, services: ServiceController, list_services: Callable[[], Sequence[Service]]
@@ -60,23 +51,11 @@ class ViaController:
         self._forwarders = ForwarderManager(
             core.containers, core.settings.bridge, core.address_manager.default_subnet, domain
         )
-        self._conntrack = ConntrackCleaner[SourceAndTarget]("via", self._build_conntrack_filter)
-        self._table = ManagedTable(
-            "via-table",
-            (VIA,),
-            self._desired_tables,
-            impact="forwarders cannot reach their targets",
-            conntrack=self._conntrack,
-        )
         self._plan = Plan()
-        self._has_table: bool | None = None
-        """Whether the host needs `weave_via`; None while that is unknown after a restart."""
-        self._masqueraded_pairs: frozenset[SourceAndTarget] = frozenset()
         self._started: dict[str, tuple[object, ...]] = {}
         """The inputs with which each forwarder was last started."""
         self._sites: Sequence[ContainerDetails] = ()
         services.on_changed.subscribe(self._reconciler.trigger)
-        core.vip_gateways.on_requests_changed.subscribe(self._reconciler.trigger)
         core.networks.registry.on_changed.subscribe(self._reconciler.trigger)
         core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._reconciler.trigger())
         core.presence.on_changed.subscribe(self._reconciler.trigger)
@@ -98,7 +77,6 @@ class ViaController:
         task_status.started()
         await self._core.synced.wait()
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._table.run)
             await nursery.start(self._resolver.reconciler.run)
             await nursery.start(self._network_reconciler.run)
             await self._reconciler.run()
@@ -125,34 +103,22 @@ class ViaController:
         self._started = {
             container: inputs for container, inputs in self._started.items() if container in plan.forwarders
         }
+        await self._apply_snat_rules()
         if not plan.forwarders:
-            await self._stop_forwarding()
+            self._core.vip_gateways.request(GatewayUser.VIA, {})
             return
         await self._start_forwarding([*plan.forwarders.values()])
         await _run_for_each(plan.forwarders.values(), self._start_forwarder)
 
     async def _start_forwarding(self, forwarders: Sequence[Forwarder]) -> None:
-        self._has_table = True
-        await self._table.apply()
         subnets_by_target = {forwarder.target: [forwarder.common_subnet] for forwarder in forwarders}
         self._core.vip_gateways.request(GatewayUser.VIA, subnets_by_target)
         await self._core.vip_gateways.prepare(subnets_by_target)
 
-    async def _stop_forwarding(self) -> None:
-        gateways = self._core.vip_gateways
-        if gateways.forwards_for_host_addresses:
-            self._has_table = True
-            await self._table.apply()
-        if self._has_table is not False:
-            await gateways.release(GatewayUser.VIA)
-            if gateways.forwards_for_host_addresses is False:
-                self._has_table = False
-                await self._table.apply()
-
     async def _start_forwarder(self, forwarder: Forwarder) -> None:
         if self._started.get(forwarder.container) != self._start_inputs(forwarder):
             await self._forwarders.start(forwarder)
-            await self._table.apply()
+            await self._apply_snat_rules()
             self._started[forwarder.container] = self._start_inputs(forwarder)
             self._network_reconciler.trigger()
         if forwarder.target.version == 6 and not sysctl.is_forwarding(6):
@@ -171,29 +137,14 @@ class ViaController:
             partial(self._forwarders.join_networks, may_leave=knows_all_networks),
         )
 
-    def _desired_tables(self) -> list[Table] | None:
-        if self._has_table is None:
-            return None
+    async def _apply_snat_rules(self) -> None:
         attachments = self._forwarders.attachments()
-        by_source = {
-            source: forwarder
-            for container, forwarder in self._plan.forwarders.items()
+        rules = {
+            (source, forwarder.target): host_snat_rules(forwarder, source, self._core.settings.bridge)
+            for container, forwarder in sorted(self._plan.forwarders.items())
             if container in attachments and (source := find_source(forwarder, attachments[container]))
         }
-        pairs = frozenset((source, forwarder.target) for source, forwarder in by_source.items())
-        self._conntrack.record_removed_rules(self._masqueraded_pairs - pairs)
-        self._masqueraded_pairs = pairs
-        table = host_table(by_source, self._core.settings.bridge, self._core.exposure.exposed_subnets)
-        return [table] if self._has_table else []
-
-    def _build_conntrack_filter(self, removed: frozenset[SourceAndTarget]) -> StaleEntryFilter | None:
-        stale = removed - self._masqueraded_pairs
-        if not stale:
-            return None
-        return StaleEntryFilter(
-            lambda entry: (entry.client_address, entry.server_address) in stale,
-            frozenset(source for source, _ in stale),
-        )
+        await self._core.lan_guard.set_snat_rules(rules)
 
     # --- sites ---------------------------------------------------------------------------------------------------
 

@@ -48,7 +48,7 @@ def build(core: RouterCore, services: ServiceController, restart: Callable[[], A
     def load_if_needed(names: Iterable[str] | None = None) -> None:
         if via.loaded is not None or not core.synced.is_finished():
             return
-        if core.vip_gateways.forwards_for_host_addresses or list_services(names):
+        if list_services(names):
             with suppress(RouterNotReady):  # `LazyFeature` retries, and reports the error
                 via.load()
 
@@ -62,7 +62,6 @@ def build(core: RouterCore, services: ServiceController, restart: Callable[[], A
             core.vip_gateways.request(GatewayUser.VIA, {})
 
     services.state.on_definitions_changed.subscribe(load_if_needed)
-    core.vip_gateways.on_requests_changed.subscribe(lambda: load_if_needed(()))
     return Component(
         name="via hosts",
         stage=Stage.AFTER_LINKS,

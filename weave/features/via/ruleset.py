@@ -5,16 +5,15 @@
     DNAT to the      the target, SNAT to the    only these ports of
     forwarder        forwarder's common IP      this target
 
-The host has IP forwarding on, and its firewall accepts the common subnet. So its table also drops the packets that any
-other container routes to the LAN through the bridge, unless `weave expose` or a NAT rule has opened that path.
+`weave.controllers.networks.lan_guard` owns the table of the host.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.addresses import IPAddress
 from weave.features.via.state import Forwarder, PortRange
-from weave.nft.hooks import FORWARDER, VIA
-from weave.nft.table import IP, Table, anonymous_set, base_chain, commented_rule
+from weave.nft.hooks import FORWARDER
+from weave.nft.table import IP, Table, base_chain, commented_rule
 
 
 def forwarder_table(forwarder: Forwarder, source: IPAddress) -> Table:
@@ -52,30 +51,14 @@ def _forward_rules(forwarder: Forwarder) -> Iterator[str]:
     yield commented_rule("counter drop", "not a port of the target")
 
 
-def host_table(
-    forwarders_by_source: Mapping[IPAddress, Forwarder], bridge: str, exposed_subnets: Collection[IPNetwork]
-) -> Table:
-    """Return the table that connects the forwarders, and no other container, to the host's LAN."""
-    masquerading = [
-        f'oifname != "{bridge}" {IP[source.version]} saddr {source} {IP[source.version]} daddr {forwarder.target} '
+def host_snat_rules(forwarder: Forwarder, source: IPAddress, bridge: str) -> list[str]:
+    """Return the host's rules that masquerade a forwarder's connections to the ports of its target."""
+    ip = IP[source.version]
+    return [
+        f'oifname != "{bridge}" {ip} saddr {source} {ip} daddr {forwarder.target} '
         f"{_match_ports(port, 'dport')} masquerade"
-        for source, forwarder in sorted(forwarders_by_source.items(), key=lambda pair: pair[1].container)
         for port in sorted({*forwarder.ports, *forwarder.checked_ports})
     ]
-    guard = [
-        f'iifname != "{bridge}" accept',
-        f'oifname "{bridge}" accept',
-        "ct direction reply accept",
-        "ct status snat accept",
-        "ct status dnat accept",
-        *(
-            commented_rule(f"{ip} saddr {subnets} accept", "weave expose")
-            for version, ip in IP.items()
-            if (subnets := anonymous_set(exposed_subnets, version))
-        ),
-        commented_rule("counter drop", "routed from a container to the LAN"),
-    ]
-    return Table(VIA, [], [base_chain(VIA, "snat_forwarders", masquerading), base_chain(VIA, "drop_routed", guard)])
 
 
 def _match_ports(ports: PortRange, field: str) -> str:

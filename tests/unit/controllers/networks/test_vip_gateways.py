@@ -26,7 +26,7 @@ class Host:
     def __init__(self, socket: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.socket = socket
         self.steps: list[str] = []
-        self.is_forwarding = self.is_masquerading = False
+        self.is_forwarding = self.is_masquerading = self.has_lan_guard = False
         self.interfaces = ["eth0", "eth1"]
         self.guarded: frozenset[str] = frozenset()
         self.exposed_subnets = frozenset[IPNetwork]()
@@ -43,7 +43,13 @@ class Host:
     async def start_router(self, nursery: trio.Nursery) -> VipGatewayController:
         allocator: Any = SimpleNamespace(default_subnets=(COMMON,), is_in_ipam_range=lambda _subnet: True)
         controller = VipGatewayController(
-            self.socket, "weave", datapath=self, exposure=self, isolation=self, subnet_allocator=allocator
+            self.socket,
+            "weave",
+            datapath=self,
+            exposure=self,
+            isolation=self,
+            lan_guard=self,
+            subnet_allocator=allocator,
         )
         for _, component in in_start_order([controller.component]):
             if component.restore_state is not None:
@@ -55,6 +61,14 @@ class Host:
 
     def set_vip_forwarding(self, _subnets: frozenset[IPNetwork], interfaces: frozenset[str]) -> None:
         self.guarded = interfaces
+
+    async def run(self, task_status: trio.TaskStatus[None]) -> None:
+        task_status.started()
+
+    async def set_enabled(self, is_enabled: bool) -> None:
+        if is_enabled != self.has_lan_guard:
+            self.has_lan_guard = is_enabled
+            self.steps.append("guard" if is_enabled else "unguard")
 
     async def apply_rules(self) -> None:
         self.steps.append("isolate")
@@ -161,3 +175,18 @@ async def test_a_drained_host_allocates_the_gateway_of_a_published_port(
     controller.request(GatewayUser.PUBLISHED_PORTS, {VIP: [SHOP]})
     await trio.sleep(10)
     assert host.vip_gateway_subnets == {SHOP}
+
+
+@pytest.mark.parametrize("user", vip_gateways.LAN_GUARD_USERS)
+async def test_the_lan_guard_is_loaded_before_forwarding_and_deleted_after_it(
+    user: GatewayUser, host: Host, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    controller = await host.start_router(nursery)
+    controller.request(user, {VIP: [SHOP]})
+    await controller.prepare([VIP])
+    await request(controller)
+    assert [step for step in host.steps if step.startswith(("guard", "forward", "unguard"))][:2] == [
+        "guard",
+        "forward 1",
+    ]
+    assert host.steps.index("forward 0") < host.steps.index("unguard")

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from tests.unit.features.via.test_state import HOST, SHOP, service
 from weave.addresses import parse_address
-from weave.features.via.ruleset import forwarder_table, host_table
+from weave.features.via.ruleset import forwarder_table, host_snat_rules
 from weave.features.via.state import plan_forwarders
 from weave.nft.table import Table
 
@@ -24,7 +24,7 @@ def test_the_port_of_the_health_check_is_closed_to_clients() -> None:
         assert "udp dport 6000-6009" in rules(table, chain)
         assert "9000" not in rules(table, chain)
     assert "tcp dport 9000" in rules(table, "dnat_health_check")
-    assert "tcp dport 9000" in rules(host_table({SOURCE: FORWARDER}, "weave", ()), "snat_forwarders")
+    assert "tcp dport 9000" in "\n".join(host_snat_rules(FORWARDER, SOURCE, "weave"))
 
 
 def test_the_common_ip_is_closed_if_the_service_is_only_in_other_networks() -> None:
