@@ -27,8 +27,6 @@ UNUSED = (
     "weave.features.podman.ports",
     "weave.features.policy_rollback.controller",
     "weave.features.revocation.controller",
-    "weave.features.sites.controller",
-    "weave.features.sites.traefik",
     "weave.net.crypt.cleanup",
     "weave.net.crypt.effects",
     "weave.net.crypt.key_messages",

@@ -1,4 +1,4 @@
-"""`LazyFeature`: import and start a large feature only when the host uses it.
+"""Start a feature only when the host uses it. `LazyFeature` also imports the feature only then.
 
 The feature is loaded at the router's start, if a previous router process has left state of the feature, or else by the
 first request. Its components then join the router's registry, and stay there.
@@ -45,8 +45,8 @@ class HasComponents(Protocol):
 F = TypeVar("F", bound=HasComponents)
 
 
-class LazyFeature(Generic[F]):
-    """Loads a feature at its first use, and runs its tasks."""
+class OnDemandFeature(Generic[F]):
+    """Constructs an imported feature at its first use, and runs its tasks."""
 
     def __init__(
         self,
@@ -55,31 +55,21 @@ class LazyFeature(Generic[F]):
         registry: ComponentRegistry,
         *,
         has_previous_state: Callable[[], Awaitable[bool]] | None = None,
-        restart: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """`build` imports and constructs the feature. `has_previous_state` is called once, at the router's start.
-
-        `restart` restarts the router if the feature is needed after an upgrade; its failures are retried.
-        """
+        """`build` constructs the feature. `has_previous_state` is called once, at the router's start."""
         self.loaded: F | None = None
         self.component = Component(name=name, restore_state=self._restore_state, tasks=(self._run,))
         self._build = build
         self._registry = registry
         self._has_previous_state = has_previous_state
-        self._restart = restart
         self._is_restored = False
-        self._is_needed = trio.Event()
         self._is_loaded = trio.Event()
         self._has_started = trio.Event()
 
     def load(self) -> F:
-        """Return the feature, whose tasks may not run yet; raise `RouterNotReady` if it cannot be loaded."""
+        """Return the feature, whose tasks may not run yet."""
         if self.loaded is None:
-            self._is_needed.set()
-            if self._restart is not None and is_package_replaced():
-                raise RouterNotReady("weave was upgraded, and the router restarts to load the new version; try again")
-            with late_import(self.component.name):
-                self.loaded = self._build()
+            self.loaded = self._construct()
             for component in self.loaded.components:
                 self._registry.add(component)
             self._is_loaded.set()
@@ -93,7 +83,7 @@ class LazyFeature(Generic[F]):
 
     async def _restore_state(self) -> None:
         if self._has_previous_state is not None and await self._has_previous_state():
-            with suppress(RouterNotReady):  # `_run` retries, and reports the error
+            with suppress(RouterNotReady):  # `LazyFeature` retries, and reports the error
                 self.load()
         if self.loaded is not None:
             await restore_component_states(self.loaded.components)
@@ -104,13 +94,7 @@ class LazyFeature(Generic[F]):
         if self.loaded is None:
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
-            await self._is_needed.wait()
-        if self.loaded is None:
-            async with trio.open_nursery() as retries:
-                impact = f"{self.component.name} is not available on this host"
-                retries.start_soon(Reconciler("upgrade", self._load_or_restart, impact=impact).run)
-                await self._is_loaded.wait()
-                retries.cancel_scope.cancel()
+            await self._wait_until_loaded()
         components = self.load().components
         if not self._is_restored:
             await restore_component_states(components)
@@ -118,6 +102,46 @@ class LazyFeature(Generic[F]):
             await start_component_tasks(nursery, components)
             self._has_started.set()
             task_status.started()
+
+    def _construct(self) -> F:
+        return self._build()
+
+    async def _wait_until_loaded(self) -> None:
+        await self._is_loaded.wait()
+
+
+class LazyFeature(OnDemandFeature[F]):
+    """Imports a large feature at its first use. `load` raises `RouterNotReady` if the import is refused or fails."""
+
+    def __init__(
+        self,
+        name: str,
+        build: Callable[[], F],
+        registry: ComponentRegistry,
+        *,
+        has_previous_state: Callable[[], Awaitable[bool]] | None = None,
+        restart: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """`restart` restarts the router if the feature is needed after an upgrade; its failures are retried."""
+        super().__init__(name, build, registry, has_previous_state=has_previous_state)
+        self._restart = restart
+        self._is_needed = trio.Event()
+
+    def _construct(self) -> F:
+        self._is_needed.set()
+        if self._restart is not None and is_package_replaced():
+            raise RouterNotReady("weave was upgraded, and the router restarts to load the new version; try again")
+        with late_import(self.component.name):
+            return self._build()
+
+    async def _wait_until_loaded(self) -> None:
+        await self._is_needed.wait()
+        if self.loaded is None:
+            async with trio.open_nursery() as retries:
+                impact = f"{self.component.name} is not available on this host"
+                retries.start_soon(Reconciler("upgrade", self._load_or_restart, impact=impact).run)
+                await self._is_loaded.wait()
+                retries.cancel_scope.cancel()
 
     async def _load_or_restart(self) -> None:
         if self._restart is not None and is_package_replaced():

@@ -102,8 +102,8 @@ class RouterComponents:
             policy_rollback.build(core, policies.controller, restart_after_upgrade),
             self._container_runtimes_component(),
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller),
-            via.build(core, balancer.controller, restart_after_upgrade),
-            sites.build(core, balancer.controller, vips.controller, restart_after_upgrade),
+            via.build(core, balancer.controller),
+            sites.build(core, balancer.controller, vips.controller),
         )
         self.cni = CniServer(secondary.controller.cni_plugins, core.spool.drop_spooled_del, netavark.controller)
         self.secondary_interfaces = secondary.controller.interfaces

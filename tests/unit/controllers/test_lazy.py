@@ -9,7 +9,7 @@ import trio.testing
 import weave
 from weave.api.errors import RouterNotReady
 from weave.controllers.component import Component, ComponentRegistry, restore_component_states, start_component_tasks
-from weave.controllers.lazy import LazyFeature
+from weave.controllers.lazy import LazyFeature, OnDemandFeature
 from weave.errors import EnvironmentFailure
 
 
@@ -87,6 +87,16 @@ async def test_a_request_waits_for_the_tasks_of_a_feature_which_then_receives_ev
 async def test_the_start_of_the_router_waits_for_a_feature_with_previous_state(nursery: trio.Nursery) -> None:
     host = await Host(has_state=True).start(nursery)
     assert host.events == ["restored", "started"]
+
+
+@pytest.mark.usefixtures("upgraded")
+async def test_an_imported_feature_starts_after_an_upgrade(nursery: trio.Nursery) -> None:
+    events: list[str] = []
+    feature = OnDemandFeature("feature", lambda: RecordingFeature(events), ComponentRegistry())
+    await start_component_tasks(nursery, [feature.component])
+    assert events == []
+    await feature.start()
+    assert events == ["restored", "started"]
 
 
 @pytest.mark.usefixtures("upgraded")

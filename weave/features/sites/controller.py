@@ -16,13 +16,17 @@ import trio
 from weave.addresses import IPAddress, IPNetwork, ip_address, is_address
 from weave.api import codes
 from weave.api.check import finding_to_json
+from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict, NotFound
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import ServiceReport
 from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
+from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
+from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.networks.registry import NetworkRegistry
+from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import COMPACT_INTERVAL_S
-from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import RuntimeDirectory
 from weave.dns.own_domains import qualify_own_name
 from weave.errors import LocalError
@@ -34,7 +38,9 @@ from weave.features.sites.publisher import ContainerPublisher
 from weave.features.sites.replica import SiteReplica
 from weave.features.sites.state import SiteSettings
 from weave.features.sites.view import Members, SiteView, parse_members
+from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.net import Datapath
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.05
@@ -53,12 +59,28 @@ class SiteController:
 
     def __init__(
         self,
-        core: RouterCore,
+        router_settings: Settings,
         replica: SiteReplica,
         build_publisher: Callable[[Callable[[], SiteSettings]], ContainerPublisher],
         list_services: Callable[[], Iterable[ServiceReport]],
+        *,
+        mesh: MeshService,
+        presence: PresenceController,
+        networks: NetworkRegistry,
+        datapath: Datapath,
+        name_registrar: NameRegistrar,
+        attachments: Callable[[], Sequence[ContainerAttachment]],
+        expects_peers: bool,
     ) -> None:
-        self._core = core
+        self._container_ranges = router_settings.container_ranges
+        self._local_peer = presence.current.local_peer
+        self._mesh = mesh
+        self._presence = presence
+        self._networks = networks
+        self._datapath = datapath
+        self._name_registrar = name_registrar
+        self._attachments = attachments
+        self._expects_peers = expects_peers
         self._replica = replica
         self._list_services = list_services
         self._settings: SiteSettings | None = None
@@ -68,13 +90,13 @@ class SiteController:
         """The containers that have outlasted the previous router process, and so have routes."""
         self._peers_synced_at = 0.0
         self._compact_at = inf
-        self._caddy_directory = core.settings.socket.parent / RuntimeDirectory.SITES
+        self._caddy_directory = router_settings.socket.parent / RuntimeDirectory.SITES
         self._caddyfiles = CaddyfileWriter(self._caddy_directory)
         self._provider = ProviderServer(lambda container: self.view().traefik_document(container))
         self._lan_dns = (
-            None
-            if core.record_store is None
-            else LanDnsServer(core.record_store, core.datapath.underlay_addresses, self._list_container_subnets)
+            LanDnsServer(name_registrar.record_store, datapath.underlay_addresses, self._list_container_subnets)
+            if name_registrar.is_enabled
+            else None
         )
         self.publisher = build_publisher(self.settings)
         self._reconcilers = [
@@ -90,9 +112,8 @@ class SiteController:
         self._traefiks, self._caddies, self._names, self._claims, _ = self._reconcilers
         replica.on_settings_changed.subscribe(self._handle_settings_changed)
         replica.on_containers_changed.subscribe(self._invalidate_view)
-        core.networks.registry.on_changed.subscribe(self._invalidate_view)
-        core.presence.on_changed.subscribe(self._invalidate_view)
-        core.runtime_inventory.on_changed.subscribe(self._names.trigger)  # a container may be in a new bridge network
+        networks.on_changed.subscribe(self._invalidate_view)
+        presence.on_changed.subscribe(self._invalidate_view)
 
     @property
     def components(self) -> Sequence[Component]:
@@ -119,8 +140,8 @@ class SiteController:
         """Return the current sites."""
         if self._view is None:
             self._members = parse_members(self._replica.containers, self._members)
-            presence, networks = self._core.presence.current, self._core.networks.registry.network_map
-            self._view = SiteView(self._members, self.settings(), presence, networks, self._core.mesh.core.nicknames)
+            presence, networks = self._presence.current, self._networks.network_map
+            self._view = SiteView(self._members, self.settings(), presence, networks, self._mesh.core.nicknames)
         return self._view
 
     # --- operations ----------------------------------------------------------------------------------------------
@@ -131,7 +152,7 @@ class SiteController:
         if current is None and len(self._replica.settings.all_keys()) >= MAX_SETTINGS:
             raise LocalError(f"limit of {MAX_SETTINGS} names reached; run `weave sites release` for unused projects")
         if kind is SettingKind.DOMAIN:
-            qualify_own_name(name, self._core.name_registrar.record_store.domain)
+            qualify_own_name(name, self._name_registrar.record_store.domain)
         if current != arguments:
             await self._replica.setting_writer.put((kind, name), arguments)
 
@@ -157,7 +178,7 @@ class SiteController:
         if not matches:
             raise NotFound(f"no site has a running container {selector[:80]!r}; to list them, run `weave sites`")
         if len(matches) > 1:
-            nickname_of = self._core.networks.registry.find_nickname
+            nickname_of = self._networks.find_nickname
             ids = ", ".join(
                 f"{key[:12]} on {nickname_of(peer)}" for peer, key in sorted(self._members) if key in matches
             )
@@ -193,6 +214,10 @@ class SiteController:
         self.publisher.reconciler.trigger()
         self._names.trigger()
 
+    def runtime_containers_changed(self) -> None:
+        """Update the clients of the DNS server for the LAN, because a container may be in a new bridge network."""
+        self._names.trigger()
+
     def _handle_attachments_changed(self) -> None:
         self.publisher.read_containers()
         self._traefiks.trigger()
@@ -209,7 +234,7 @@ class SiteController:
             reconciler.trigger()
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        self._configured_containers = frozenset(row.container for row in self._core.containers.attachments())
+        self._configured_containers = frozenset(row.container for row in self._attachments())
         self._compact_at = trio.current_time() + COMPACT_INTERVAL_S
         task_status.started()
         await self.publisher.has_published.wait()
@@ -219,7 +244,7 @@ class SiteController:
 
     async def _update_traefiks(self) -> None:
         traefiks = self.view().local_proxies(ProxyType.TRAEFIK)
-        rows = [row for row in self._core.containers.attachments() if row.container in traefiks]
+        rows = [row for row in self._attachments() if row.container in traefiks]
         if not self._should_keep_routes(traefiks):
             await self._provider.set_proxies({row.container: row.netns for row in rows if row.netns is not None})
 
@@ -230,8 +255,8 @@ class SiteController:
 
     def _should_keep_routes(self, proxies: Iterable[str]) -> bool:
         """Return whether a proxy has routes from the previous router process, and no peer has synced with this one."""
-        presence, now = self._core.presence.current, trio.current_time()
-        if self._core.expects_peers and presence.is_starting and presence.states.keys() <= {presence.local_peer}:
+        presence, now = self._presence.current, trio.current_time()
+        if self._expects_peers and presence.is_starting and presence.states.keys() <= {presence.local_peer}:
             self._peers_synced_at = inf
         elif self._peers_synced_at == inf:
             self._peers_synced_at = now + LATE_SYNC_S
@@ -242,9 +267,9 @@ class SiteController:
         return not self._configured_containers.isdisjoint(proxies)
 
     async def _update_names(self) -> None:
-        record_store = self._core.record_store
-        if record_store is None or self._lan_dns is None:
+        if self._lan_dns is None:
             return
+        record_store = self._name_registrar.record_store
         view = self.view()
         domains = view.settings.domains
         public = find_public_addresses(self._list_services(), view.table, self._host_ips())
@@ -255,17 +280,17 @@ class SiteController:
 
     def _list_container_subnets(self) -> list[IPNetwork]:
         """Return the source IPs of containers. Docker does not masquerade a query to the container's own host."""
-        return [*self._core.settings.container_ranges, *self._core.datapath.foreign_container_subnets()]
+        return [*self._container_ranges, *self._datapath.foreign_container_subnets()]
 
     def _host_ips(self) -> dict[PeerName, IPAddress]:
-        peers = self._core.mesh.core.peers()
+        peers = self._mesh.core.peers()
         return {peer.name: ip_address(text) for peer in peers for text in peer.addresses[:1] if is_address(text)}
 
     async def _update_reservations(self) -> None:
         """Store the reservations for the sites of this host."""
         view = self.view()
         for member, plan in view.table.reservation_plans.items() if view.settings.proxies else ():
-            if member.peer != self._core.local_peer:
+            if member.peer != self._local_peer:
                 continue
             for reservation in plan.running:
                 await self.put(SettingKind.RESERVE, reservation.name, reservation.arguments)
@@ -275,7 +300,7 @@ class SiteController:
     async def _update_claims(self) -> None:
         """Claim the names of this host's containers. After the last proxy is removed, delete this host's claims."""
         settings = self.settings()
-        local_peer = self._core.local_peer
+        local_peer = self._local_peer
         for name, member in self.view().table.used_claims.items() if settings.proxies else ():
             if member.peer == local_peer and self._replica.settings.get((SettingKind.CLAIM, name)) is None:
                 await self.put(SettingKind.CLAIM, name, (member.container.project,))
@@ -292,7 +317,7 @@ class SiteController:
     def report(self) -> SitesReport:
         """Return the sites, the settings and the findings of all hosts."""
         view = self.view()
-        nicknames = self._core.mesh.core.nicknames()
+        nicknames = self._mesh.core.nicknames()
         findings: list[SiteFindingReport] = [
             {"Sites": [], "Finding": finding_to_json(finding)} for finding in self._list_proxy_findings()
         ]
@@ -310,7 +335,7 @@ class SiteController:
 
     def _describe_proxy(self, workload: str, proxy_type: ProxyType) -> ProxyReport:
         table = self.view().table
-        nicknames = self._core.mesh.core.nicknames()
+        nicknames = self._mesh.core.nicknames()
         peers = [proxy.peer for proxy, name in table.proxies.items() if name == workload and proxy.container.addresses]
         is_traefik = proxy_type is ProxyType.TRAEFIK
         return {
@@ -334,7 +359,7 @@ class SiteController:
         return [*self._list_local_findings(), *(replace(finding, host=THIS_HOST) for finding in silent)]
 
     def _list_local_findings(self) -> list[Finding]:
-        problems = [problem for problem in self.view().sites.problems if problem.member.peer == self._core.local_peer]
+        problems = [problem for problem in self.view().sites.problems if problem.member.peer == self._local_peer]
         return [replace(problem.finding, host=THIS_HOST) for problem in problems]
 
     def _list_proxy_findings(self) -> list[Finding]:

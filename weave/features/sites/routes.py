@@ -2,17 +2,14 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.api.sites import NO_SITES, ProxyType
+from weave.features.sites.controller import SiteController
 from weave.features.sites.gossip import SettingKind
 
-if TYPE_CHECKING:
-    from weave.features.sites.controller import SiteController
-
-Start = Callable[[], Awaitable["SiteController"]]
+Start = Callable[[], Awaitable[SiteController]]
 
 _WORKLOAD = ArgumentSpec("name", ArgumentType.TEXT, "PROJECT/SERVICE, or a container.", "edge/traefik", required=True)
 _TYPE = ArgumentSpec("type", ArgumentType.TEXT, "traefik (default), caddy or caddy-http.", "traefik")

@@ -6,22 +6,26 @@ host's LAN. It is an ordinary backend, so health checks, failover, policy, flows
 A restarted router changes nothing until it has synced.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import trio
 
 from weave.api.sites import SITE_LABEL
+from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.networks.vip_gateways import GatewayUser
-from weave.controllers.router_core import RouterCore
+from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.networks.lan_guard import LanGuard
+from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
+from weave.controllers.presence.controller import PresenceController
+from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.services.controller import ServiceController
-from weave.features.services.gossip import Service
+from weave.features.services.status import ServiceStatusReader
 from weave.features.via.forwarders import ForwarderManager, find_source
 from weave.features.via.resolver import TargetResolver
 from weave.features.via.ruleset import host_snat_rules
-from weave.features.via.state import Forwarder, Plan, ViaHost, plan_forwarders
+from weave.features.via.state import Forwarder, Plan, Resolution
+from weave.hooks import Hook
 from weave.net.host import sysctl
 from weave.runtime_containers import ContainerDetails, Health
 from weave.system.reconciler import Reconciler
@@ -34,33 +38,40 @@ class ViaController:
     """Owns this host's forwarders."""
 
     def __init__(
-        self, core: RouterCore, services: ServiceController, list_services: Callable[[], Sequence[Service]]
+        self,
+        settings: Settings,
+        *,
+        plan: Callable[[Mapping[str, Resolution]], Plan],
+        forwarders: ForwarderManager,
+        services: ServiceStatusReader,
+        synced: InitialGossipSync,
+        presence: PresenceController,
+        address_manager: AddressManager,
+        vip_gateways: VipGatewayController,
+        lan_guard: LanGuard,
     ) -> None:
-        """`list_services` returns the services that name this host."""
-        self._core = core
+        """`plan` returns the forwarders that this host needs, given the addresses of the targets' DNS names."""
+        self.on_sites_changed = Hook[[]]()
+        self._bridge = settings.bridge
+        self._plan_forwarders = plan
+        self._forwarders = forwarders
         self._services = services
-        self._list_services = list_services
-        self._reconciler = Reconciler(
+        self._synced = synced
+        self._presence = presence
+        self._address_manager = address_manager
+        self._vip_gateways = vip_gateways
+        self._lan_guard = lan_guard
+        self.reconciler = Reconciler(
             "via", self._reconcile, impact="this host does not forward a service of --via", debounce_s=DEBOUNCE_S
         )
         self._network_reconciler = Reconciler(
             "via-networks", self._join_networks, impact="a service of --via is missing in a network"
         )
-        self._resolver = TargetResolver(core.settings.socket, self._reconciler.trigger)
-        domain = core.name_registrar.record_store.domain if core.name_registrar.is_enabled else ""
-        self._forwarders = ForwarderManager(
-            core.containers, core.settings.bridge, core.address_manager.default_subnet, domain
-        )
+        self._resolver = TargetResolver(settings.socket, self.reconciler.trigger)
         self._plan = Plan()
         self._started: dict[str, tuple[object, ...]] = {}
         """The inputs with which each forwarder was last started."""
         self._sites: Sequence[ContainerDetails] = ()
-        services.on_changed.subscribe(self._reconciler.trigger)
-        core.networks.registry.on_changed.subscribe(self._reconciler.trigger)
-        core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._reconciler.trigger())
-        core.presence.on_changed.subscribe(self._reconciler.trigger)
-        core.hosts.directory.on_matches_changed.subscribe(self._reconciler.trigger)
-        core.runtime_inventory.detail_sources.subscribe(self._describe_containers)
 
     @property
     def components(self) -> Sequence[Component]:
@@ -68,31 +79,21 @@ class ViaController:
         component = Component(
             name="forwarders",
             tasks=(self._run,),
-            on_containers_changed=self._reconciler.trigger,
+            on_containers_changed=self.reconciler.trigger,
             warnings=lambda: self._plan.findings,
         )
         return (component,)
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
-        await self._core.synced.wait()
+        await self._synced.wait()
         async with trio.open_nursery() as nursery:
             await nursery.start(self._resolver.reconciler.run)
             await nursery.start(self._network_reconciler.run)
-            await self._reconciler.run()
+            await self.reconciler.run()
 
     def _build_plan(self) -> Plan:
-        core = self._core
-        host = ViaHost(
-            peer=core.local_peer,
-            is_enabled=not core.settings.no_via,
-            container_ranges=core.settings.container_ranges,
-            common_subnets=core.address_manager.default_subnets,
-            project_networks=core.networks.subnet_allocator.find_project_networks(),
-            resolutions=self._resolver.resolutions,
-            is_ambiguous=lambda hosts: all(core.hosts.directory.find(host).peer != core.local_peer for host in hosts),
-        )
-        return plan_forwarders(self._list_services(), host)
+        return self._plan_forwarders(self._resolver.resolutions)
 
     async def _reconcile(self) -> None:
         plan = self._plan = self._build_plan()
@@ -105,15 +106,15 @@ class ViaController:
         }
         await self._apply_snat_rules()
         if not plan.forwarders:
-            self._core.vip_gateways.request(GatewayUser.VIA, {})
+            self._vip_gateways.request(GatewayUser.VIA, {})
             return
         await self._start_forwarding([*plan.forwarders.values()])
         await _run_for_each(plan.forwarders.values(), self._start_forwarder)
 
     async def _start_forwarding(self, forwarders: Sequence[Forwarder]) -> None:
         subnets_by_target = {forwarder.target: [forwarder.common_subnet] for forwarder in forwarders}
-        self._core.vip_gateways.request(GatewayUser.VIA, subnets_by_target)
-        await self._core.vip_gateways.prepare(subnets_by_target)
+        self._vip_gateways.request(GatewayUser.VIA, subnets_by_target)
+        await self._vip_gateways.prepare(subnets_by_target)
 
     async def _start_forwarder(self, forwarder: Forwarder) -> None:
         if self._started.get(forwarder.container) != self._start_inputs(forwarder):
@@ -127,11 +128,11 @@ class ViaController:
     def _start_inputs(self, forwarder: Forwarder) -> tuple[object, ...]:
         attachment = self._forwarders.attachments().get(forwarder.container)
         source = None if attachment is None else find_source(forwarder, attachment)
-        return forwarder, source, self._core.address_manager.bridge_ip
+        return forwarder, source, self._address_manager.bridge_ip
 
     async def _join_networks(self) -> None:
         """Update the networks of the forwarders. The wait for an address must not delay the removal of a forwarder."""
-        knows_all_networks = not self._core.presence.current.is_starting
+        knows_all_networks = not self._presence.current.is_starting
         await _run_for_each(
             [forwarder for container, forwarder in self._plan.forwarders.items() if container in self._started],
             partial(self._forwarders.join_networks, may_leave=knows_all_networks),
@@ -140,20 +141,21 @@ class ViaController:
     async def _apply_snat_rules(self) -> None:
         attachments = self._forwarders.attachments()
         rules = {
-            (source, forwarder.target): host_snat_rules(forwarder, source, self._core.settings.bridge)
+            (source, forwarder.target): host_snat_rules(forwarder, source, self._bridge)
             for container, forwarder in sorted(self._plan.forwarders.items())
             if container in attachments and (source := find_source(forwarder, attachments[container]))
         }
-        await self._core.lan_guard.set_snat_rules(rules)
+        await self._lan_guard.set_snat_rules(rules)
 
     # --- sites ---------------------------------------------------------------------------------------------------
 
     def _notify_if_sites_changed(self, plan: Plan) -> None:
         if (sites := self._describe_sites(plan)) != self._sites:
             self._sites = sites
-            self._core.runtime_inventory.on_changed()
+            self.on_sites_changed()
 
-    async def _describe_containers(self) -> Sequence[ContainerDetails]:
+    async def describe_containers(self) -> Sequence[ContainerDetails]:
+        """Return the forwarders that serve a site, for the runtime inventory."""
         return self._describe_sites(self._build_plan())
 
     def _describe_sites(self, plan: Plan) -> list[ContainerDetails]:
@@ -163,7 +165,7 @@ class ViaController:
     def _describe_site(self, forwarder: Forwarder) -> ContainerDetails:
         spec = forwarder.spec
         port = next(port.target_port for port in spec.ports if port.protocol == "tcp")
-        backends = [backend for service in self._services.status.reports(spec.name) for backend in service["Backends"]]
+        backends = [backend for service in self._services.reports(spec.name) for backend in service["Backends"]]
         state = next((row["State"] for row in backends if row["ContainerID"] == forwarder.container), "starting")
         return ContainerDetails(
             container_id=forwarder.container,

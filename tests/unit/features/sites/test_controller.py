@@ -17,7 +17,6 @@ from weave.controllers.component import start_component_tasks
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S
-from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.errors import LocalError
 from weave.features.sites.controller import SiteController
@@ -55,24 +54,6 @@ class Host:
         self.records = RecordStore(me=me)
         self.inventory = RuntimeInventory()
         self.inventory.detail_sources.subscribe(self._describe)
-        core: Any = SimpleNamespace(
-            mesh=mesh,
-            local_peer=me,
-            expects_peers=False,
-            settings=SimpleNamespace(socket=runtime_directory / "weave.sock", container_ranges=()),
-            record_store=self.records,
-            name_registrar=SimpleNamespace(record_store=self.records),
-            datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list),
-            presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
-            synced=InitialGossipSync(me, expects_peers=False),
-            runtime_inventory=self.inventory,
-            containers=SimpleNamespace(attachments=self._list_attachments),
-            endpoint_publisher=SimpleNamespace(local_endpoints=self.endpoints.values),
-            networks=SimpleNamespace(
-                registry=SimpleNamespace(network_map=NetworkMap(), on_changed=Hook()),
-                previous_addresses=SimpleNamespace(find_secondary_ips=lambda _interfaces: ()),
-            ),
-        )
         self.replica = replica = SiteReplica(mesh, me, MemoryStore())
         external_ip: Any = {
             "Addresses": [],
@@ -80,10 +61,27 @@ class Host:
             "Outside": [{"Address": "192.0.2.50"}],
         }
         self.sites = SiteController(
-            core,
+            SimpleNamespace(socket=runtime_directory / "weave.sock", container_ranges=()),
             replica,
-            lambda settings: ContainerPublisher(core, replica, settings, tuple, trio.lowlevel.checkpoint),
+            lambda settings: ContainerPublisher(
+                replica,
+                settings,
+                local_peer=me,
+                runtime_inventory=self.inventory,
+                attachments=self._list_attachments,
+                local_endpoints=self.endpoints.values,
+                find_secondary_ips=lambda _interfaces: (),
+                list_drained=tuple,
+                wait_until_synced=trio.lowlevel.checkpoint,
+            ),
             lambda: [external_ip],
+            mesh=mesh,
+            presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
+            networks=SimpleNamespace(network_map=NetworkMap(), on_changed=Hook()),
+            datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list),
+            name_registrar=SimpleNamespace(record_store=self.records, is_enabled=True),
+            attachments=self._list_attachments,
+            expects_peers=False,
         )
 
     async def _describe(self) -> list[ContainerDetails]:
