@@ -31,6 +31,8 @@ NETLINK_NETFILTER = 12
 NFTABLES_GROUP = 1 << 6
 ALL_ROUTE_GROUPS = 0x1 | 0x4 | 0x10 | 0x40 | 0x100 | 0x400
 QUIET_S = 0.3
+LINKWATCH_S = 1.0
+"""The kernel can defer its own notification of a bridge's carrier change for this long."""
 
 
 @pytest.fixture
@@ -283,6 +285,8 @@ async def test_drift_is_repaired(net: Underlay, damage: str) -> None:
         forwards = host.place.run("bridge", "fdb", "show", "dev", "vxlan-6784")
         assert (forwards.count("192.0.2.2"), forwards.count("extern_learn"), forwards.count(".66")) == (9, 8, 0)
         assert "192.0.2.2" in host.place.run("nft", "list", "table", "inet", "weave")
+        if damage.startswith("ip link"):
+            await trio.sleep(LINKWATCH_S)
         with monitor(host.place) as ears:
             await path.reconcile()
             assert ears.drain() == []
