@@ -106,6 +106,7 @@ class Datapath:
             self._veth_pairs.registry.has_ifindex,
             lambda index: self._veth_pairs.port_needs_repair(index, self._overlay.bridge_index),
         )
+        self._veth_pairs.on_veth_lost.subscribe(self._drift_monitor.notify_port_change)
         self._local_neighbour_reconciler = Reconciler(
             "local-neighbours",
             self._update_local_neighbours,

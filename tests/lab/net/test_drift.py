@@ -82,6 +82,17 @@ async def test_the_resync_repairs_an_isolated_port_without_a_notification() -> N
             assert "isolated off" in host.place.run("bridge", "-d", "link", "show", "dev", veth)
 
 
+async def test_a_deleted_veth_is_reported_if_a_resync_precedes_its_notification() -> None:
+    with underlay() as net:
+        host = net.host(1)
+        async with Datapath.open(host.config, netns=host.place.descriptor) as path:
+            await path.attach(request(net.place(), "c1", "10.32.0.1/12"))
+            host.place.run("ip", "link", "del", host_veth_name("c1", "ethwe"))
+            await path.reconcile()
+            with trio.fail_after(DEADLINE_S):
+                await path.links_changed()
+
+
 async def test_own_changes_cause_no_resync() -> None:
     """What is noticed at the end is an address of the host, which concerns no entry."""
     with underlay() as net:

@@ -13,6 +13,7 @@ import trio
 
 from weave.addresses import IPInterface, mac_bytes
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.net import limits, naming
 from weave.net.containers import veth
@@ -68,6 +69,9 @@ class VethPairManager:
     ) -> None:
         self.created_veth_count = 0
         self.removed_veth_count = 0
+        self.on_veth_lost = Hook[[]]()
+        """Called when a scan drops a veth pair that weave has not removed. The kernel's notification may still be
+        unread, and then no longer matches a registered pair."""
         self._anti_spoofing = guard
         self._repair_log = repairs
         self._config = config
@@ -109,6 +113,9 @@ class VethPairManager:
                 known[key] = VethRecord.from_attachment(
                     end.link.index, self._with_pre_restart_addresses(attachment, adopting=adopting)
                 )
+        missing = self.registry.records_by_ifindex.keys() - {record.host_ifindex for record in known.values()}
+        if any(map(self.registry.has_ifindex, missing)):
+            self.on_veth_lost()
         self.registry.replace(known)
         return [known[key].attachment for key in sorted(known)]
 
