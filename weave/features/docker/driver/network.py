@@ -15,7 +15,7 @@ published ports uses the weave bridge as its gateway instead, if `weave expose` 
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import trio
 
@@ -334,24 +334,21 @@ class DockerDriver:
             network_name=self._find_network_name(_read_string(request, "NetworkID"), joining),
             multicast_route=False,
         )
-        waits_as = f"wv{endpoint[:12]}"
+        temporary_ifname = f"wv{endpoint[:12]}"
         options = request.get("Options")
         is_publishing = isinstance(options, dict) and bool(options.get(PORTS))
         if is_publishing:
             await self._hairpin_rule.ensure()
         await self._network_controller.isolation.ensure_rules_loaded()
-        attachment = await self._attachment_manager.attach(
-            replace(spec, fqdns=(), temporary_ifname=waits_as, fail_if_exists=True)
-        )
-        await self._sandboxes.remove_overlapping_routes(sandbox, endpoint, spec)
+        attachment = await self._sandboxes.join(sandbox, endpoint, spec, temporary_ifname)
         self._run_in_background(
             self._dns_controller.intercept_dns, DOCKER_PREFIX + endpoint, attachment.mac, spec.netns
         )
-        self._run_in_background(self._sandboxes.wait_and_register_attachment, sandbox, endpoint)
+        self._run_in_background(self._sandboxes.complete_start, sandbox, endpoint)
         self._schedule_resync()
         needs_gateway = joining is not None and not (joining.is_network_internal or joining.is_running or is_publishing)
         return {
-            "InterfaceName": {"SrcName": waits_as, "DstPrefix": prefix},
+            "InterfaceName": {"SrcName": temporary_ifname, "DstPrefix": prefix},
             "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
             **(self._build_gateway_fields(created.addresses) if needs_gateway and created.has_subnet_route else {}),
         }

@@ -1,14 +1,9 @@
-"""Complete an attachment after `Join`, in the container's network namespace, which Docker calls its sandbox.
+"""Take each endpoint of a starting container through the `StartPhase`s. Docker calls its network namespace a sandbox.
 
-    1. Docker moves the interface into the namespace and configures it. The driver renames the interface on request,
-       and sends gratuitous ARP, because a restarted container has its previous IP with a new MAC.
-    2. The driver registers the container's name. If the interface has only a /32 or /128 address, the driver adds a
-       route to the subnet.
-    3. If the container was attached under a provisional id, it gets its real id, name and labels.
-    4. Once Docker has started the container, the driver registers its aliases and stores its addresses.
+Docker notifies a driver of nothing after `Join`, so the later phases poll the namespace and Docker's API.
 
-Docker rejects an interface whose subnet overlaps a route of the container, so the route is removed during step 1.
-The name must not resolve before step 2: an interface that is down drops a client's ARP request or SYN, which the
+Docker rejects an interface whose subnet overlaps a route of the container, so such routes are hidden until `LINK_UP`.
+The name must not resolve before `LINK_UP`: an interface that is down drops a client's ARP request or SYN, which the
 client repeats only after a second.
 """
 
@@ -16,6 +11,7 @@ import logging
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
+from enum import Enum
 from functools import partial
 from pathlib import Path
 
@@ -23,7 +19,7 @@ import trio
 
 from weave.addresses import mac_bytes
 from weave.api.address_request import StaticIpRequest
-from weave.api.control import AttachSpec
+from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
 from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.lifecycle import AttachmentManager
@@ -51,6 +47,21 @@ IDENTITY_INTERVAL_S = 0.5
 """The poll interval until Docker lists a container that it has just started."""
 
 
+class StartPhase(Enum):
+    """The last completed phase of an endpoint's start, in order."""
+
+    JOINED = "joined"
+    """The IPs are allocated, and the policies apply. The veth pair is on the host, until Docker moves one end."""
+    LINK_UP = "link up"
+    """Docker has configured the interface. The subnet has a route, and an identified container's name resolves."""
+    IDENTIFIED = "identified"
+    """The container has its real id, name and labels, instead of a provisional id."""
+    RUNNING = "running"
+    """The container's process runs. The attachment has the namespace path of that process, and the aliases resolve."""
+    READY = "ready"
+    """The interface also has its previous IPs. The start changes nothing more in the attachment."""
+
+
 @dataclass(slots=True)
 class Sandbox:
     """The network namespace that Docker creates for a container."""
@@ -65,12 +76,23 @@ class Sandbox:
     """The attachments, by endpoint id."""
     endpoints_with_custom_ifname: set[str] = field(default_factory=set)
     """The endpoints for which the user requested an interface name."""
-    registered_endpoints: set[str] = field(default_factory=set)
-    """The endpoints that have their DNS names and previous IPs."""
+    phases: dict[str, StartPhase] = field(default_factory=dict)
+    """The phase of each endpoint in `attach_specs`."""
     container_id_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for replacing the provisional container id with the real id."""
     route_change_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for temporarily removing and restoring the container's routes."""
+
+    @property
+    def is_ready(self) -> bool:
+        """Return whether all endpoints have completed their start."""
+        return all(phase is StartPhase.READY for phase in self.phases.values())
+
+    def advance(self, endpoint: str, phase: StartPhase) -> None:
+        """Record that an endpoint has completed a phase, unless the endpoint has left in the meantime."""
+        if endpoint in self.attach_specs:
+            self.phases[endpoint] = phase
+            log.debug("Docker start", extra=fields(container=self.container_id, endpoint=endpoint, phase=phase.value))
 
 
 class SandboxTracker:
@@ -120,49 +142,71 @@ class SandboxTracker:
             )
         sandbox.endpoints_with_custom_ifname.add(endpoint)
 
-    async def remove_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:
-        """Temporarily remove routes that overlap a new interface's subnets, so that Docker accepts the interface."""
+    async def join(
+        self, sandbox: Sandbox, endpoint: str, spec: AttachSpec, temporary_ifname: str
+    ) -> ContainerAttachment:
+        """Create the veth pair on the host, without DNS names, and hide the routes that overlap its subnets."""
+        attachment = await self._attachment_manager.attach(
+            replace(spec, fqdns=(), temporary_ifname=temporary_ifname, fail_if_exists=True)
+        )
         subnets = [request.cidr.network for request in spec.address_requests if isinstance(request, StaticIpRequest)]
         async with sandbox.route_change_lock:
             sandbox.attach_specs[endpoint] = spec
+            sandbox.advance(endpoint, StartPhase.JOINED)
             await _run_in_netns(sandbox.netns, partial(stash_overlapping_routes, subnets))
+        return attachment
 
     def remove_endpoint(self, endpoint: str) -> None:
         """Remove an endpoint from its sandbox, and drop every sandbox that has no endpoints left."""
         for sandbox in self._sandboxes_by_path.values():
             sandbox.attach_specs.pop(endpoint, None)
-            sandbox.registered_endpoints.discard(endpoint)
+            sandbox.phases.pop(endpoint, None)
         self._sandboxes_by_path = {
             path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs
         }
 
-    async def wait_and_register_attachment(self, sandbox: Sandbox, endpoint: str) -> None:
-        """Wait until Docker has moved an interface into its container, then register the container's names and IPs."""
+    async def complete_start(self, sandbox: Sandbox, endpoint: str) -> None:
+        """Take an endpoint from `JOINED` to `READY`. Return early if the endpoint leaves or the container exits."""
         with trio.fail_after(START_DEADLINE_S):
             while not await self._configure_if_up(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
                 await trio.sleep(NAMESPACE_INTERVAL_S)
         if endpoint not in sandbox.attach_specs:
             return
+        # A restarted container has its previous IP with a new MAC.
         await _run_in_netns(sandbox.netns, partial(_announce_addresses, sandbox.attach_specs[endpoint]))
+        sandbox.advance(endpoint, StartPhase.LINK_UP)
+
         async with sandbox.container_id_lock:
             if not sandbox.container_name:
                 await self._identify_container(sandbox, endpoint)
+        sandbox.advance(endpoint, StartPhase.IDENTIFIED)
+
+        spec = await self._wait_for_process(sandbox, endpoint)
+        if spec is None:
+            return
+        running = await self._attachment_manager.attach(spec)
+        sandbox.advance(endpoint, StartPhase.RUNNING)
+
+        await self._add_previous_addresses(sandbox, spec, running)
+        sandbox.advance(endpoint, StartPhase.READY)
+        await self._save_addresses_if_ready(sandbox)
+
+    async def _wait_for_process(self, sandbox: Sandbox, endpoint: str) -> AttachSpec | None:
+        """Return the endpoint's spec with the aliases and the process's namespace; None if the container has exited."""
         process, fqdns = await self._dns_controller.wait_for_pid_and_fqdns(sandbox.container_id, endpoint)
         netns = Path(f"/proc/{process}/ns/net")
-        if (
-            endpoint in sandbox.attach_specs and process and read_netns_inode(str(netns))
-        ):  # otherwise the container exited
-            spec = replace(sandbox.attach_specs[endpoint], netns=netns, fqdns=fqdns)
-            attached = await self._attachment_manager.attach(spec)
-            for last in self._ipam_driver.reusable_previous_addresses(sandbox.container_name, attached.addresses):
-                with suppress(Conflict):  # another host has assigned the address
-                    await self._attachment_manager.attach(replace(spec, address_requests=(StaticIpRequest(last),)))
-            sandbox.registered_endpoints.add(endpoint)
-            await self._save_addresses_if_complete(sandbox)
+        if endpoint not in sandbox.attach_specs or not process or not read_netns_inode(str(netns)):
+            return None
+        return replace(sandbox.attach_specs[endpoint], netns=netns, fqdns=fqdns)
 
-    async def _save_addresses_if_complete(self, sandbox: Sandbox) -> None:
+    async def _add_previous_addresses(self, sandbox: Sandbox, spec: AttachSpec, running: ContainerAttachment) -> None:
+        for address in self._ipam_driver.reusable_previous_addresses(sandbox.container_name, running.addresses):
+            with suppress(Conflict):  # another host has assigned the address
+                await self._attachment_manager.attach(replace(spec, address_requests=(StaticIpRequest(address),)))
+
+    async def _save_addresses_if_ready(self, sandbox: Sandbox) -> None:
         """Store a container's IPs once all its interfaces have their previous IPs, which the stored IPs replace."""
-        if sandbox.attach_specs.keys() <= sandbox.registered_endpoints:
+        if sandbox.is_ready:
             await self._ipam_driver.save_addresses_for_restart(
                 sandbox.container_name,
                 [
