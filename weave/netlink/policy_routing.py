@@ -70,7 +70,7 @@ class Rule(NamedTuple):
 
 
 class SocketRule(NamedTuple):
-    """The ip rule `from SOURCE to DESTINATION ipproto PROTOCOL sport PORTS lookup TABLE`. Any selector is optional."""
+    """An ip rule that selects the routing table for the packets of local sockets. Any selector is optional."""
 
     version: int
     priority: int
@@ -80,10 +80,12 @@ class SocketRule(NamedTuple):
     protocol: int = 0
     source_ports: tuple[int, int] | None = None
     """The first and the last port."""
+    fwmark: int = 0
+    fwmask: int = 0
+    iif: str = ""
 
 
-def add_socket_rule(rule: SocketRule) -> Message:
-    """Add an ip rule. Fail with EEXIST if the rule exists."""
+def _pack_socket_rule(rule: SocketRule) -> bytes:
     body = _pack_rule(
         rule.version,
         rule.priority,
@@ -99,20 +101,28 @@ def add_socket_rule(rule: SocketRule) -> Message:
         body += codec.u8(_FRA_IP_PROTO, rule.protocol)
     if rule.source_ports is not None:
         body += codec.attribute(_FRA_SPORT_RANGE, _PORT_RANGE.pack(*rule.source_ports))
-    return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + codec.u8(_FRA_PROTOCOL, PROTOCOL))
+    if rule.fwmask:
+        body += codec.u32(_FRA_FWMARK, rule.fwmark) + codec.u32(_FRA_FWMASK, rule.fwmask)
+    if rule.iif:
+        body += codec.string_attribute(_FRA_IIFNAME, rule.iif)
+    return body
+
+
+def add_socket_rule(rule: SocketRule) -> Message:
+    """Add an ip rule with weave's protocol number. Fail with EEXIST if the rule exists."""
+    body = _pack_socket_rule(rule) + codec.u8(_FRA_PROTOCOL, PROTOCOL)
+    return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body)
 
 
 def delete_socket_rule(rule: SocketRule) -> Message:
-    """Revert `add_socket_rule`."""
-    return Message(nl.RTM_DELRULE, 0, add_socket_rule(rule).body)
+    """Delete an ip rule, whatever its protocol number."""
+    return Message(nl.RTM_DELRULE, 0, _pack_socket_rule(rule))
 
 
-def read_socket_rule(version: int, body: bytes) -> SocketRule | None:
-    """Decode one reply to `dump_rules`; None if weave has not added the rule."""
+def read_socket_rule(version: int, body: bytes) -> SocketRule:
+    """Decode one reply to `dump_rules`."""
     rule = read_rule(body)
     attributes = codec.read_attributes(body, ROUTE.size)
-    if not rule.is_added_by_weave:
-        return None
     return SocketRule(
         version,
         rule.priority,
@@ -121,6 +131,9 @@ def read_socket_rule(version: int, body: bytes) -> SocketRule | None:
         rule.destination,
         int.from_bytes(attributes.get(_FRA_IP_PROTO, b"")),
         _PORT_RANGE.unpack(attributes[_FRA_SPORT_RANGE]) if _FRA_SPORT_RANGE in attributes else None,
+        rule.fwmark,
+        rule.fwmask,
+        rule.iif,
     )
 
 

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import ClusterReport
-from weave.api.control import Invitation
+from weave.api.control import ContainerAttachment, Invitation
 from weave.api.report import MODE_NONE, MODE_SLEEVE
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component, Feature, Stage
@@ -21,6 +21,7 @@ from weave.features.clusters.routes import api_operations
 from weave.features.networks.pods import PodNetworkSelectionStore
 from weave.features.services.controller import ServiceController
 from weave.names import PeerName
+from weave.net.host.namespace import OWN
 
 if TYPE_CHECKING:
     from weave.features.clusters.controller import ClusterController
@@ -125,17 +126,12 @@ def _build_dns_history_components(core: RouterCore) -> list[Component]:
 
 
 def _build_cluster_routes(core: RouterCore) -> "InterClusterRouteReconciler":
-    from weave.features.clusters.kernel_routes import (
-        InterClusterRouteReconciler,
-        OverlayInterface,
-        overlay_interfaces_of,
-    )
+    from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 
-    def interfaces() -> list[OverlayInterface]:
-        bridge = OverlayInterface(
-            "", core.settings.bridge, core.datapath.bridge_mac, tuple(core.datapath.bridge_addresses())
-        )
-        return [bridge, *overlay_interfaces_of(core.containers.attachments())]
+    def interfaces() -> list[ContainerAttachment]:
+        addresses = tuple(core.datapath.bridge_addresses())
+        bridge = ContainerAttachment("", core.settings.bridge, core.datapath.bridge_mac, addresses, mtu=0, netns=OWN)
+        return [bridge, *core.containers.attachments()]
 
     return InterClusterRouteReconciler(interfaces, core.settings.ipalloc_default_subnet)
 

@@ -5,26 +5,19 @@ subnet get routes: other subnets are isolated from the default subnet, and so fr
 metric of their own, by which a later router process recognises them.
 """
 
-import errno
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from pathlib import Path
+from math import inf
 
 import trio
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
 from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
+from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.net.containers.default_route import RTM_DELROUTE, modified_route_message, route_metric
-from weave.net.host import inspection, sysctl
-from weave.net.host.namespace import OWN, namespace, run_in_netns_async
-from weave.netlink import messages
-from weave.netlink.codec import Message, attribute
-from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.constants import RT_TABLE_MAIN, RTA_PREFSRC
-from weave.netlink.replies import read_route
+from weave.net.containers.namespace_state import NamespaceRoute, NamespaceScope, NamespaceState
+from weave.netlink.constants import RT_TABLE_MAIN
 from weave.system.reconciler import Reconciler
 
 METRIC = 6785
@@ -35,29 +28,6 @@ RETRY_S = 0.25
 GRACE_S = 5.0
 """A failure is reported after this time. Docker moves an interface into a container only after the attach, and the
 interface of a stopped container disappears before the detach."""
-
-
-@dataclass(frozen=True, slots=True)
-class OverlayInterface:
-    """An interface on the overlay: the bridge, or the interface of a container."""
-
-    container_id: str
-    """The container id; empty for the bridge."""
-    name: str
-    mac: str
-    addresses: tuple[IPInterface, ...]
-    netns: Path = OWN
-
-
-def overlay_interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[OverlayInterface]:
-    """Return the interfaces of the containers whose network namespace is known."""
-    return [
-        OverlayInterface(
-            attachment.container, attachment.interface, attachment.mac, attachment.addresses, attachment.netns
-        )
-        for attachment in attachments
-        if attachment.netns is not None
-    ]
 
 
 def source_ips_by_range(
@@ -80,14 +50,14 @@ class InterClusterRouteReconciler:
     """Reconciles the routes to other clusters."""
 
     def __init__(
-        self, interfaces: Callable[[], Iterable[OverlayInterface]], default_subnets: Sequence[IPNetwork]
+        self, interfaces: Callable[[], Iterable[ContainerAttachment]], default_subnets: Sequence[IPNetwork]
     ) -> None:
+        """`interfaces` returns the attachments, and the bridge as an attachment with an empty container id."""
         self._list_interfaces = interfaces
         self._default_subnets = default_subnets
         self._joined_cluster_ranges: frozenset[IPNetwork] = frozenset()
-        self._installed_routes: dict[OverlayInterface, frozenset[IPNetwork]] = {}
-        self._sync_failing_since: dict[OverlayInterface, float] = {}
-        self._lock = trio.Lock()
+        self._namespaces = ManagedNamespaces(NamespaceScope(main_table_metric=METRIC))
+        self._sync_failing_since: dict[str, float] = {}
         self.reconciler = Reconciler(
             "cluster-routes",
             self._reconcile,
@@ -107,95 +77,35 @@ class InterClusterRouteReconciler:
         before = self._joined_cluster_ranges
         self._joined_cluster_ranges = frozenset(ranges)
         if before != self._joined_cluster_ranges:
+            self._namespaces.invalidate_cache()
             self.reconciler.trigger()
 
     async def add_container_routes(self, attachment: ContainerAttachment) -> None:
         """Add the routes to other clusters in a new container. After a failure, the reconciler retries and reports."""
-        for interface in overlay_interfaces_of([attachment]) if self._joined_cluster_ranges else ():
-            self._installed_routes.pop(interface, None)
+        if self._joined_cluster_ranges and attachment.netns is not None:
+            self._namespaces.adopt([attachment])
             with suppress(WeaveError):
-                await self._sync_interface_routes(interface)
+                await self._namespaces.apply([attachment], self._desired_state)
         self.reconciler.trigger()
 
     def _resync(self) -> None:
         if self._joined_cluster_ranges:
-            self._installed_routes.clear()
+            self._namespaces.invalidate_cache()
 
     async def _reconcile(self) -> None:
-        interfaces = list(self._list_interfaces())
         now = trio.current_time()
-        self._installed_routes = {
-            interface: self._installed_routes[interface]
-            for interface in interfaces
-            if interface in self._installed_routes
-        }
-        errors: dict[OverlayInterface, WeaveError] = {}
-        for interface in interfaces:
-            try:
-                if self._installed_routes.get(interface) != self._joined_cluster_ranges:
-                    await self._sync_interface_routes(interface)
-            except WeaveError as exc:
-                errors[interface] = exc
-        self._sync_failing_since = {interface: self._sync_failing_since.get(interface, now) for interface in errors}
-        for interface, since in self._sync_failing_since.items():
+        errors = await self._namespaces.sync(self._list_interfaces(), self._desired_state)
+        self._sync_failing_since = {container: self._sync_failing_since.get(container, now) for container in errors}
+        for container, since in self._sync_failing_since.items():
             if now >= since + GRACE_S:
-                raise EnvironmentFailure(f"{short_id(interface.container_id) or 'this host'}: {errors[interface]}")
+                raise EnvironmentFailure(f"{short_id(container) or 'this host'}: {errors[container]}")
         if errors:
             self.reconciler.trigger_at(now + RETRY_S)
 
-    async def _sync_interface_routes(self, interface: OverlayInterface) -> None:
-        async with self._lock:
-            ranges = self._joined_cluster_ranges
-            desired = source_ips_by_range(interface.addresses, self._default_subnets, ranges)
-            with namespace(interface.netns) as descriptor:
-                await run_in_netns_async(descriptor, lambda _: _write_routes(interface, desired))
-            self._installed_routes[interface] = ranges
-
-
-def _write_routes(interface: OverlayInterface, desired: dict[IPNetwork, IPAddress]) -> None:
-    """Replace the cluster routes of an interface. The calling thread must be in the interface's namespace."""
-    with Netlink() as netlink:
-        index = _find_ifindex(netlink, interface)
-        present = {
-            route.destination: body
-            for version in ((4, 6) if sysctl.kernel_supports_ipv6() else (4,))
-            for body in netlink.dump(messages.dump_routes(version), "list routes")
-            if route_metric(body) == METRIC
-            and (route := read_route(body)) is not None
-            and (route.ifindex, route.table, route.gateway) == (index, RT_TABLE_MAIN, None)
-        }
-        batch = [
-            *(
-                modified_route_message(RTM_DELROUTE, body, {})
-                for range_, body in present.items()
-                if range_ not in desired
-            ),
-            *(
-                _build_add_route_message(index, range_, source)
-                for range_, source in desired.items()
-                if range_ not in present
-            ),
-        ]
-        for error in netlink.run_collecting_errors(batch):
-            if error.code not in (errno.EEXIST, errno.ESRCH):  # EEXIST: the route is on another interface
-                raise NetlinkFailure(f"change a route of {interface.name}", error.code, error.reason)
-
-
-def _find_ifindex(netlink: Netlink, interface: OverlayInterface) -> int:
-    """Return the ifindex of an interface, found by its MAC because a container may have renamed the interface.
-
-    The MAC also detects a namespace path whose PID now belongs to another process.
-    """
-    links = [
-        link
-        for link in inspection.list_links(netlink)
-        if link.mac == interface.mac and (interface.container_id or link.name == interface.name)
-    ]
-    if not links:
-        raise EnvironmentFailure(f"no interface of the container has the MAC {interface.mac}; attach it again")
-    return links[0].index
-
-
-def _build_add_route_message(index: int, range_: IPNetwork, source: IPAddress) -> Message:
-    message = messages.add_route(index, range_, None, {"priority": METRIC})
-    return message._replace(body=message.body + attribute(RTA_PREFSRC, source.packed))
+    async def _desired_state(self, netns: ContainerNamespace) -> NamespaceState:
+        routes = []
+        for attachment in netns.attachments:
+            ifindex = netns.require_link(attachment, must_be_up=False).index
+            sources = source_ips_by_range(attachment.addresses, self._default_subnets, self._joined_cluster_ranges)
+            routes += [NamespaceRoute(RT_TABLE_MAIN, range_, ifindex, source=ip) for range_, ip in sources.items()]
+        return NamespaceState(routes=routes, cache_s=inf)
