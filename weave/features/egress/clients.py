@@ -123,7 +123,7 @@ class EgressClientTracker:
         by_mac = {attachment.mac: attachment for attachment in attachments}
         for mac, (planned, deadline) in list(self._starting_containers.items()):
             attached = by_mac.get(mac)
-            # The driver replaces the path of the namespace once the container's process runs.
+            # The driver replaces the path of the namespace in `StartPhase.RUNNING`.
             has_started = attached is not None and (
                 has_default_route(attached.container) or attached.netns != planned.netns
             )
