@@ -193,20 +193,7 @@ def guest_bridge_rules(
 def plan_guest_edits(table: FilterTable, desired: tuple[HostRule, ...], written: LastWrittenRules | None) -> list[Edit]:
     """Return the edits that make `GUEST_CHAIN` the last step before each default drop; see `plan_edits`."""
     drops = default_drop_chains(table, NetfilterHook.FORWARD) if desired else {}
-    listed = table.weave_chains.get(GUEST_CHAIN)
-    edits: list[Edit] = []
-    if drops and (listed is None or written != LastWrittenRules(desired, listed)):
-        edits.append(ReplaceChainRules(GUEST_CHAIN, desired))
-    stale = [step for step in table.drops_and_jumps if step.target == GUEST_CHAIN and step.chain not in drops]
-    for chain, position in sorted(drops.items()):
-        steps = _steps_before(table, chain, position)
-        if not steps or steps[-1].target != GUEST_CHAIN:
-            edits.append(AddJump(chain, position, GUEST_CHAIN))
-            stale += [step for step in steps if step.target == GUEST_CHAIN]
-    edits += [RemoveJump(jump) for jump in sorted(stale, key=lambda jump: -jump.rule_id)]
-    if not drops and listed is not None:
-        edits.append(RemoveChain(GUEST_CHAIN))
-    return edits
+    return _plan_chain_edits(table, GUEST_CHAIN, drops, desired, written, keep_last=True)
 
 
 def plan_jump_corrections(table: FilterTable, applied: Iterable[Edit]) -> list[Edit]:
@@ -306,20 +293,34 @@ def plan_edits(
     `written` is what the router last wrote to the chain, or None after a router start. A chain that differs from
     `written` is rewritten, because another program may have made it accept too much.
     """
-    jumps = table.jumps_to_weave(hook)
     drops = default_drop_chains(table, hook) if desired else {}
-    listed = table.weave_chains.get(hook.weave_chain)
+    return _plan_chain_edits(table, hook.weave_chain, drops, desired, written, keep_last=False)
+
+
+def _plan_chain_edits(
+    table: FilterTable,
+    target: str,
+    drops: Mapping[str, int],
+    desired: tuple[HostRule, ...],
+    written: LastWrittenRules | None,
+    *,
+    keep_last: bool,
+) -> list[Edit]:
+    """Return the edits for weave's chain `target`, and for a jump to that chain before each of the default `drops`."""
+    listed = table.weave_chains.get(target)
+    jumps = [step for step in table.drops_and_jumps if step.target == target]
+    stale = [jump for jump in jumps if jump.chain not in drops]
     edits: list[Edit] = []
     if drops and (listed is None or written != LastWrittenRules(desired, listed)):
-        edits.append(ReplaceChainRules(hook.weave_chain, desired))
+        edits.append(ReplaceChainRules(target, desired))
+    for chain, position in sorted(drops.items()):
+        steps = _steps_before(table, chain, position)
+        candidates = steps[-1:] if keep_last else jumps
+        if not any((step.chain, step.target) == (chain, target) for step in candidates):
+            edits.append(AddJump(chain, position, target))
+            stale += [step for step in steps if step.target == target]
     # From the last to the first, because iptables identifies rules by number, and a removal changes the later numbers.
-    stale = [jump for jump in jumps if jump.chain not in drops]
     edits += [RemoveJump(jump) for jump in sorted(stale, key=lambda jump: -jump.rule_id)]
-    edits += [
-        AddJump(chain, position, hook.weave_chain)
-        for chain, position in sorted(drops.items())
-        if chain not in {jump.chain for jump in jumps}
-    ]
     if not drops and listed is not None:
-        edits.append(RemoveChain(hook.weave_chain))
+        edits.append(RemoveChain(target))
     return edits
