@@ -12,6 +12,8 @@ DEFAULT_BGP_HOLD_TIME_S = 30
 MAX_PORT = 65535
 LOG_LINK_NAME = "last-log"
 """A symlink beside the router's socket to a log file in an unusual place, so that `weave logs` finds the file."""
+RESET_NOTICE_NAME = "reset-notice"
+"""The file beside the control socket that says what `weave reset` has kept on purpose."""
 RESET_ERROR_NAME = "reset-error"
 """A file beside the router's socket, in which an exiting router reports an incomplete cleanup to `weave reset`."""
 NPC_FILES_NAME = "npc.files"

@@ -25,14 +25,14 @@ from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.peer_state import LocalPeerState, load_local_peer_state
 from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import wipe_runtime_tables
-from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
+from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
 from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.external_ips.reply_routes import remove_reply_routes
 from weave.features.flows.collector import flow_snapshot_path
-from weave.features.guest_bridges.controller import keep_needed_rules
+from weave.features.guest_bridges.controller import KEPT_CHAIN_NOTICE, keep_needed_rules
 from weave.features.policy_set.feature import remove_started_npc
 from weave.features.revocation.feature import build_gate
 from weave.features.services.cleanup import remove_container_tables
@@ -72,10 +72,10 @@ async def wipe(
     """Remove weave's kernel objects and files. Every step is idempotent.
 
     The state file is not removed, because the router still has it open. The API has stopped, so `weave reset` reads a
-    failure from a file.
+    failure or a notice from a file.
     """
-    error_file = settings.socket.with_name(RESET_ERROR_NAME)
-    error_file.unlink(missing_ok=True)
+    for name in (RESET_ERROR_NAME, RESET_NOTICE_NAME):
+        settings.socket.with_name(name).unlink(missing_ok=True)
     try:
         await _remove_kernel_state(settings, config, datapath, containers)
         _remove_runtime_files(settings)
@@ -83,15 +83,15 @@ async def wipe(
         await remove_started_npc(settings)
     except Exception as exc:
         reason = str(exc) if isinstance(exc, WeaveError) else "internal error; see the router's log"
-        _write_reset_error_file(
-            settings, f"the reset is incomplete: {reason}. To complete it, run `weave reset --force`"
+        _write_reset_file(
+            settings, RESET_ERROR_NAME, f"the reset is incomplete: {reason}. To complete it, run `weave reset --force`"
         )
         raise
 
 
-def _write_reset_error_file(settings: Settings, message: str) -> None:
+def _write_reset_file(settings: Settings, name: str, message: str) -> None:
     settings.socket.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    settings.socket.with_name(RESET_ERROR_NAME).write_text(message, encoding="utf-8")
+    settings.socket.with_name(name).write_text(message, encoding="utf-8")
 
 
 async def _remove_kernel_state(
@@ -104,7 +104,9 @@ async def _remove_kernel_state(
         await datapath.wipe()
     except FirewallNotCleaned as exc:  # not raised: systemd would restart a router that has left its network
         log.error("cannot remove all firewall rules", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
-        _write_reset_error_file(settings, str(exc))
+        _write_reset_file(settings, RESET_ERROR_NAME, str(exc))
+    if datapath.host_firewall.has_guest_chain:
+        _write_reset_file(settings, RESET_NOTICE_NAME, KEPT_CHAIN_NOTICE)
     delete_namespaces(settings.bridge)
     await _remove_encrypted_links(config)
     await remove(tables_owned_by(TableOwner.ROUTER))

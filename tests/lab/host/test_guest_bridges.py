@@ -70,5 +70,8 @@ def test_guests_stay_connected_across_a_restart_and_a_reset(iptables: str) -> No
         shell(net, f"{iptables} -F")
         net.lab.start("h1")
         assert "late" not in wait_for_rule()
-        net.weave("h1", "reset", "--force")
+        assert "kept the firewall chain WEAVE-GUESTS" in net.inside(
+            "h1", "sh", "-c", "weave reset --force 2>&1", timeout=60
+        )
         assert "WEAVE-FORWARD" not in shell(net, f"{iptables} -S; {ping}")
+        shell(net, f"{iptables} -F WEAVE-GUESTS; ! {ping} -w1")

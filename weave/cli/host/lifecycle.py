@@ -19,7 +19,7 @@ from weave.cli.diagnosis.liveness import candidate_log_paths
 from weave.cli.removed_commands import removed_option_message
 from weave.config.options import argparse_actions_by_option, build_parser
 from weave.config.settings import Settings, parse_settings, strip_password_argument
-from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
+from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import LocalError, WeaveError
 from weave.install.installed_host import default_password_arguments, is_service_state_dir
 from weave.system.router_command import LAUNCH, SERVICE, SERVICE_OPTIONS, start_command
@@ -317,16 +317,24 @@ def reset(force: bool, **options: str | None) -> None:
         _wipe_stopped_router(words)
         return
     _stop_router(wipe=True)
-    _raise_if_reset_failed()
+    _report_reset_result()
 
 
-def _raise_if_reset_failed() -> None:
-    """Raise `LocalError` if the router has reported that it could not remove everything during `weave reset`."""
-    path = Path(router_client().socket_path).with_name(RESET_ERROR_NAME)
-    if path.exists():
-        reason = path.read_text(encoding="utf-8")
-        path.unlink()
+def _report_reset_result() -> None:
+    """Print what the router has kept during `weave reset`; raise `LocalError` if it could not remove the rest."""
+    if notice := _consume_reset_file(RESET_NOTICE_NAME):
+        click.echo(notice, err=True)
+    if (reason := _consume_reset_file(RESET_ERROR_NAME)) is not None:
         raise LocalError(reason)
+
+
+def _consume_reset_file(name: str) -> str | None:
+    path = Path(router_client().socket_path).with_name(name)
+    if not path.exists():
+        return None
+    text = path.read_text(encoding="utf-8")
+    path.unlink()
+    return text
 
 
 def _remove_docker_networks(*, force: bool) -> None:
@@ -401,7 +409,7 @@ def _wipe_stopped_router(arguments: Sequence[str]) -> None:
     if done.returncode:
         lines = done.stderr.strip().splitlines() or [f"exit status {done.returncode}"]
         raise LocalError(f"cannot remove weave's devices, rules and state: {lines[-1]}")
-    _raise_if_reset_failed()
+    _report_reset_result()
     _remove_router_directories(settings)
     _warn_of_docker_networks(settings)
     click.echo(

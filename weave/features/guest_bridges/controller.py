@@ -19,6 +19,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.guest_bridges.record import BridgeRecord, decode_record, encode_record, update_record
 from weave.logs import fields
 from weave.net.host.bridges import read_host_bridges
+from weave.net.host_firewall.rules import GUEST_CHAIN
 from weave.net.host_firewall.service import HostFirewall
 from weave.netlink.constants import NETLINK_ROUTE, RTNLGRP_LINK
 from weave.netlink.listener import discard_notifications, listen
@@ -31,6 +32,10 @@ DEBOUNCE_S = 0.5
 """Limits the passes during a burst of new veths."""
 RESYNC_S = 10.0
 """The kernel reports no change of a sysctl."""
+KEPT_CHAIN_NOTICE = (
+    f"kept the firewall chain {GUEST_CHAIN}, because br_netfilter is still on and bridged virtual machines need the "
+    "chain; a reboot removes it"
+)
 
 
 class GuestBridgeController:
@@ -40,7 +45,7 @@ class GuestBridgeController:
         self._settings = settings
         self._firewall = firewall
         self._record = self._stored_record = read_record(settings)
-        self._is_all_filtered = False
+        self._may_turn_on_filtering = True
         self._link_listener: socket.socket
         self._reconciler = Reconciler(
             "guest-bridges",
@@ -69,9 +74,9 @@ class GuestBridgeController:
         await trio.lowlevel.wait_readable(self._link_listener)
         discard_notifications(self._link_listener)
 
-    async def _before_attach(self, _attachment: ContainerAttachment) -> None:
-        """Complete the record, because this container may turn on br_netfilter."""
-        if not self._is_all_filtered:
+    async def _before_attach(self, attachment: ContainerAttachment) -> None:
+        """Complete the record, because Docker creates `docker_gwbridge` for its first container in a weave network."""
+        if attachment.network_name and self._may_turn_on_filtering:
             await self._try_reconcile()
 
     async def _try_reconcile(self) -> None:
@@ -80,7 +85,7 @@ class GuestBridgeController:
 
     async def _reconcile(self) -> None:
         host = read_host_bridges(self._settings.bridge)
-        self._is_all_filtered = host.filtered_versions == {4, 6}
+        self._may_turn_on_filtering = host.filtered_versions != {4, 6} and not host.weave_needs_filtering
         previous = self._record
         self._record = update_record(previous, host, self._firewall.docker_bridges)
         if self._record.unfiltered or previous.unfiltered:

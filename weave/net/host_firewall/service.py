@@ -99,6 +99,11 @@ class HostFirewall:
             await self.reconcile()
 
     @property
+    def has_guest_chain(self) -> bool:
+        """Return whether a table had the chain for guest bridges at the last update."""
+        return any(written.kernel_listing for written in self._last_guest_rules.values())
+
+    @property
     def docker_bridges(self) -> frozenset[str]:
         """Return the bridges that Docker's rules named at the last update, including those with a custom name."""
         return frozenset[str]().union(*self._docker_bridges_by_table.values())
