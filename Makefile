@@ -125,6 +125,7 @@ test-exhaustive: setup
 
 # These labs are larger, and their routers miss real deadlines if simulations compete for the CPU. So nothing runs beside them.
 test-exhaustive-labs: setup
+	@scripts/programs.sh docker-28
 	@$(MAKE) --no-print-directory test-labs MARKERS="$(EXHAUSTIVE_MARKERS)" LAB_JOBS=$(LARGE_LAB_JOBS)
 
 test-labs: setup
@@ -146,6 +147,7 @@ nightly:         ## the slow tests that CI leaves out (needs root and micromamba
 ##@ Parts of CI
 
 test-compat: setup  ## only the `compat` tests of test-all: Compose, host firewalls, CNI conformance, rolling upgrades (needs root)
+	@scripts/programs.sh docker-28
 	@$(PY) -m pytest $(LAB_DIRECTORIES) --ignore=tests/lab/wan -m "compat and not variant" -n $(LARGE_LAB_JOBS) $(BY_GROUP)
 
 test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with one host of each (needs root)
@@ -216,6 +218,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py tests/lab/npc/test_policy_upgrade.py
 	@$(PY) -m pytest tests/system/test_matrix.py -k leak
 	@$(PY) -m pytest -m variant $(addprefix tests/lab/,npc/test_released_tutorials.py security/test_trusted_interface.py host/test_guest_bridges.py)
+	@$(STOCK) $(PY) -m pytest tests/lab/neighbours/test_wg_quick.py
 	@WAN_CHECK_TIMES=1 $(MAKE) --no-print-directory test-wan
 	@$(PY) -m tests.system.memory_soak
 

@@ -17,6 +17,7 @@ LONGEST_FIRST = (
     "test_matrix",
     WAN,
     "test_kinds",
+    "test_differential",
     "test_maintenance",
     "test_check_evidence",
     "matrix-1",

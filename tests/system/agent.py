@@ -161,7 +161,10 @@ class Agent:
         sock = _socket(probe["family"], socket.SOCK_DGRAM if "UDP" in probe["traffic"] else socket.SOCK_STREAM)
         received, is_held = bytearray(), False
         try:
-            sock.bind(("", 0))  # an exclusive port: a backend cannot distinguish equal ports that arrive at two VIPs
+            if probe.get("mark"):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, probe["mark"])
+            # an exclusive port: a backend cannot distinguish equal ports that arrive at two VIPs
+            sock.bind((probe.get("source", ""), 0))
             await self._loop.sock_connect(sock, (address, probe["port"]))
             if sock.type == socket.SOCK_STREAM:
                 connected.set()
