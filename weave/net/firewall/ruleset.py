@@ -6,6 +6,7 @@
                             are in proved4, proved6: drop. `guard` does the same for input from vpn4, vpn6
       chain untracked       (prerouting) VXLAN from neither the bridge nor a VTEP: notrack, so no NAT
       chain forward         VXLAN from the bridge to another device: drop
+                            VXLAN from vpn4, vpn6 that leaves the VPN, except to a VTEP: drop
                             packets that the host routes from one container subnet to another: drop,
                             except through an external IP or a published port
       chain redirects       (output) ICMP redirects to containers: drop
@@ -123,6 +124,7 @@ def vxlan_filter_table(
                         f'{vxlan} iifname "{bridge}" oifname != "{bridge}" counter drop',
                         "VXLAN from containers to other hosts",
                     ),
+                    *(_misrouted_vxlan_rules(vxlan) if proved_interfaces else ()),
                     *(() if isolated is None else _subnet_isolation_rules(isolated, bridge, mac)),
                 ],
             ),
@@ -151,6 +153,16 @@ def _unproved_interface_rules(vxlan: str, peers: str, side: str, interface: str)
         yield commented_rule(
             f"{ip} {side} . {interface} != @{PROVED}{version} {ip} {side} @{peers}{version} {vxlan} counter drop",
             f"VXLAN of IPv{version} peers on an unproved interface",
+        )
+
+
+def _misrouted_vxlan_rules(vxlan: str) -> Iterator[str]:
+    """A host that has lost its VPN address would forward the VXLAN for that address to its default gateway."""
+    for version, ip in IP.items():
+        yield commented_rule(
+            f"{vxlan} {ip} saddr @{VPN}{version} {ip} daddr != @{VTEPS}{version} "
+            f"{ip} saddr . oifname != @{PROVED}{version} counter drop",
+            f"VXLAN of IPv{version} peers that leaves the VPN",
         )
 
 
