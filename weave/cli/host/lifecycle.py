@@ -31,6 +31,8 @@ READY_DEADLINE_S = 60.0
 """The timeout for the router to become ready. Startup normally takes two seconds, but longer during boot."""
 MAX_START_LOG_BYTES = 16 << 20
 """How much of the log is searched for the reason of a failed start."""
+RESET_DEADLINE_S = 90.0
+"""A reset also hands over VIPs, cleans up the kernel, and runs `weave-npc --wipe`."""
 END_DEADLINE_S = 15.0
 POLL_S = 0.05
 RESPONSE_TIMEOUT_S = 5.0
@@ -264,12 +266,13 @@ def _stop_router(*, wipe: bool) -> None:
     api = router_client()
     pid = api.server_pid()
     api.request_or_raise("POST", "stop", body={"wipe": wipe})
-    deadline = time.monotonic() + END_DEADLINE_S
+    timeout_s = RESET_DEADLINE_S if wipe else END_DEADLINE_S
+    deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         if _fetch_router_http_status(api) is None and not _is_running(pid):
             return
         time.sleep(POLL_S)
-    raise LocalError(f"the router is still running {END_DEADLINE_S:g} s after the request to stop; see its log")
+    raise LocalError(f"the router is still running {timeout_s:g} s after the request to stop; see its log")
 
 
 def _is_running(pid: int) -> bool:
