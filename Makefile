@@ -32,6 +32,8 @@ CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
 STOCK = $(PY) -m tests.testbed.vm
 STOCK_TESTS ?= $(LAB_DIRECTORIES) -m "$(MARKERS)" -n 2 $(BY_GROUP)
 QEMU_PYTEST = $(PY) -m pytest -p no:cacheprovider --assert=plain --timeout=0
+VARIANT_LABS := $(addprefix tests/lab/,npc/test_released_tutorials.py npc/test_policy_join.py npc/test_mark_upgrade.py \
+	security/test_trusted_interface.py host/test_guest_bridges.py services/test_lan_guard.py)
 NIGHTLY := test-system test-stock test-recovery test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
@@ -217,8 +219,8 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py tests/lab/npc/test_policy_upgrade.py
 	@$(PY) -m pytest tests/system/test_matrix.py -k leak
-	@$(PY) -m pytest -m variant $(addprefix tests/lab/,npc/test_released_tutorials.py security/test_trusted_interface.py host/test_guest_bridges.py)
-	@$(STOCK) $(PY) -m pytest tests/lab/neighbours/test_wg_quick.py
+	@$(PY) -m pytest -m variant $(VARIANT_LABS)
+	@$(STOCK) $(PY) -m pytest tests/lab/neighbours/test_wg_quick.py tests/lab/datapath/test_packet_path.py
 	@WAN_CHECK_TIMES=1 $(MAKE) --no-print-directory test-wan
 	@$(PY) -m tests.system.memory_soak
 
