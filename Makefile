@@ -25,7 +25,7 @@ C_TESTS := $(addprefix tests/unit/net/sleeve/,test_aes_gcm.py test_fast_path.py 
 	tests/unit/dns/test_reply_cache.py
 LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/test_tap.py dns/test_datagram_batch.py \
 	$(addprefix netlink/test_,codec.py messages.py nftables.py replies.py wireguard.py xfrm.py) system/test_pidfd.py \
-	features/flow_cache/test_state.py features/services/test_sockets.py)
+	features/flows/cache/test_state.py features/traffic/services/backends/test_sockets.py)
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
 CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread

@@ -114,7 +114,7 @@ def plugin_directory() -> Path:
 
 async def _datapath(host: str, containers: Sequence[str]) -> tuple[list[float], list[float]]:
     """Attach and detach all by the datapath; return the times of both."""
-    from weave.names import parse_peer_name
+    from weave.model.names import parse_peer_name
     from weave.net import AttachRequest, Datapath, DatapathConfig
 
     attached, detached = [], []

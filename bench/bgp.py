@@ -11,7 +11,7 @@ from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median
 
 if TYPE_CHECKING:
-    from weave.addresses import IPAddress
+    from weave.model.addresses import IPAddress
 
 NAME = "bgp"
 GOAL = "≤ 0.2 s"
@@ -30,9 +30,9 @@ def _options(parser: argparse.ArgumentParser) -> None:
 
 def measure(args: argparse.Namespace) -> Result:
     """Announce the routes in a new session, and then one more."""
-    from weave.features.bgp.messages import MessageType, OpenMessage, encode_message, encode_open
-    from weave.features.bgp.prefixes import prefixes_to_advertise
-    from weave.features.bgp.session import Session, SessionConfig
+    from weave.features.traffic.bgp.messages import MessageType, OpenMessage, encode_message, encode_open
+    from weave.features.traffic.bgp.prefixes import prefixes_to_advertise
+    from weave.features.traffic.bgp.session import Session, SessionConfig
 
     containers = [ip_address(FIRST + 2 * number) for number in range(CONTAINERS)]
     us = SessionConfig(64513, 64512, IPv4Address("192.0.2.1"), {4: IPv4Address("192.0.2.1")})

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from weave.features.clusters.rendezvous import rendezvous_relays
 from weave.mesh.limits import KEEPALIVE_IDLE_S, ONE_SIDED_IDLE_S
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.sleeve.limits import REKEY_AFTER_S
 
 if TYPE_CHECKING:

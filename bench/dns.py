@@ -284,7 +284,7 @@ def serve() -> None:
     from weave.dns import DnsConfig, DnsServer, RecordStore
     from weave.dns.cluster.services import ClusterService
     from weave.dns.cluster.zone import ClusterZone
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
     record_store = RecordStore(me=PeerName("7a:00:00:00:00:01"), ranges=[ip_network("10.32.0.0/12")])
     record_store.cluster = ClusterZone(DOMAIN, [])

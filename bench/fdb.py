@@ -24,7 +24,7 @@ from weave.lab.lab import temporary_lab
 from weave.lab.names import UNDERLAY
 
 if TYPE_CHECKING:
-    from weave.names import PeerName
+    from weave.model.names import PeerName
     from weave.net import Datapath, Endpoint
 
 NAME = "fdb"
@@ -65,7 +65,7 @@ def measure(args: argparse.Namespace) -> Result:
 
 
 async def _measure(ours: str, theirs: str, count: int, rounds: int) -> dict[str, list[float]]:
-    from weave.names import parse_peer_name
+    from weave.model.names import parse_peer_name
     from weave.net import Datapath, DatapathConfig, Remote
 
     samples: dict[str, list[float]] = {}
@@ -96,7 +96,7 @@ def _note(samples: dict[str, list[float]], what: str, value: float) -> None:
 
 
 def _peer(number: int) -> PeerName:
-    from weave.names import parse_peer_name
+    from weave.model.names import parse_peer_name
 
     return parse_peer_name(f"7a:00:00:00:01:{number:02x}")
 

@@ -109,10 +109,10 @@ async def _measure(args: argparse.Namespace, place: Path) -> dict[str, list[floa
 
 def _service(store: Store) -> IpamService:
     """Return an allocator that owns the whole default range, alone in its mesh."""
-    from weave.addresses import parse_network
     from weave.config.options import DEFAULT_RANGE
     from weave.ipam import IpamService, SeedMode
-    from weave.names import parse_peer_name
+    from weave.model.addresses import parse_network
+    from weave.model.names import parse_peer_name
 
     me = parse_peer_name("7a:00:00:00:00:01")
     return IpamService(

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from tests.sim.world import World
     from weave.mesh.effects import PeersChanged
     from weave.mesh.gossip.entries import ChannelChange
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 NAME = "mesh-sim"
 MEASURED = "1,000 peers simulated: a change is everywhere (p99); idle bytes per peer per second; most connections"

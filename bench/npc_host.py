@@ -16,7 +16,7 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.npc.kernel import nft
 from weave.npc.kernel.bridge_netfilter import enable_bridge_netfilter
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions

@@ -21,7 +21,7 @@ from bench.harness import CannotMeasure, need_root, run, scratch
 from bench.processes import answering
 from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import median
-from weave.features.vip.lan import LEASE_ADDRESS
+from weave.features.traffic.vip.lan import LEASE_ADDRESS
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace

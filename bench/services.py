@@ -20,15 +20,15 @@ from bench.harness import CannotMeasure, need_program, need_root, run, scratch
 from bench.processes import answering, cpu_seconds
 from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median, paired_ratio
-from weave.addresses import parse_address
-from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.balancing.slots import assign_hash_slots
-from weave.features.services.namespaces import ServiceClient
-from weave.features.services.tables import ContainerServiceTables
+from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.features.traffic.balancing.slots import assign_hash_slots
+from weave.features.traffic.services.namespaces import ServiceClient
+from weave.features.traffic.services.tables import ContainerServiceTables
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import UNDERLAY, namespace
 from weave.lab.state import load
+from weave.model.addresses import parse_address
 from weave.net.host.namespace import new_namespace
 
 NAME = "services"

@@ -19,8 +19,8 @@ from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import median
 
 if TYPE_CHECKING:
-    from weave.features.sites.gossip import SiteContainer
-    from weave.features.sites.view import SiteView
+    from weave.features.traffic.sites.gossip import SiteContainer
+    from weave.features.traffic.sites.view import SiteView
 
 NAME = "sites"
 MEASURED = "1,000 labelled containers: processor time of a poll of Traefik without a change, and of a change"
@@ -55,11 +55,11 @@ def measure(args: argparse.Namespace) -> Result:
     from weave.api.sites import ProxyType
     from weave.controllers.lww import PerPeerMap
     from weave.controllers.presence.view import Presence
-    from weave.features.sites.gossip import SiteContainer
-    from weave.features.sites.state import SiteSettings
-    from weave.features.sites.view import SiteView, parse_members
-    from weave.names import PeerName
-    from weave.networks import NetworkMap
+    from weave.features.traffic.sites.gossip import SiteContainer
+    from weave.features.traffic.sites.state import SiteSettings
+    from weave.features.traffic.sites.view import SiteView, parse_members
+    from weave.model.names import PeerName
+    from weave.model.networks import NetworkMap
 
     peer = PeerName("02:00:00:00:00:01")
     containers = PerPeerMap[str, SiteContainer]()
@@ -81,7 +81,7 @@ def measure(args: argparse.Namespace) -> Result:
 
 
 async def _time_polls(view: "SiteView", count: int) -> float:
-    from weave.features.sites.provider import serve_polls
+    from weave.features.traffic.sites.provider import serve_polls
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         arguments = map(str, (server.getsockname()[1], count, POLL_INTERVAL_S))
@@ -95,7 +95,7 @@ async def _time_polls(view: "SiteView", count: int) -> float:
 
 
 def _container(number: int) -> "SiteContainer":
-    from weave.features.sites.gossip import SiteContainer
+    from weave.features.traffic.sites.gossip import SiteContainer
 
     name = f"p{number}"
     labels = {

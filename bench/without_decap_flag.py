@@ -8,7 +8,7 @@ from pathlib import Path
 from struct import pack
 from tempfile import TemporaryDirectory
 
-from weave.features.flow_cache.kernel import BYTECODE
+from weave.features.flows.cache.kernel import BYTECODE
 
 PACKAGE = BYTECODE.parents[2]
 INSTRUCTION_BYTES = 8

@@ -12,7 +12,7 @@ from pathlib import Path
 from struct import iter_unpack, unpack_from
 from typing import NamedTuple
 
-SOURCE = Path(__file__).parents[1] / "weave/features/flow_cache/programs.c"
+SOURCE = Path(__file__).parents[1] / "weave/features/flows/cache/programs.c"
 SYMBOLS, RELOCATIONS, EXECUTABLE = 2, 9, 4
 """SHT_SYMTAB, SHT_REL and SHF_EXECINSTR of the ELF format."""
 

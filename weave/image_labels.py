@@ -3,7 +3,7 @@
 Docker and Podman merge an image's labels into the container's. So a label with the image's value counts as inherited.
 """
 
-from weave.labels import COMPOSE_PREFIX, COMPOSE_PROJECT, NAMESPACE, POD_NAMESPACE, Labels
+from weave.model.labels import COMPOSE_PREFIX, COMPOSE_PROJECT, NAMESPACE, POD_NAMESPACE, Labels
 
 
 def list_namespace_keys(labels: Labels, *, is_from_compose: bool) -> list[str]:

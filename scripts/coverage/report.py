@@ -13,7 +13,7 @@ DATA = ROOT / "build/coverage"
 
 
 def package_of(path: Path) -> str:
-    """Return the package that a file is counted in: a top-level package of weave, a feature, or the store."""
+    """Return the package that a file is counted in: a top-level package of weave, a group of features, or the store."""
     directories = path.resolve().relative_to(ROOT).parent.parts
     return ".".join(directories[: 3 if directories[:2] == ("weave", "features") else 2])
 

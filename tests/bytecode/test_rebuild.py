@@ -10,7 +10,7 @@ import pytest
 
 from tests.lab.world import LAB
 from tests.programs import MACHINE_PATH, PROJECT
-from weave.features.flow_cache.kernel import BYTECODE, BpfFlowCache
+from weave.features.flows.cache.kernel import BYTECODE, BpfFlowCache
 
 pytestmark = LAB
 

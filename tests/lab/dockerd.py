@@ -17,7 +17,7 @@ from tests.lab.busybox import rootfs
 from tests.lab.releases import release
 from tests.lab.world import TRUSTED, World, fresh
 from tests.programs import UNPACKED, program
-from weave.features.docker.driver.aliases import NAMES
+from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.lab import kernel, probes
 from weave.lab.names import namespace
 

@@ -23,7 +23,7 @@ from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.identity import Identity
 from weave.mesh.members.network_identity import HELLO_KEY, NetworkClaim
 from weave.mesh.messages import Disconnect, GossipDelta, GossipEntryBatch, Heartbeat, Message, Unicast, decode, encode
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import pack
 
 PORT = 6783

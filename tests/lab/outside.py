@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from tests.lab.world import World
 from tests.scripts import read_script
-from weave.features.vip.lan import LEASE_ADDRESS
+from weave.features.traffic.vip.lan import LEASE_ADDRESS
 from weave.lab import kernel
 from weave.lab.names import SWITCH, UNDERLAY, namespace
 

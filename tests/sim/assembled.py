@@ -13,7 +13,7 @@ from tests.sim.scribe import Scribe
 from tests.sim.world import World
 from weave.mesh.dialing.neighbours import max_full_mesh_size, nearest_ring_peers, skip_graph_neighbours
 from weave.mesh.messages import GossipDelta, GossipEntryBatch, UnknownMessage
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 WARM_UP_S = 8.0
 """After this the planners have nothing left to do and every pair of neighbours has compared roots."""

@@ -17,7 +17,7 @@ from weave.mesh.effects import LocalEvent, PeersChanged
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import MeshConfig
 from weave.mesh.routing.network import RouteCache
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 HARMLESS = ("unicast without a route", "unicast over a congested link", "message of a later version")
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from weave.ipam.effects import Effect, Outcome
     from weave.mesh.effects import LocalEvent, PeersChanged
     from weave.mesh.gossip.entries import ChannelChange
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 SERVICES = "service_ips"
 """In the simulator, the key of an entry is the owner id of a service, and the value its IP."""

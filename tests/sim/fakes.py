@@ -3,7 +3,7 @@
 from zlib import crc32
 
 from weave.errors import RemoteError
-from weave.names import PeerName, parse_peer_name
+from weave.model.names import PeerName, parse_peer_name
 
 
 def identity_of(name: PeerName, key: str = "") -> bytes:

@@ -26,7 +26,6 @@ from tests.sim.containers import ContainerHost, HostAllocator
 from tests.sim.network import Network
 from tests.sim.node import Node
 from tests.sim.world import InvariantBroken, World
-from weave.clusters import CLUSTER, Cluster
 from weave.config.options import DEFAULT_CONNECTION_LIMIT
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
@@ -38,6 +37,7 @@ from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, INTER_CLUSTER_FULL_ME
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS
 from weave.mesh.peers import MeshConfig
 from weave.mesh.routing.network import RouteCache
+from weave.model.clusters import CLUSTER, Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from weave.mesh.gossip.entries import ChannelChange
     from weave.mesh.handshake.reasons import Refusal
     from weave.mesh.service import MeshService
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 NETWORK = ip_network("10.32.0.0/11")
 MIN_HOSTS = 5

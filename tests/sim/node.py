@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from store.changes import Change, Put
 from tests.sim.fakes import FakeSigner, FakeVerifier, identity_of
-from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.mesh.core import TABLES, MeshCore
 from weave.mesh.effects import (
     ChannelChanged,
@@ -34,6 +33,7 @@ from weave.mesh.effects import (
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.limits import SUSPENDED_S
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from weave.mesh.members.network_identity import AddressSpace
     from weave.mesh.messages import Message
     from weave.mesh.routing.network import RouteCache
-    from weave.names import PeerName
+    from weave.model.names import PeerName
     from weave.wire import Plain
 
 SYNC_S = 0.004

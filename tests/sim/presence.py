@@ -24,7 +24,7 @@ from weave.controllers.presence.view import Presence
 from weave.mesh.effects import PeersChanged
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import MeshConfig
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 EVENT_COUNT = 12
 NEW_CONNECTIONS_MOVE_S = 10.0

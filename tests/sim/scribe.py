@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tests.sim.node import Node
     from weave.mesh.effects import LocalEvent, PeersChanged
     from weave.mesh.gossip.entries import ChannelChange
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 CHANNELS = ("dns", "endpoints", "ledger")
 DURABLE = "ledger"

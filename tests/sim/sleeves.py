@@ -6,7 +6,7 @@ from math import inf
 
 from tests.sim.world import World
 from weave.features.clusters.rendezvous import on_demand_link_peers
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.limits import UDP_OVERHEAD
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.effects import SendDatagram

@@ -15,15 +15,15 @@ from math import inf
 from random import Random
 
 from tests.sim.vip_released import ReleasedLifecycle
-from weave.addresses import IPAddress, ip_address
-from weave.features.vip import events
-from weave.features.vip.election import AnnouncerKind, VipClaim
-from weave.features.vip.eligibility import Nic
-from weave.features.vip.lan import RESTART_LEASE_S
-from weave.features.vip.lifecycle import VipLifecycle
-from weave.features.vip.limits import LEASE_S, PROBE_TIMEOUT_S, RENEWAL_S
-from weave.features.vip.reasons import DRAINED
-from weave.names import PeerName
+from weave.features.traffic.vip import events
+from weave.features.traffic.vip.election import AnnouncerKind, VipClaim
+from weave.features.traffic.vip.eligibility import Nic
+from weave.features.traffic.vip.lan import RESTART_LEASE_S
+from weave.features.traffic.vip.lifecycle import VipLifecycle
+from weave.features.traffic.vip.limits import LEASE_S, PROBE_TIMEOUT_S, RENEWAL_S
+from weave.features.traffic.vip.reasons import DRAINED
+from weave.model.addresses import IPAddress, ip_address
+from weave.model.names import PeerName
 
 MESH_TIMEOUT_S = 8.0
 GOSSIP_S = 0.05

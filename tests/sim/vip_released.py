@@ -7,9 +7,8 @@ and decides a conflict with an unreachable peer by the hash.
 from dataclasses import dataclass, replace
 from math import inf
 
-from weave.addresses import IPAddress
-from weave.features.vip import events
-from weave.features.vip.election import (
+from weave.features.traffic.vip import events
+from weave.features.traffic.vip.election import (
     AnnouncerKind,
     ElectionAction,
     VipClaim,
@@ -19,7 +18,8 @@ from weave.features.vip.election import (
     owner_of,
     rendezvous_hash,
 )
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 
 MISSED_PROBES = 4
 """Three probes, and one for the time of the witnesses' replies."""

@@ -19,9 +19,9 @@ from collections.abc import Callable
 from random import Random
 
 from tests.sim.vip_lan import CLIENT_SEGMENT, Host, Lan
-from weave.addresses import IPAddress
-from weave.features.vip import events
-from weave.features.vip.limits import BACKOFF_S
+from weave.features.traffic.vip import events
+from weave.features.traffic.vip.limits import BACKOFF_S
+from weave.model.addresses import IPAddress
 
 FAULTS_PER_SEED = 5
 SETTLE_S = 20.0

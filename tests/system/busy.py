@@ -8,7 +8,7 @@ from tests.system.deployment import Deployment
 from tests.system.matrix import OWNER, Case, Cell, Client, Event, Phase, Target, Traffic
 from tests.system.model import is_answered
 from tests.system.prober import connection_id
-from weave.features.flow_cache.controller import reason_unsupported
+from weave.features.flows.cache.controller import reason_unsupported
 
 LOCAL = Cell(Client.C1, Target.SERVICE, Traffic.UDP, 4, backend=1)
 """Stays within h1, so it can be cached in every setup."""

@@ -33,7 +33,7 @@ from tests.system.model import Outcome, Source, expect
 from tests.system.replies import Reply
 from tests.system.underlay import ANNOUNCED, LAN, MACHINES, WAN
 from tests.system.verdict import Result
-from weave.addresses import ip_address, ip_network
+from weave.model.addresses import ip_address, ip_network
 
 ATTEMPTS = 24
 """Connections of a cell whose backend or route is a choice between two. All miss a fault in 1 of 16 million runs."""

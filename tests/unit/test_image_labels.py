@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from tests.unit.features.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
+from tests.unit.features.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.features.docker import inventory
-from weave.features.docker.engine import NoSuchObject
-from weave.features.podman.inventory import list_podman_containers
-from weave.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, POD_NAMESPACE, Labels
+from weave.features.runtimes.docker import inventory
+from weave.features.runtimes.docker.engine import NoSuchObject
+from weave.features.runtimes.podman.inventory import list_podman_containers
+from weave.model.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, POD_NAMESPACE, Labels
 
 CONTAINER, IMAGE = "c" * 64, "1" * 64
 BUILT = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "web"}

@@ -17,15 +17,15 @@ UNUSED = (
     "dnslib",
     "pyroute2",
     "weave.api.client",
-    "weave.features.bgp.controller",
-    "weave.features.bgp.session",
+    "weave.features.traffic.bgp.controller",
+    "weave.features.traffic.bgp.session",
     "weave.features.clusters.controller",
-    "weave.features.diagnosis.findings",
-    "weave.features.diagnosis.service",
-    "weave.features.docker.controller",
-    "weave.features.podman.controller",
-    "weave.features.podman.ports",
-    "weave.features.policy_rollback.controller",
+    "weave.diagnosis.findings",
+    "weave.diagnosis.service",
+    "weave.features.runtimes.docker.controller",
+    "weave.features.runtimes.podman.controller",
+    "weave.features.runtimes.podman.ports",
+    "weave.features.policy.policy_rollback.controller",
     "weave.features.revocation.controller",
     "weave.net.crypt.cleanup",
     "weave.net.crypt.effects",
@@ -97,7 +97,7 @@ def test_the_policy_controller_loads_only_what_every_node_needs() -> None:
 def test_a_router_loads_ssl_at_its_first_use() -> None:
     modules = loaded_modules(
         "import weave.router.__main__, weave.router.router\n"
-        "from weave.features.services.health_checks import _tls_context\n"
+        "from weave.features.traffic.services.backends.health_checks import _tls_context\n"
         "_tls_context()"
     )
     assert "ssl" in modules

@@ -5,7 +5,6 @@ from ipaddress import IPv6Address, IPv6Interface
 
 import pytest
 
-from weave import addresses
 from weave.api.address_request import parse_address_requests
 from weave.api.egress import parse_egress_rule
 from weave.api.services import parse_external_ips
@@ -13,10 +12,11 @@ from weave.controllers.containers.endpoints import decode_endpoint
 from weave.controllers.networks.registry import decode_network
 from weave.dns.resolv_conf import parse_name_servers
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.docker.reattach import decode_spec
-from weave.features.services.gossip import decode_definition
+from weave.features.runtimes.docker.reattach import decode_spec
+from weave.features.traffic.services.gossip import decode_definition
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
-from weave.names import PeerName
+from weave.model import addresses
+from weave.model.names import PeerName
 from weave.net.containers.dns_redirect import dns_redirect_nft_script
 from weave.nft.hooks import quote_ifname
 from weave.wire import WireError, pack

@@ -21,8 +21,8 @@ from pathlib import Path
 import trio
 
 from tests.vm.world import namespace, run
-from weave.addresses import parse_ip_interface
-from weave.names import PeerName
+from weave.model.addresses import parse_ip_interface
+from weave.model.names import PeerName
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel
 from weave.net.crypt.effects import SecureLink
 from weave.net.crypt.peer import TunnelPeer

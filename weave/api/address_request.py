@@ -7,8 +7,8 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from weave.addresses import IPInterface, IPNetwork, parse_ip_interface, parse_network
 from weave.errors import LocalError
+from weave.model.addresses import IPInterface, IPNetwork, parse_ip_interface, parse_network
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,10 +3,10 @@
 from collections.abc import Mapping, Sequence
 from typing import NotRequired, TypedDict
 
-from weave.addresses import IPAddress, ip_network
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.text.formatting import align_columns
+from weave.model.addresses import IPAddress, ip_network
 
 LOCAL = "local"
 CONNECTED = "connected"

@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest
-from weave.withheld_labels import rejoin_labels
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
+from weave.model.withheld_labels import rejoin_labels
 
 DEFAULT_INTERFACE = "ethwe"
 """The interface name that Weave Net used inside a container. CNI runtimes request `eth0`."""

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NotRequired, TypedDict
 
-from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.api.text.formatting import align_columns
 from weave.api.text.ids import short_id
 from weave.api.vip import ANY_OWNER, VipOwnerPolicy, check_vip, invalid_vip_error, parse_nicknames
 from weave.errors import LocalError
-from weave.labels import Labels, parse_labels
+from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_network
+from weave.model.labels import Labels, parse_labels
 
 LABEL = "weave.network/egress"
 """The container label, and the pod or namespace annotation, that sets an egress IP."""

@@ -7,10 +7,10 @@ from functools import lru_cache
 from math import inf
 from typing import Literal, TypedDict
 
-from weave.addresses import IPNetwork, ip_address, parse_network
 from weave.api.text.formatting import SECONDS
 from weave.errors import LocalError
-from weave.labels import workload_name_of
+from weave.model.addresses import IPNetwork, ip_address, parse_network
+from weave.model.labels import workload_name_of
 
 DEFAULT_SINCE_S = 300
 COUNTED_S = 3600

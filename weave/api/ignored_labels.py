@@ -10,9 +10,9 @@ from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import LABEL as SERVICE_LABEL
 from weave.api.sites import ENABLE_LABEL, SITE_LABEL
 from weave.api.via import FORWARDER_LABEL
-from weave.labels import HAS_VOLUME, LABELS_UNKNOWN, NAMESPACE, Labels, is_label_key, is_label_value
-from weave.policy_labels import ALLOW_LABEL, POLICY_LABELS, decode_policy_labels
-from weave.withheld_labels import MARKER_PREFIX, traefik_keys
+from weave.model.labels import HAS_VOLUME, LABELS_UNKNOWN, NAMESPACE, Labels, is_label_key, is_label_value
+from weave.model.policy_labels import ALLOW_LABEL, POLICY_LABELS, decode_policy_labels
+from weave.model.withheld_labels import MARKER_PREFIX, traefik_keys
 
 TEXT_LABELS = (*POLICY_LABELS, SERVICE_LABEL, SITE_LABEL, "weave.network/networks")
 """The labels whose value has a syntax of its own, which their feature validates."""

@@ -23,7 +23,7 @@ from weave.api.findings import UNCLASSIFIED, Finding
 from weave.api.report import ConnectionReport, IpamReport, LinkCondition, LinkReport, Report
 from weave.api.severity import BROKEN, OK, Severity, as_reported
 from weave.api.trace import DIRECTIONS, TraceReport, TraceStepReport, step_to_json
-from weave.connection_failures import ConnectionFailure, FailureCode
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 _CLONED = "another machine runs with the key of this peer"
 _BY_SOURCE = ", because of the client's source address"

@@ -52,7 +52,7 @@ class LinkCondition(StrEnum):
 
 
 class ConnectionFailureReport(TypedDict):
-    """Why a mesh connection failed (`weave.connection_failures.ConnectionFailure`)."""
+    """Why a mesh connection failed (`weave.model.connection_failures.ConnectionFailure`)."""
 
     Code: str
     Cause: str

@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from itertools import combinations
 from typing import Literal, NotRequired, TypedDict
 
-from weave.addresses import parse_address
 from weave.api.errors import NotFound
 from weave.api.sites import normalise_host_name
 from weave.api.text.formatting import align_columns
@@ -23,7 +22,8 @@ from weave.api.via import forwarder_selector
 from weave.api.vip import ANY_OWNER, VipOwnerPolicy, VipReport, check_vip, parse_owner_policy, vip_candidate_rows
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
-from weave.labels import Labels, parse_labels
+from weave.model.addresses import parse_address
+from weave.model.labels import Labels, parse_labels
 
 MAX_PORTS = 16
 """The maximum number of ports and port ranges of a service. Each costs kernel memory in every container."""

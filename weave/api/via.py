@@ -7,8 +7,8 @@ forwarders are the service's backends.
 import re
 from collections.abc import Collection, Iterable
 
-from weave.addresses import IPAddress, IPNetwork, ip_address, ip_network
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
 
 MAX_TARGETS = 8
 """The limit for the values of `--to`, and for the addresses to which one host forwards a service."""

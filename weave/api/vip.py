@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import NotRequired, TypedDict
 
-from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import Breakdown, Finding
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress
 
 MAX_NAMED_HOSTS = 32
 MAX_NICKNAME_CHARACTERS = 253

@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.addresses import IPAddress, IPNetwork
 from weave.api import codes
 from weave.api.findings import Finding
+from weave.model.addresses import IPAddress, IPNetwork
 
 
 @dataclass(frozen=True, slots=True)

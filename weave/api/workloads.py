@@ -16,7 +16,7 @@ from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
 from weave.api.presence import hosts_carrying_traffic
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
-from weave.labels import (
+from weave.model.labels import (
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     DEFAULT_NAMESPACE,

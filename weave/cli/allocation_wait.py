@@ -9,9 +9,9 @@ import click
 
 from weave.api.client import Client
 from weave.api.legacy_text import ipam_status_code
+from weave.diagnosis.findings.ipam import ipam_findings
+from weave.diagnosis.status import parse_ipam
 from weave.errors import LocalError, RemoteError
-from weave.features.diagnosis.findings.ipam import ipam_findings
-from weave.features.diagnosis.status import parse_ipam
 
 if TYPE_CHECKING:
     from weave.api.report import IpamReport, Report

@@ -8,12 +8,12 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from weave.addresses import IPAddress, parse_address
 from weave.cni.chain import PluginChain, Values, read_plugin_chain
 from weave.cni.reading import JsonFields, invalid_config_error
 from weave.cni.request import is_interface_name
 from weave.cni.result import read_result
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, parse_address
 
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 

@@ -8,10 +8,10 @@ this module does not know is refused unless it is empty, because ignoring it cou
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from weave.addresses import IPAddress, IPNetwork, parse_address, strip_zone_id
 from weave.api.control import ContainerAttachment, SpecRoute
 from weave.cni.netconf import MAX_MTU, check_network_name
 from weave.cni.reading import JsonFields, invalid_config_error
+from weave.model.addresses import IPAddress, IPNetwork, parse_address, strip_zone_id
 
 PLUGIN = "netavark"
 """The plugin name with which the executable forwards netavark's requests to the router."""

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface
 from weave.cni.errors import CniError
 from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
 from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultRoute, read_dns_settings, read_result, read_route
 from weave.cni.versions import OLDEST
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface
 
 OUR_IPAM = "weave-ipam"
 _IPAM_KEYS = frozenset({"type", "subnet", "subnet6", "gateway", "gateway6", "routes", "ips"})

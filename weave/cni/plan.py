@@ -8,7 +8,6 @@ one address from each configured subnet, or from the router's default subnet.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.cni import nomad
 from weave.cni.errors import CniError, ErrorCode
@@ -16,7 +15,8 @@ from weave.cni.netconf import NetConf, RequestedAddress, parse_requested_address
 from weave.cni.reading import invalid_config_error
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultRoute, has_default_route
-from weave.labels import POD_NAME, POD_NAMESPACE, POD_UID
+from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface
+from weave.model.labels import POD_NAME, POD_NAMESPACE, POD_UID
 
 POD_LABELS = {"K8S_POD_NAMESPACE": POD_NAMESPACE, "K8S_POD_NAME": POD_NAME, "K8S_POD_UID": POD_UID}
 

@@ -8,9 +8,9 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn, TypeVar
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 from weave.cni.errors import CniError, ErrorCode
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 
 T = TypeVar("T")
 MAX_ITEMS = 1024

@@ -9,9 +9,9 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.cni import versions
 from weave.cni.reading import JsonFields, invalid_config_error
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 
 MAX_NUMBER = (1 << 32) - 1
 _ROUTE_OPTIONS = ("mtu", "advmss", "priority", "table", "scope")

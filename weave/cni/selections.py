@@ -11,11 +11,11 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.addresses import parse_address, parse_ip_interface
 from weave.cni.errors import CniError
 from weave.cni.extra import check_interface_name, read_gateways
 from weave.cni.reading import JsonFields
 from weave.errors import LocalError
+from weave.model.addresses import parse_address, parse_ip_interface
 
 NETWORKS = "k8s.v1.cni.cncf.io/networks"
 DEFAULT_NETWORK = "v1.multus-cni.io/default-network"

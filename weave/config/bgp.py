@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from weave.addresses import IPAddress, parse_address
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, parse_address
 
 PORT = 179
 MAX_ASN = (1 << 32) - 2

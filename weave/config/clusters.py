@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 
-from weave.addresses import IPAddress, IPNetwork, is_subnet_of
-from weave.clusters import Cluster, check_cluster_name
 from weave.errors import LocalError
 from weave.mesh.dialing.dial_address import normalize_address
+from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of
+from weave.model.clusters import Cluster, check_cluster_name
 
 MAX_CLUSTER_PEERS = 16
 """A few addresses suffice, because discovery finds the other hosts. The list must fit into an invitation."""

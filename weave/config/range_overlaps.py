@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping, Sequence
 
-from weave.addresses import IPAddress, IPNetwork
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, IPNetwork
 from weave.net.model import ForeignRoute
 
 

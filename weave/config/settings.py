@@ -12,9 +12,6 @@ from itertools import islice
 from pathlib import Path
 from typing import TypeVar
 
-from weave.address_ranges import AddressRanges, parse_ranges
-from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
-from weave.clusters import Cluster
 from weave.config.bgp import BgpPeerConfig, parse_asn, parse_bgp_peer, parse_hold_time
 from weave.config.clusters import parse_cluster, parse_cluster_peers
 from weave.config.options import (
@@ -30,7 +27,10 @@ from weave.dns.limits import MAX_RESOLV_CONF_BYTES
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode, RejoinMode, SeedMode
 from weave.mesh.limits import MAX_ADDRESSES, MAX_OWNERS
-from weave.names import PeerName, parse_peer_name
+from weave.model.address_ranges import AddressRanges, parse_ranges
+from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_network
+from weave.model.clusters import Cluster
+from weave.model.names import PeerName, parse_peer_name
 from weave.net.crypt.limits import PROBE_PORT_OFFSET
 from weave.net.limits import MAX_MTU, MIN_MTU
 from weave.net.model import DatapathConfig

@@ -7,7 +7,7 @@ from weave.ipam.core import IpamCore
 from weave.ipam.encoding.entries import decode_ring_membership
 from weave.mesh import channels
 from weave.mesh.members.network_identity import RingRef
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class IpamAddressSpace:

@@ -14,7 +14,6 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
@@ -26,7 +25,8 @@ from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
 from weave.mesh.service import AuthenticatedPeer
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.system.reconciler import running_reconcilers
 from weave.wire import Plain
 

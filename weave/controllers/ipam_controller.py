@@ -20,7 +20,7 @@ from weave.mesh.effects import (
 )
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 IPAM_KIND = "ipam"
 

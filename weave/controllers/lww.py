@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import reduce
 from typing import Generic, TypeVar
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 K = TypeVar("K")
 V = TypeVar("V")

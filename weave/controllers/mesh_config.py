@@ -30,7 +30,7 @@ from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_C
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.members.network_identity import AddressSpace
 from weave.mesh.peers import Decoder, LocalPeer, MeshConfig
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import Datapath, features_of, has_tap
 
 if TYPE_CHECKING:

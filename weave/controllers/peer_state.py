@@ -18,7 +18,7 @@ from weave.mesh.core import TABLES
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.identity import Identity
 from weave.mesh.inter_cluster import InterClusterStore
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.system.text_files import replace_file, sync_directory
 
 SELF_TABLE = "router.self"

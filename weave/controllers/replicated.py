@@ -17,7 +17,7 @@ from weave.controllers.lww import ChannelCodec, K, LwwMap, PerPeerMap, V, Versio
 from weave.errors import LocalError
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import WireError
 
 COMPACT_INTERVAL_S = 30.0

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from weave.api.report import DnsRecordReport, EndpointReport
 from weave.controllers.containers.endpoints import endpoint_to_report
 from weave.dns import RecordStore
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from store import Store
 from store.changes import Delete
-from weave.addresses import IPAddress, IPInterface, parse_host_ip
 from weave.api.report import EndpointReport
 from weave.cni.plan import RouterCniSettings
 from weave.config.settings import Settings
@@ -74,7 +73,8 @@ from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.inter_cluster import InterClusterService
 from weave.mesh.service import MeshService, MeshServiceConfig
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, parse_host_ip
+from weave.model.names import PeerName
 from weave.net import Datapath, Endpoint, SleeveClient, VxlanProber, has_tap
 from weave.nft.admission import has_policy_table
 from weave.system.boot_id import read_boot_id

@@ -21,7 +21,7 @@ from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.errors import RemoteError
 from weave.logs import fields
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_map, pack, unpack
 

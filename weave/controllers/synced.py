@@ -9,7 +9,7 @@ from collections.abc import Callable
 import trio
 
 from weave.controllers.component import Component
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 CATCH_UP_S = 1.0
 """The time after the first connection in which the other peers connect, and the anti-entropy exchanges start."""

@@ -9,7 +9,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from itertools import count
 
-from weave.addresses import IPAddress
 from weave.dns import rtypes
 from weave.dns.finding import LookupOutcome, LookupResult
 from weave.dns.labels import Labels, labels_to_wire
@@ -25,7 +24,8 @@ from weave.dns.message import (
 )
 from weave.dns.own_domains import ADDRESS_QUERIES
 from weave.dns.record_store import RecordStore
-from weave.networks import COMMON
+from weave.model.addresses import IPAddress
+from weave.model.networks import COMMON
 
 VERSIONS = {rtypes.A: 4, rtypes.AAAA: 6}
 ARPA = b"arpa"

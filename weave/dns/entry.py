@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from ipaddress import IPv4Address, IPv6Address
 
-from weave.addresses import IPAddress
 from weave.api.text.ids import short_id
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_CONTAINER_ID
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress
 from weave.wire import WireError, expect_bytes, expect_list, expect_str, pack, unpack
 
 SERVICE = "weave:service"

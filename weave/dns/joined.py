@@ -10,10 +10,10 @@ same name.
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from weave.addresses import IPAddress
 from weave.dns.entry import SERVICE, NameEntry
 from weave.dns.labels import Labels, is_valid_fqdn, labels_of, reverse_name_of
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 
 _EntryKey = tuple[PeerName, bytes]
 

@@ -11,9 +11,9 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import TypeAlias
 
-from weave.addresses import IPAddress, IPNetwork
 from weave.dns.limits import MAX_LABEL_BYTES, MAX_NAME_BYTES
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, IPNetwork
 
 Labels: TypeAlias = tuple[bytes, ...]
 

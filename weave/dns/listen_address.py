@@ -8,8 +8,8 @@ from errno import EACCES, EADDRINUSE, EADDRNOTAVAIL, EPERM
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.dns.limits import BIND_RETRY_MAX_S, BIND_RETRY_S, PROBLEM_AFTER_TRIES, UDP_QUEUE_BYTES
+from weave.model.addresses import IPAddress
 from weave.system.process import first_error
 from weave.system.sockets import set_buffer_size
 

@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from weave.addresses import IPAddress, is_address, parse_address
 from weave.dns import rtypes
 from weave.dns.labels import Labels, is_valid_fqdn
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, is_address, parse_address
 
 Target: TypeAlias = IPAddress | str
 """An address, or the name of a container or a service without the weave domain."""

@@ -33,7 +33,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from struct import Struct
 
-from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.api.exports import CLUSTERSET_DOMAIN
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns import rtypes
@@ -54,8 +53,9 @@ from weave.dns.labels import (
 from weave.dns.own_domains import ADDRESS_QUERIES, OwnDomainNames, Target
 from weave.errors import LocalError
 from weave.hooks import Hook, QueryHook
-from weave.names import PeerName
-from weave.networks import COMMON
+from weave.model.addresses import IPAddress, IPNetwork, ip_address
+from weave.model.names import PeerName
+from weave.model.networks import COMMON
 from weave.wire import WireError
 
 _EntryKey = tuple[PeerName, bytes]

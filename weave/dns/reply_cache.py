@@ -14,8 +14,8 @@ from math import inf
 from pathlib import Path
 from typing import TypeAlias
 
-from weave.addresses import IPNetwork
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_CACHED_QUERY_BYTES, UDP_BURST
+from weave.model.addresses import IPNetwork
 
 LIBRARY = Path(__file__).with_name("libreplycache.so")
 KINDS = 64

@@ -2,8 +2,8 @@
 
 from collections.abc import Collection, Sequence
 
-from weave.addresses import is_address, strip_zone_id
 from weave.dns.limits import MAX_UPSTREAMS, PENALTY_S
+from weave.model.addresses import is_address, strip_zone_id
 
 
 def parse_name_servers(text: str) -> tuple[str, ...]:

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import cycle
 
-from weave.addresses import IPNetwork, ip_address, ip_network
 from weave.dns import rtypes
 from weave.dns.alias import CnameQuery
 from weave.dns.finding import LookupOutcome, LookupResult
@@ -38,6 +37,7 @@ from weave.dns.message import (
 )
 from weave.dns.record_store import RecordStore
 from weave.dns.reply_cache import FORWARDED, Kind, NativeReplyCache
+from weave.model.addresses import IPNetwork, ip_address, ip_network
 
 LOOPBACK: tuple[IPNetwork, ...] = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
 _ABOUT_A_ZONE = frozenset((rtypes.NS, rtypes.SOA, rtypes.DS, rtypes.DNSKEY))

@@ -15,7 +15,6 @@ from random import Random, SystemRandom
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork
 from weave.dns.labels import Labels, is_valid_fqdn
 from weave.dns.limits import MAX_FORWARDED
 from weave.dns.listen_address import DnsListener, ListenSockets
@@ -27,6 +26,7 @@ from weave.dns.tcp import TcpListener
 from weave.dns.udp import SendReply, UdpListener
 from weave.dns.upstream import Forwarder
 from weave.logs import fields
+from weave.model.addresses import IPAddress, IPNetwork
 
 log = logging.getLogger(__name__)
 

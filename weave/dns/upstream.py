@@ -16,7 +16,6 @@ from random import Random
 
 import trio
 
-from weave.addresses import IPAddress, ip_address, strip_zone_id
 from weave.clock import sleep_until_multiple_of
 from weave.dns.labels import Labels
 from weave.dns.limits import (
@@ -43,6 +42,7 @@ from weave.dns.resolv_conf import UpstreamServers, parse_name_servers
 from weave.dns.rtypes import AAAA, FORMERR, NOTIMP, A
 from weave.dns.upstream_cache import UpstreamCache
 from weave.logs import fields
+from weave.model.addresses import IPAddress, ip_address, strip_zone_id
 from weave.system.resources import is_out_of_resources, max_concurrent_operations
 from weave.system.text_files import StatSignature, read_file, stat_signature
 

@@ -1,1 +1,1 @@
-"""The router's optional features, one package each, such as services, VIPs, egress, BGP and Docker."""
+"""The router's optional features, one package each, grouped by subject. docs/design.md shows their layers."""

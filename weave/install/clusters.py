@@ -4,10 +4,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from weave.addresses import IPNetwork, parse_network
 from weave.api.clusters import LEFT
 from weave.api.report import Report
-from weave.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster, check_cluster_name
 from weave.config.clusters import parse_cluster_peers
 from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAULT_VXLAN_PORT
 from weave.config.settings import parse_settings
@@ -17,6 +15,8 @@ from weave.install.layout import render_password_file
 from weave.mesh.handshake.hello import Hello
 from weave.mesh.handshake.reasons import HandshakeRefused, RefusalReason
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
+from weave.model.addresses import IPNetwork, parse_network
+from weave.model.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster, check_cluster_name
 from weave.system.text_files import replace_file
 from weave.wire import Plain
 

@@ -11,8 +11,6 @@ from dataclasses import replace
 
 import trio
 
-from weave.addresses import join_host_port, parse_host_ip
-from weave.clusters import JOIN_VERSION
 from weave.config.options import DEFAULT_CONTROL_PORT
 from weave.errors import LocalError, RemoteError
 from weave.mesh.dialing.dial_address import normalize_address, split_address
@@ -24,6 +22,8 @@ from weave.mesh.identity import SEED_BYTES, Identity
 from weave.mesh.invitations import JOIN_PREVIEW, JOINING_PEER, MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
 from weave.mesh.link import ConnectionClosed, run_handshake
 from weave.mesh.sockets import connect
+from weave.model.addresses import join_host_port, parse_host_ip
+from weave.model.clusters import JOIN_VERSION
 from weave.wire import Plain
 
 __all__ = [

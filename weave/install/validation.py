@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from weave.addresses import parse_host_ip
 from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.options import DEFAULT_RANGE
 from weave.config.range_overlaps import check_no_host_ip_in_range, check_no_route_overlap
 from weave.config.settings import PLACEHOLDER_PEER, Settings, parse_settings
 from weave.install import environment, files
+from weave.model.addresses import parse_host_ip
 from weave.net.host import inspection
 from weave.net.model import DatapathConfig
 from weave.netlink.connection import Netlink

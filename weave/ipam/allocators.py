@@ -11,13 +11,13 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import trio
 
 from store import Store
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import InitMode
 from weave.ipam.core import IpamCore
 from weave.ipam.service import IpamService, Reservation
 from weave.ipam.views import IpamView
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
+from weave.model.names import PeerName
 
 
 class Allocators:

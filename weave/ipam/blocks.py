@@ -7,7 +7,7 @@ disjoint or one contains the other. The ring depends on that.
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, int_to_address, ip_interface
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, int_to_address, ip_interface
 
 
 @dataclass(frozen=True, slots=True, order=True)

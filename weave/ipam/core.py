@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from store.changes import Change
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError, RemoteError
 from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.bootstrap import RingBootstrap
@@ -44,7 +43,8 @@ from weave.ipam.requests.address_requests import AddressRequest, AddressRequestQ
 from weave.ipam.requests.takeovers import peer_alive_error
 from weave.ipam.space import AddressPool
 from weave.ipam.status import CLONED, IpamStatus
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

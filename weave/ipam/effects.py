@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from store.changes import Change
-from weave.addresses import IPInterface
 from weave.errors import LocalError
-from weave.names import PeerName
+from weave.model.addresses import IPInterface
+from weave.model.names import PeerName
 
 Outcome: TypeAlias = IPInterface | int | LocalError | None
 """A request's result: an address (allocate, claim), a count (takeover, handover), an error, or None for success."""

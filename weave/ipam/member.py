@@ -34,7 +34,7 @@ from weave.ipam.requests.space_requests import SpaceRequester, Weights
 from weave.ipam.requests.takeovers import RangeTakeoverManager
 from weave.ipam.ring import OwnedRange
 from weave.ipam.status import IpamStatus
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

@@ -10,7 +10,7 @@ from store.changes import Change
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestCompleted, SendTo
 from weave.ipam.encoding import messages
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class PendingEffects:

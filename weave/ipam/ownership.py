@@ -14,7 +14,7 @@ from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.ring import OwnedRange, Ring, RingSegment
 from weave.ipam.space import AddressPool
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class RingOwnership:

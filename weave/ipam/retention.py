@@ -15,7 +15,7 @@ from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import AnyEntry, InitialAllocationEntry, RangeEntry, VoteEntry, decode_entry
 from weave.ipam.limits import SEED_COPIES
 from weave.ipam.ring import OwnedRange, Ring
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 DECODE_CACHE_SIZE = 4096
 """The rule runs again after each change of the channel, and most entries are then unchanged."""

@@ -30,7 +30,7 @@ from dataclasses import dataclass
 from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.limits import TAKEOVER_BUMP
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

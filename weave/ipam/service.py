@@ -18,7 +18,6 @@ import trio
 
 from store import Store, StoreError
 from store.changes import Change
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import CannotStore, EnvironmentFailure, LocalError
 from weave.ipam.bootstrap.modes import InitMode
 from weave.ipam.core import IpamCore
@@ -26,7 +25,8 @@ from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestComplet
 from weave.ipam.encoding.rows import table_names
 from weave.ipam.views import IpamView
 from weave.logs import RateLimit, fields
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
+from weave.model.names import PeerName
 
 log = logging.getLogger("weave.ipam")
 

@@ -28,7 +28,7 @@ from typing import TypeAlias
 from weave.ipam.blocks import AddressBlock, largest_block
 from weave.ipam.intervals import IntervalSet
 from weave.ipam.ring import RingSegment
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 NO_PEERS: frozenset[PeerName] = frozenset()
 Skip: TypeAlias = Callable[[int], tuple[int, int] | None]

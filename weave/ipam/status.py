@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import islice
 
-from weave.addresses import IPInterface, IPNetwork, ip_network
 from weave.ipam.blocks import AllocationRange, blocks_between
 from weave.ipam.bootstrap.bootstrap import RingBootstrap
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
@@ -18,7 +17,8 @@ from weave.ipam.ownership import RingOwnership
 from weave.ipam.requests.address_requests import AddressRequestQueue
 from weave.ipam.space import AddressPool
 from weave.ipam.views import IpamView, OwnerView, PaxosView, RangeView
-from weave.names import PeerName
+from weave.model.addresses import IPInterface, IPNetwork, ip_network
+from weave.model.names import PeerName
 
 ALL_LOST = "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
 WAITING = "waiting for IP(s) to become available"

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, IPNetwork
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from weave.addresses import join_host_port
 from weave.errors import LocalError
 from weave.kube.resource import as_list, as_mapping, as_text
+from weave.model.addresses import join_host_port
 from weave.system.text_files import read_file
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")

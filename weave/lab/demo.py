@@ -11,7 +11,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any
 
-from weave.addresses import ip_address, ip_network
 from weave.errors import WeaveError
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab, temporary_lab
@@ -19,6 +18,7 @@ from weave.lab.names import PREFIX, SWITCH, UNDERLAY, host_name, namespace, unde
 from weave.lab.programs import DEMO_PROGRAMS, require_programs
 from weave.lab.state import lab_directory
 from weave.mesh.handshake.reasons import RefusalReason
+from weave.model.addresses import ip_address, ip_network
 from weave.net.sleeve.io.tap import DEVICE, has_tap
 
 LAB = "demo"

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from weave.api.errors import Conflict
 from weave.api.text.formatting import abbreviate_list
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 MAX_LISTED_HOSTS = 10
 

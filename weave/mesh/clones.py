@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from math import inf
 
 from weave.mesh import limits
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class CloneTracker:

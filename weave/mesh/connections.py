@@ -16,7 +16,7 @@ from weave.mesh.messages import Unicast
 from weave.mesh.peers import RemotePeer
 from weave.mesh.routing.topology import LinkRecord
 from weave.mesh.views import ConnectionView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 MAX_PREVIOUS_PROCESSES = 8
 """How many previous router processes of a peer are tracked. If one of them reconnects, the peer has a clone."""

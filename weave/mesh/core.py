@@ -12,8 +12,6 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from store.changes import Change
-from weave.addresses import join_host_port
-from weave.connection_failures import ConnectionFailure
 from weave.mesh import limits
 from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.dialing import stored_peers
@@ -59,7 +57,9 @@ from weave.mesh.routing.network import MeshTopologyView, RouteCache
 from weave.mesh.routing.relays import GossipRelaySelector
 from weave.mesh.routing.unicast import UnicastRouter
 from weave.mesh.status import MeshStatus
-from weave.names import PeerName
+from weave.model.addresses import join_host_port
+from weave.model.connection_failures import ConnectionFailure
+from weave.model.names import PeerName
 from weave.wire import Plain
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from store.changes import Change
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.members.network_identity import RingRef
 from weave.mesh.messages import Message
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.messages import Heartbeat
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from weave.errors import LocalError, RemoteError
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes
 from weave.noise.keys import KeyPair, NoiseError
 
 SEED_BYTES = 32

@@ -17,7 +17,6 @@ from struct import Struct
 
 import trio
 
-from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.errors import RemoteError
 from weave.mesh import limits
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, HandshakeResult
@@ -25,6 +24,7 @@ from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.keepalive import KeepaliveMonitor
 from weave.mesh.messages import GossipDelta, Message, decode, encode, split_delta
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 HANDSHAKE_DEADLINE_S = 5.0
 """The timeout of a handshake (two round trips). It keeps unauthenticated peers from occupying handshake slots."""

@@ -18,7 +18,7 @@ from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
 from weave.mesh.routing.network import Addresses, MeshTopologyView, TopologyChange
 from weave.mesh.routing.relays import GossipRelaySelector
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class MeshMembership:

@@ -14,7 +14,7 @@ from weave import wire
 from weave.mesh import limits
 from weave.mesh.gossip.channel import OwnerSummary
 from weave.mesh.gossip.entries import GossipEntry
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 from weave.wire import WireError
 
 _U64 = (1 << 64) - 1

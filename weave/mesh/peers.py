@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from weave.mesh.channels import ALL_DURABLE, ALL_UNCONDITIONAL
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import Plain
 
 PROTOCOL_VERSION = 3

@@ -16,9 +16,7 @@ from math import floor
 import trio
 
 from store.changes import Change
-from weave.addresses import IPAddress, IPNetwork
 from weave.clock import DeadlineTimer, total_suspend_time_s
-from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.logs import RateLimit, fields
@@ -52,7 +50,9 @@ from weave.mesh.link import HANDSHAKE_DEADLINE_S, ConnectionClosed, ConnectionTr
 from weave.mesh.messages import Message
 from weave.mesh.peers import RemotePeer
 from weave.mesh.sockets import connect, open_listeners, remote_address, remote_host
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.connection_failures import ConnectionFailure, FailureCode
+from weave.model.names import PeerName
 from weave.wire import Plain
 
 log = logging.getLogger("weave.mesh")

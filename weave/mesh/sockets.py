@@ -6,12 +6,12 @@ import socket
 
 import trio
 
-from weave.addresses import IPAddress, ip_address, join_host_port
-from weave.connection_failures import FailureCode
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh.dialing.dial_address import split_address
 from weave.mesh.link import ConnectionClosed, errno_to_failure
+from weave.model.addresses import IPAddress, ip_address, join_host_port
+from weave.model.connection_failures import FailureCode
 from weave.system.sockets import listen_tcp
 
 log = logging.getLogger("weave.mesh")

@@ -16,7 +16,7 @@ from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.peers import LocalPeer
 from weave.mesh.routing.network import MeshTopologyView
 from weave.mesh.views import BroadcastRoute, ChannelView, ConnectionView, PeerView, UnicastRoute
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class MeshStatus:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

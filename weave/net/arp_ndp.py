@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
-from weave.addresses import IPAddress, mac_bytes
+from weave.model.addresses import IPAddress, mac_bytes
 from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, ICMPV6, gratuitous_arp_ndp_frame
 from weave.system.checksum import with_checksum
 

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_address, mac_bytes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, mac_bytes
 from weave.net import limits, naming
 from weave.net.bridge import devices
 from weave.net.bridge.exposure import BridgeAddressManager

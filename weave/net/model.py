@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NewType
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
+from weave.model.names import PeerName
 from weave.net import limits
 
 Mac = NewType("Mac", bytes)

@@ -8,7 +8,7 @@ raised only after a hold-down time. Otherwise a flapping host would resize all c
 from collections.abc import Mapping
 from math import inf
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import limits
 
 

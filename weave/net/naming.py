@@ -4,9 +4,9 @@ import re
 from functools import lru_cache
 from hashlib import blake2s
 
-from weave.addresses import mac_bytes
 from weave.errors import LocalError
-from weave.names import PeerName
+from weave.model.addresses import mac_bytes
+from weave.model.names import PeerName
 from weave.net.limits import MAX_CONTAINER_CHARACTERS, MAX_INTERFACE_CHARACTERS
 
 HOST_PREFIX = "vethwe"

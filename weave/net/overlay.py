@@ -12,9 +12,9 @@ from functools import partial
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, mac_bytes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, mac_bytes
 from weave.net import limits, naming
 from weave.net.bridge import devices, stale_devices
 from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import TypeVar
 
-from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
+from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.net.model import AttachRequest, ForwardingEntries, Mac, Packed, Route
 
 K = TypeVar("K", Mac, Packed)

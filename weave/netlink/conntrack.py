@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from struct import Struct
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, ip_address
+from weave.model.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message, attribute, nested, read_attributes
 from weave.netlink.constants import AF_INET, AF_INET6, NLM_F_CREATE, NLM_F_EXCL
 from weave.netlink.nftables import GENERIC

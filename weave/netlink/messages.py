@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from struct import Struct
 from types import MappingProxyType
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, mac_bytes
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, mac_bytes
 from weave.netlink import codec
 from weave.netlink import constants as nl
 from weave.netlink.codec import Message

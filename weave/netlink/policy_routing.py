@@ -3,7 +3,7 @@
 import struct
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, IPNetwork, ip_address, ip_network
+from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
 from weave.netlink import codec
 from weave.netlink import constants as nl
 from weave.netlink.codec import Message

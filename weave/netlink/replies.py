@@ -6,7 +6,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6
 from struct import Struct
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.netlink.codec import (
     NOTHING,
     MalformedNetlink,

@@ -4,7 +4,7 @@ from enum import IntEnum
 from struct import Struct
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, ip_address, unmap_ipv4
+from weave.model.addresses import IPAddress, ip_address, unmap_ipv4
 from weave.netlink.codec import Message, read_attributes, read_fixed_header, read_u32
 from weave.netlink.conntrack import SOCK_DESTROY
 from weave.netlink.constants import AF_INET

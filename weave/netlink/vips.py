@@ -7,7 +7,7 @@ routes of the IPv4 VIPs. The entries and routes carry weave's protocol number, s
 from ipaddress import IPv4Address
 from struct import Struct
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.netlink import codec
 from weave.netlink import constants as nl
 from weave.netlink.codec import Message

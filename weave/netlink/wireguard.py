@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
-from weave.addresses import IPAddress, IPNetwork, ip_network
+from weave.model.addresses import IPAddress, IPNetwork, ip_network
 from weave.netlink import codec
 from weave.netlink.codec import MalformedNetlink, Message, read_attribute_list, read_attributes, read_text
 from weave.netlink.constants import AF_INET, AF_INET6

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.netlink import codec
 from weave.netlink.codec import MalformedNetlink, Message, read_attributes
 from weave.netlink.constants import (

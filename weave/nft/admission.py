@@ -15,7 +15,7 @@ Layout of a netlink query, which starts with `struct nfgenmsg`:
 import errno
 from collections.abc import Sequence
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER

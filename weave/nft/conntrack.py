@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import NatEntry, delete_entry, dump_entries, read_entry, read_packed_tuple_ips
 from weave.netlink.constants import NETLINK_NETFILTER

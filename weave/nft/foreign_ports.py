@@ -12,7 +12,7 @@ ARP is dropped too. The container's kernel then queues its first packets, instea
 import sys
 from collections.abc import Iterable
 
-from weave.foreign_interfaces import PORT_PREFIX
+from weave.model.foreign_interfaces import PORT_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.hooks import ADMISSION
 from weave.nft.table import element_command

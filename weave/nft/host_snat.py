@@ -8,7 +8,7 @@ with addresses in nested subnets chooses the source itself.
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from weave.addresses import IPInterface, IPNetwork, is_subnet_of
+from weave.model.addresses import IPInterface, IPNetwork, is_subnet_of
 from weave.nft.table import IP, MASQUERADE, Chain
 
 CHAIN = "snat_to_host"

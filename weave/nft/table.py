@@ -12,7 +12,7 @@ from enum import Enum, auto
 from hashlib import blake2s
 from ipaddress import collapse_addresses
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.model.addresses import IPAddress, IPNetwork
 from weave.nft.hooks import TableName, hook_declaration
 
 REVISION = "revision"

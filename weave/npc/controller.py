@@ -20,10 +20,11 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.defaults import DEFAULT_NPC_SOCKET
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import RateLimit, fields
+from weave.model.addresses import IPAddress
+from weave.model.withheld_labels import traefik_keys
 from weave.nft.runner import passes_dry_run
 from weave.npc.denials import DenialLog, DeniedAttempt
 from weave.npc.domains.addresses import LearnedAddressCache
@@ -53,7 +54,6 @@ from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules
 from weave.npc.set_watch import NetworkSetWatcher
 from weave.npc.source.store import PolicySource, PolicyStore, SourceChange
 from weave.system.reconciler import Reconciler
-from weave.withheld_labels import traefik_keys
 
 log = logging.getLogger("weave.npc")
 

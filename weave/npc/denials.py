@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, NotRequired, TypedDict
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.npc.policy.model import Direction
 
 KEPT_S = 3600.0

@@ -3,10 +3,10 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
-from weave.foreign_interfaces import ForeignInterface, foreign_interface_from_json
-from weave.labels import POD_NAME, namespace_and_pod_name, pod_key_of, read_pod_labels
+from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
+from weave.model.foreign_interfaces import ForeignInterface, foreign_interface_from_json
+from weave.model.labels import POD_NAME, namespace_and_pod_name, pod_key_of, read_pod_labels
 from weave.npc.policy.model import ClusterIdentity, Labels, NamespacedName, RemoteClusterEndpoint
 
 HOST = "weave:expose"

@@ -5,10 +5,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from weave.addresses import parse_address
 from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT, NPC_ACCEPTED_NAME, NPC_FILES_NAME
 from weave.errors import LocalError
 from weave.install.layout import STATE
+from weave.model.addresses import parse_address
 from weave.nft.hooks import is_quotable_ifname
 
 DEFAULT_METRICS_ADDRESS = "127.0.0.1:6781"

@@ -26,10 +26,11 @@ from enum import Enum
 from functools import reduce
 from hashlib import sha256
 
-from weave.addresses import IPAddress
 from weave.api.text.ids import short_id
-from weave.foreign_interfaces import ForeignInterface
-from weave.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
+from weave.model.addresses import IPAddress
+from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
+from weave.model.policy_labels import has_policy_labels, override_labels
 from weave.npc.endpoints import HostNetwork, MeshHost, NetworkEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
@@ -45,7 +46,6 @@ from weave.npc.policy.model import (
     Pod,
 )
 from weave.npc.ruleset.compiler import LocalPods
-from weave.policy_labels import has_policy_labels, override_labels
 
 NAMELESS = "nameless"
 DIGEST_CHARACTERS = 12

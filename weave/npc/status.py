@@ -25,12 +25,12 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from weave.addresses import ip_address
 from weave.api.server.connection import SharedServerState, WriteTimeoutStream, serve_connection
 from weave.api.server.rebinding import DnsRebindingGuard
 from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, remove_unix_socket
 from weave.defaults import MAX_PORT
 from weave.errors import EnvironmentFailure, LocalError, RemoteError
+from weave.model.addresses import ip_address
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController

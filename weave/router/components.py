@@ -26,28 +26,28 @@ from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
 from weave.controllers.report_rows import DnsRecordRowCache
 from weave.controllers.router_core import RouterCore
-from weave.features.bgp import feature as bgp
+from weave.diagnosis import feature as diagnosis
 from weave.features.clusters import feature as clusters
-from weave.features.diagnosis import feature as diagnosis
-from weave.features.docker import feature as docker
-from weave.features.egress import feature as egress
-from weave.features.exports import feature as exports
-from weave.features.external_ips import feature as external_ips
-from weave.features.flow_cache import feature as flow_cache
+from weave.features.clusters.exports import feature as exports
 from weave.features.flows import feature as flows
+from weave.features.flows.cache import feature as flow_cache
 from weave.features.guest_bridges import feature as guest_bridges
 from weave.features.guest_bridges.controller import bridges_filtered_by_weave
-from weave.features.load_balancers import feature as load_balancers
-from weave.features.networks import feature as networks
-from weave.features.podman import feature as podman
-from weave.features.policy_guard import feature as policy_guard
-from weave.features.policy_rollback import feature as policy_rollback
-from weave.features.policy_set import feature as policy_set
+from weave.features.policy.policy_guard import feature as policy_guard
+from weave.features.policy.policy_rollback import feature as policy_rollback
+from weave.features.policy.policy_set import feature as policy_set
 from weave.features.revocation import feature as revocation
-from weave.features.services import feature as services
-from weave.features.sites import feature as sites
-from weave.features.via import feature as via
-from weave.features.vip import feature as vip
+from weave.features.runtimes.docker import feature as docker
+from weave.features.runtimes.podman import feature as podman
+from weave.features.runtimes.secondary import feature as networks
+from weave.features.traffic.bgp import feature as bgp
+from weave.features.traffic.egress import feature as egress
+from weave.features.traffic.external_ips import feature as external_ips
+from weave.features.traffic.load_balancers import feature as load_balancers
+from weave.features.traffic.services import feature as services
+from weave.features.traffic.sites import feature as sites
+from weave.features.traffic.via import feature as via
+from weave.features.traffic.vip import feature as vip
 from weave.mesh.invitations import JOIN_PREVIEW, TOKEN_BYTES, make_token
 from weave.mesh.limits import FLOOR_DELAY_S
 from weave.router.invitation import build_invitation, build_join_settings, public_join_settings
@@ -55,7 +55,7 @@ from weave.router.metrics import datapath_metrics, mesh_metrics, sleeve_metrics
 from weave.router.status_report import status_report
 
 if TYPE_CHECKING:
-    from weave.features.diagnosis.service import DiagnosisService
+    from weave.diagnosis.service import DiagnosisService
     from weave.features.revocation.gate import RevocationAdmissionPolicy
 
 REPUBLISH_TIMEOUT_S = 60.0

@@ -13,7 +13,6 @@ from typing import Protocol
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, ip_interface
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses
 from weave.api.errors import Conflict, NotFound, RouterNotReady
@@ -24,12 +23,13 @@ from weave.controllers.hosts.nicknames import match_for_removal
 from weave.controllers.peer_state import persist_dial_targets
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.upstream import read_host_resolvers
-from weave.foreign_interfaces import ForeignInterface
 from weave.ipam.encoding.entries import decode_ring_membership
 from weave.ipam.requests.takeovers import peer_alive_error
 from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, ip_interface
+from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.names import PeerName
 from weave.router.components import RouterComponents
 from weave.system.concurrency import poll_until
 

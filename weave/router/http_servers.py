@@ -8,13 +8,13 @@ from pathlib import Path
 import trio
 from starlette.routing import Route
 
-from weave.addresses import ip_address
 from weave.api.server.app import ApiStatistics, build_app
 from weave.api.server.operations import Operation
 from weave.api.server.serve import serve_app, serve_app_on_tcp
 from weave.config.settings import Settings
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import ip_address
 from weave.page import AccessControl, PageSource, page_routes
 from weave.router.control import RouterControl
 from weave.router.routes import all_operations

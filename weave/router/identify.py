@@ -12,7 +12,7 @@ import trio
 from store import StoreError, open_store
 from weave.controllers.peer_state import load_local_peer_state
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 DATABASE = "weave.db"
 

@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from weave.addresses import join_host_port
 from weave.api.check import finding_to_json
 from weave.api.findings import Finding
 from weave.api.report import (
@@ -30,9 +29,7 @@ from weave.api.report import (
 )
 from weave.api.text.formatting import format_rtt
 from weave.api.text.hosts import is_link_encrypted
-from weave.clusters import CLUSTER
 from weave.config.settings import Settings
-from weave.connection_failures import ConnectionFailure
 from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.underlay import LinkDecision
 from weave.controllers.presence.view import Presence
@@ -42,7 +39,10 @@ from weave.mesh.dialing.attempts import DialTargetView
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.service import MeshService
 from weave.mesh.views import ConnectionView
-from weave.names import PeerName
+from weave.model.addresses import join_host_port
+from weave.model.clusters import CLUSTER
+from weave.model.connection_failures import ConnectionFailure
+from weave.model.names import PeerName
 from weave.net import Datapath, PeerStatus, SegmentMtu
 from weave.net.sleeve.path_quality import PathQuality
 

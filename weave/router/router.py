@@ -29,19 +29,19 @@ from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
-from weave.features.egress.source_routing import sync_source_routing_rules
-from weave.features.external_ips.reply_routes import remove_reply_routes
 from weave.features.flows.collector import flow_snapshot_path
 from weave.features.guest_bridges.controller import KEPT_CHAIN_NOTICE, keep_needed_rules
-from weave.features.policy_set.feature import remove_started_npc
+from weave.features.policy.policy_set.feature import remove_started_npc
 from weave.features.revocation.feature import build_gate
-from weave.features.services.cleanup import remove_container_tables
-from weave.features.via.namespaces import delete_namespaces
-from weave.features.vip.lan import remove_leftover_vips
-from weave.features.vip.reverse_path import remove_rp_filter_rules
+from weave.features.traffic.egress.source_routing import sync_source_routing_rules
+from weave.features.traffic.external_ips.reply_routes import remove_reply_routes
+from weave.features.traffic.services.cleanup import remove_container_tables
+from weave.features.traffic.via.namespaces import delete_namespaces
+from weave.features.traffic.vip.lan import remove_leftover_vips
+from weave.features.traffic.vip.reverse_path import remove_rp_filter_rules
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import Datapath, DatapathConfig, VxlanProber, end_sleeve
 from weave.net.crypt.leftovers import may_have_encrypted_links
 from weave.nft.hooks import TableOwner, tables_owned_by
@@ -125,7 +125,7 @@ async def _remove_encrypted_links(config: DatapathConfig) -> None:
 
 async def _roll_back_policy_change(settings: Settings) -> None:
     if settings.policy_journal_path.exists():
-        from weave.features.policy_rollback.controller import roll_back_journalled_change
+        from weave.features.policy.policy_rollback.controller import roll_back_journalled_change
 
         await roll_back_journalled_change(settings.policy_journal_path)
 

@@ -10,7 +10,7 @@ import trio
 
 from weave.config.settings import PLACEHOLDER_PEER
 from weave.errors import WeaveError
-from weave.features.vip.lan import end_vip_lease
+from weave.features.traffic.vip.lan import end_vip_lease
 from weave.net import DatapathConfig
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.repairs import DriftRepairLog

@@ -2,7 +2,7 @@
 
 import sys
 
-from weave.addresses import IPAddress, ip_address
+from weave.model.addresses import IPAddress, ip_address
 
 
 def parse_socket_address(text: str) -> tuple[IPAddress, int]:

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, unmap_ipv4
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPAddress, unmap_ipv4
 from weave.system.proc_net import parse_socket_address
 
 TCP_ESTABLISHED = 1

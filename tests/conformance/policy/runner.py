@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from tests.conformance.policy.case import Case, Probe, World, apply, expected
 from tests.conformance.policy.naive import allows
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint

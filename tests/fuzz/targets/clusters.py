@@ -2,10 +2,10 @@
 
 from contextlib import suppress
 
-from weave.clusters import Cluster
 from weave.controllers.lww import VersionedValue
 from weave.features.clusters.assignment import ClusterNameAssignment
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, decode_registration, encode_registration
+from weave.model.clusters import Cluster
 from weave.wire import WireError
 
 EAST = Cluster("east")

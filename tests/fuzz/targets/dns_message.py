@@ -16,7 +16,7 @@ from weave.dns.message import RCODE, TC, parse_query
 from weave.dns.relay import BadReply, build_client_reply, build_upstream_query, is_reply_to, parse_reply
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.dns.rtypes import SERVFAIL
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 ME = PeerName("7a:00:00:00:00:01")
 CLIENT = "10.32.0.9"

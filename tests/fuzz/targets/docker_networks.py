@@ -2,8 +2,8 @@
 
 from contextlib import suppress
 
-from weave.addresses import parse_address, parse_network
 from weave.controllers.networks.registry import NetworkEntry, decode_network, encode_network
+from weave.model.addresses import parse_address, parse_network
 from weave.wire import WireError, pack
 
 

@@ -2,11 +2,11 @@
 
 from contextlib import suppress
 
-from weave.addresses import parse_address
 from weave.api.egress import parse_egress_rule
 from weave.controllers.lww import VersionedValue
-from weave.features.egress.gossip import decode_rule, encode_rule, parse_via_rules
-from weave.features.vip.gossip import decode_vip
+from weave.features.traffic.egress.gossip import decode_rule, encode_rule, parse_via_rules
+from weave.features.traffic.vip.gossip import decode_vip
+from weave.model.addresses import parse_address
 from weave.wire import WireError, pack
 
 EGRESS_IP = parse_address("192.168.1.60")

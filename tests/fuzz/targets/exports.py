@@ -5,11 +5,11 @@ from ipaddress import ip_address
 
 from weave.controllers.lww import VersionedValue
 from weave.dns.cluster.zone import ClusterZone
-from weave.features.balancing.hosts import UsableBackendHosts
+from weave.features.clusters.exports import state
+from weave.features.clusters.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, ExportedBackend, ExportedPort
 from weave.features.clusters.gossip import decode_cluster
-from weave.features.exports import state
-from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, ExportedBackend, ExportedPort
-from weave.names import PeerName
+from weave.features.traffic.balancing.hosts import UsableBackendHosts
+from weave.model.names import PeerName
 from weave.wire import WireError
 
 PEER, KEY, ADDRESS = PeerName("e1"), "shop/web", ip_address("10.40.0.1")

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from ipaddress import ip_address
 
-from weave.features.vip.nat_entries import decode_entries, encode_entries
+from weave.features.traffic.vip.nat_entries import decode_entries, encode_entries
 from weave.netlink.conntrack import IPPROTO_UDP, NatEntry, create_entry
 from weave.wire import WireError
 

@@ -6,7 +6,7 @@ from store.changes import Put
 from weave.controllers.hosts.directory import FEATURE, HostDirectory, decode_host
 from weave.controllers.hosts.nicknames import FORMER_NICKNAMES
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import WireError, pack, unpack
 
 NAME = PeerName("02:00:00:00:00:01")

@@ -24,7 +24,7 @@ from weave.ipam.encoding.messages import (
     SpaceRequest,
 )
 from weave.ipam.ring import OwnedRange
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 RANGE = ip_network("10.32.0.0/24")
 ME, OTHER = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")

@@ -8,7 +8,7 @@ an agreement behind it; 2: sealed terms; 3: a probe; 4: features; 5: a probe of 
 from ipaddress import ip_address
 from random import Random
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.crypt import key_messages, probe_messages
 from weave.net.crypt.candidates import read_features
 from weave.net.crypt.key_effects import LocalIdentity, SendKeyExchangeMessage

@@ -17,7 +17,7 @@ from weave.mesh.messages import (
     encode,
 )
 from weave.mesh.routing.topology import LinkRecord, decode_links, decode_peer, encode_links
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import WireError
 
 _ONE = PeerName("7a:9f:eb:b6:0c:6e")

@@ -3,8 +3,8 @@
 from contextlib import suppress
 from ipaddress import ip_address
 
-from weave.features.vip.election import VipClaim
-from weave.features.vip.gossip import (
+from weave.features.traffic.vip.election import VipClaim
+from weave.features.traffic.vip.gossip import (
     HostGossipEntry,
     decode_claim,
     decode_host_entry,
@@ -12,7 +12,7 @@ from weave.features.vip.gossip import (
     encode_claim,
     encode_host_entry,
 )
-from weave.features.vip.reasons import IneligibilityCode, IneligibilityReason
+from weave.features.traffic.vip.reasons import IneligibilityCode, IneligibilityReason
 from weave.net.arp_ndp import decode_packet, encode_query, encode_reply
 from weave.wire import WireError
 

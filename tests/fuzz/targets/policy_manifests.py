@@ -9,7 +9,7 @@ import json
 from ipaddress import ip_address
 
 from tests.conformance.policy.runner import connect
-from weave.labels import is_label_value
+from weave.model.labels import is_label_value
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.fields import ManifestError
 from weave.npc.policy.manifests import build_snapshot, parse_manifest

@@ -3,8 +3,8 @@
 import zlib
 from contextlib import suppress
 
-from weave.features.policy_set.gossip import CHUNKS, Chunk, decode_set, encode_set
-from weave.features.policy_set.state import Author, PolicySet, apply_change, merge
+from weave.features.policy.policy_set.gossip import CHUNKS, Chunk, decode_set, encode_set
+from weave.features.policy.policy_set.state import Author, PolicySet, apply_change, merge
 from weave.wire import WireError
 
 

@@ -2,7 +2,7 @@
 
 from weave.features.revocation.record import PasswordAndPsk, RevocationRecord
 from weave.features.revocation.state import Keyring
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import WireError
 
 KEYRING = Keyring((PasswordAndPsk("old", b"o" * 32),))

@@ -2,10 +2,9 @@
 
 from contextlib import suppress
 
-from weave.addresses import parse_address, parse_ip_interface
 from weave.api.services import parse_service_label
 from weave.controllers.lww import VersionedValue
-from weave.features.services.gossip import (
+from weave.features.traffic.services.gossip import (
     Backend,
     BackendState,
     Service,
@@ -16,7 +15,8 @@ from weave.features.services.gossip import (
     encode_definition,
     encode_drain,
 )
-from weave.features.services.publish.gossip import decode_status, encode_status
+from weave.features.traffic.services.publish.gossip import decode_status, encode_status
+from weave.model.addresses import parse_address, parse_ip_interface
 from weave.wire import WireError, pack
 
 

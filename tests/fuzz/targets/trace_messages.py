@@ -5,13 +5,7 @@ from ipaddress import ip_address
 
 from weave.api.findings import Finding
 from weave.api.trace import render_trace, step_to_json
-from weave.features.diagnosis.trace.messages import (
-    TraceRequest,
-    decode_request,
-    decode_steps,
-    encode_request,
-    encode_steps,
-)
+from weave.diagnosis.trace.messages import TraceRequest, decode_request, decode_steps, encode_request, encode_steps
 from weave.wire import WireError, expect_map, pack, unpack
 
 _EMPTY_END = {"Word": "", "Address": "", "ContainerID": "", "Interface": "", "MAC": "", "Peer": "", "NickName": ""}

@@ -1,6 +1,6 @@
 """The requirements of the multi-cluster services API (KEP-1645) that need real pods, CoreDNS or the API server.
 
-tests/unit/features/exports/test_conformance.py has the other requirements.
+tests/unit/features/clusters/exports/test_conformance.py has the other requirements.
 """
 
 import re

@@ -14,9 +14,9 @@ import pytest
 
 from tests.lab.world import LAB, World, world
 from tests.scripts import read_script
-from weave.addresses import mac_bytes
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_mac
+from weave.model.addresses import mac_bytes
 from weave.nft.hooks import DIRECT
 from weave.system.checksum import with_checksum
 

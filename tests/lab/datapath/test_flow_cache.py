@@ -29,7 +29,7 @@ from tests.lab.cached_flows import (
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.world import LAB, SECRET, World
 from weave.api.report import MODE_NONE, MODE_VXLAN
-from weave.features.flow_cache.controller import reason_unsupported
+from weave.features.flows.cache.controller import reason_unsupported
 from weave.lab.names import SWITCH, namespace
 from weave.net.naming import host_veth_name
 from weave.system.checksum import checksum

@@ -22,7 +22,7 @@ from bench.without_decap_flag import without_decap_flag
 from tests.lab.cached_flows import ETHTOOL_SGRO, ETHTOOL_STSO, UDP_SEGMENT, Sockets, family_of
 from tests.lab.world import LAB, TRUSTED, World, world
 from weave.api.report import MODE_VXLAN
-from weave.features.flow_cache.controller import reason_unsupported
+from weave.features.flows.cache.controller import reason_unsupported
 from weave.lab.names import SWITCH
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]

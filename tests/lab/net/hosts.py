@@ -21,10 +21,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.addresses import IPAddress, parse_ip_interface
 from weave.lab.probes import wait_for
 from weave.lab.userns import UNPRIVILEGED, is_privileged
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import AttachRequest, DatapathConfig, Endpoint, Remote
 from weave.net.host.namespace import new_namespace
 from weave.net.model import Attachment

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from weave.addresses import IPInterface, ip_network, parse_ip_interface
 from weave.api.control import ContainerAttachment
 from weave.api.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
 from weave.errors import LocalError
-from weave.features.egress.reroute import ContainerRerouter
-from weave.features.services.publish.reply_routes import ReplyRouteController
+from weave.features.traffic.egress.reroute import ContainerRerouter
+from weave.features.traffic.services.publish.reply_routes import ReplyRouteController
+from weave.model.addresses import IPInterface, ip_network, parse_ip_interface
 from weave.net.containers.namespace_state import NamespaceRoute, NamespaceScope, NamespaceState
 from weave.netlink.constants import RT_TABLE_MAIN
 

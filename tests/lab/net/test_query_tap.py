@@ -15,8 +15,8 @@ from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
 from weave.dns.record_store import RecordStore
 from weave.dns.rtypes import SERVFAIL
-from weave.features.docker.names import RESOLVER
-from weave.names import PeerName
+from weave.features.runtimes.docker.names import RESOLVER
+from weave.model.names import PeerName
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import set_link_up

@@ -14,14 +14,14 @@ import pytest
 import trio
 
 from tests.lab.net.hosts import LAB, Place
-from weave.addresses import parse_address, parse_network
-from weave.features.balancing.frontend_table import FrontendTable
-from weave.features.balancing.host_table import read_frontends
-from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.balancing.ruleset import Assignments
-from weave.features.balancing.slots import HashSlotAssignment, assign_hash_slots
-from weave.features.services.namespaces import ServiceClient
-from weave.features.services.tables import ContainerServiceTables, load_services_table
+from weave.features.traffic.balancing.frontend_table import FrontendTable
+from weave.features.traffic.balancing.host_table import read_frontends
+from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.features.traffic.balancing.ruleset import Assignments
+from weave.features.traffic.balancing.slots import HashSlotAssignment, assign_hash_slots
+from weave.features.traffic.services.namespaces import ServiceClient
+from weave.features.traffic.services.tables import ContainerServiceTables, load_services_table
+from weave.model.addresses import parse_address, parse_network
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.nft.hooks import SERVICES

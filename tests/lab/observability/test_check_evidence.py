@@ -17,7 +17,7 @@ import pytest
 from tests.lab.observability import echo
 from tests.lab.observability.remedies import BRIDGE_NF, FAULTS, NO_TABLE, SERVER, Fault, rule
 from tests.lab.world import LAB, TRUSTED, World, peer, world
-from weave.features.diagnosis.gather import probes as gather_probes
+from weave.diagnosis.gather import probes as gather_probes
 from weave.lab.names import namespace, underlay_address
 from weave.lab.probes import run_in_background
 

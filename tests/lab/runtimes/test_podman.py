@@ -23,9 +23,9 @@ from tests.lab.busybox import BUSYBOX, rootfs
 from tests.lab.releases import release
 from tests.lab.world import LAB, World, world
 from tests.scripts import read_script
-from weave.foreign_interfaces import DOCKER_GATEWAY
 from weave.lab import kernel
 from weave.lab.names import namespace
+from weave.model.foreign_interfaces import DOCKER_GATEWAY
 
 DOCUMENT = Path(__file__).parents[3] / "docs" / "cni.md"
 pytestmark = [*LAB, pytest.mark.needs("podman", "runc", "/usr/lib/cni/portmap")]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import AttachRequest, Datapath, DatapathConfig
 
 host, inside = int(sys.argv[1]), Path(f"/proc/self/fd/{sys.argv[2]}")

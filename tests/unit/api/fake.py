@@ -12,9 +12,8 @@ from typing import Any, Literal
 
 import trio
 
-import weave.features
-from tests.unit.features.diagnosis.builders import check_report, finding, step
-from weave.addresses import IPAddress, IPInterface, IPNetwork
+from tests.programs import PROJECT
+from tests.unit.diagnosis.builders import check_report, finding, step
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.check import CheckReport, PathCheckReport, ProbeResultReport
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
@@ -44,18 +43,19 @@ from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode_cni_config
 from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
+from weave.diagnosis.observations import ConnectionObservations, NetworkObservations
+from weave.diagnosis.recording import observations_to_json
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.diagnosis.observations import ConnectionObservations, NetworkObservations
-from weave.features.diagnosis.recording import observations_to_json
 from weave.mesh.invitations import InvitationStore
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.router.routes import all_operations
 
 ME = "7a:9f:eb:b6:0c:6e"
 YOU = "7e:01:02:03:04:05"
 EXPOSE = "weave:expose"
 FEATURE_ROUTES = {
-    path.parent.name: import_module(f"weave.features.{path.parent.name}.routes").api_operations
-    for path in sorted(Path(weave.features.__file__).parent.glob("*/routes.py"))
+    path.parent.name: import_module(".".join(path.relative_to(PROJECT).with_suffix("").parts)).api_operations
+    for path in sorted(PROJECT.glob("weave/features/**/routes.py"))
 }
 
 

@@ -2,7 +2,6 @@
 
 import pytest
 
-from weave.addresses import parse_address
 from weave.api.egress import (
     LABEL,
     check_egress_ip,
@@ -13,7 +12,8 @@ from weave.api.egress import (
     render_egress_rules,
 )
 from weave.errors import LocalError
-from weave.labels import check_labels
+from weave.model.addresses import parse_address
+from weave.model.labels import check_labels
 
 
 def test_containers_are_chosen_by_all_labels_or_by_a_subnet() -> None:

@@ -8,7 +8,7 @@ import trio.testing
 
 from tests.unit.api.fake import C1, OPERATIONS, FakeControl, report
 from tests.unit.api.harness import ask, ask_app
-from weave.addresses import parse_ip_interface
+from weave.model.addresses import parse_ip_interface
 
 C1_12 = parse_ip_interface("10.32.0.9/12")
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from weave.addresses import parse_network
 from weave.api.services import parse_service_label
 from weave.api.via import check_target_addresses, forwarder_selector, parse_targets
 from weave.errors import LocalError
+from weave.model.addresses import parse_network
 
 NAS = replace(
     parse_service_label("nas 445"), selector=forwarder_selector("nas"), targets=("nas.lan",), via_hosts=("home1",)

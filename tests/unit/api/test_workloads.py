@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.page.networks import Network
 from weave.api.workloads import group_flows_by_workload, identify_workload, workloads_by_address
-from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE
+from weave.model.labels import NAMESPACE, POD_NAME, POD_NAMESPACE
 
 COMPOSE = {"com.docker.compose.project": "shop", "com.docker.compose.service": "web"}
 

@@ -11,10 +11,10 @@ from tests.unit.api.fake import C1, ME, FakeControl
 from tests.unit.api.test_render import GOLDEN, OVERVIEW
 from tests.unit.cli.conftest import Run, json_keys
 from weave import __version__
-from weave.addresses import parse_ip_interface
 from weave.api.control import ContainerAttachment
 from weave.cli.app import COMMANDS, LazyGroup, weave
 from weave.cli.tables import Terminal
+from weave.model.addresses import parse_ip_interface
 
 PRINTED = [
     (["status"], f"\n{OVERVIEW}\n"),

@@ -10,10 +10,10 @@ from weave.api.services import parse_port
 from weave.cli.app import COMMANDS, OLDER_SPELLINGS
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.lab import _parse_host_count
-from weave.features.diagnosis.status import parse_status
-from weave.features.diagnosis.trace.endpoints import find_endpoints
-from weave.features.diagnosis.trace.path import parse_flow
-from weave.labels import NAMESPACE
+from weave.diagnosis.status import parse_status
+from weave.diagnosis.trace.endpoints import find_endpoints
+from weave.diagnosis.trace.path import parse_flow
+from weave.model.labels import NAMESPACE
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from weave.api.workloads import identify_workload
 from weave.cni.plan import container_labels
 from weave.cni.request import CniCall
 from weave.controllers.cni.net import dns_names_to_register
-from weave.labels import NOMAD_GROUP, NOMAD_JOB, NOMAD_NAMESPACE
+from weave.model.labels import NOMAD_GROUP, NOMAD_JOB, NOMAD_NAMESPACE
 
 ALLOCATION = "8ba85cef-26cc-40d5-91b9-8f8dc1d1c6a0"
 

@@ -16,9 +16,9 @@ from weave.api.findings import Finding
 from weave.api.severity import BROKEN, NOTE, OK, WARNING, Severity
 from weave.api.text.check import render_check
 from weave.api.trace import DIRECTIONS, TraceReport, render_trace
-from weave.features.diagnosis.judge.verdict import build_report
-from weave.features.diagnosis.observations import NetworkObservations
-from weave.features.diagnosis.recording import parse_observations
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.observations import NetworkObservations
+from weave.diagnosis.recording import parse_observations
 
 INCOMPLETE_TEXT = re.compile(
     r"""

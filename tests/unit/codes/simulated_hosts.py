@@ -28,7 +28,6 @@ from trio.testing import MockClock
 
 from tests.unit.api.fake import EXPOSE, ME, SERVICE, YOU, report
 from tests.unit.controllers.containers.inventory import inventory_of
-from weave.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.api.check import CheckReport, HopKind
 from weave.api.client import NotRunning
 from weave.api.control import ContainerAttachment
@@ -37,18 +36,19 @@ from weave.api.trace import TraceReport
 from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, ComponentRegistry
 from weave.controllers.rpc import CHECKS_FEATURE, LAN_PROBES_FEATURE, MAX_BYTES
-from weave.features.diagnosis import facts
-from weave.features.diagnosis.facts import BridgePort, ListeningSocket, ProbeBurstResult, RouteLookup
-from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
-from weave.features.diagnosis.findings.packets import ANSWERED, ANSWERS
-from weave.features.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
-from weave.features.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
-from weave.features.diagnosis.results import HopPacketCounts
-from weave.features.diagnosis.service import DiagnosisService
-from weave.features.services import findings as services
+from weave.diagnosis import facts
+from weave.diagnosis.facts import BridgePort, ListeningSocket, ProbeBurstResult, RouteLookup
+from weave.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
+from weave.diagnosis.findings.packets import ANSWERED, ANSWERS
+from weave.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
+from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
+from weave.diagnosis.results import HopPacketCounts
+from weave.diagnosis.service import DiagnosisService
+from weave.features.traffic.services import findings as services
+from weave.model.addresses import IPAddress, ip_address, ip_interface, ip_network
+from weave.model.networks import NetworkMap
 from weave.net import ContainerLinkState, NextHop
 from weave.net.host.bridges import HostBridges
-from weave.networks import NetworkMap
 from weave.wire import pack, unpack
 
 RANGE, LAN = ip_network("10.32.0.0/12"), ip_network("10.0.0.0/24")
@@ -521,7 +521,7 @@ class _Router:
 
 @cache
 def _find_collectors() -> list[tuple[Any, str]]:
-    modules = [module for name, module in sys.modules.items() if name.startswith("weave.features.diagnosis.")]
+    modules = [module for name, module in sys.modules.items() if name.startswith("weave.diagnosis.")]
     return [(module, name) for module in modules for name in COLLECTORS if name in vars(module)]
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.codes.assertions import INCOMPLETE_TEXT
-from tests.unit.features.diagnosis import replays
+from tests.unit.diagnosis import replays
 from weave.api import codes
 
 UNIT_TESTS = Path(__file__).parents[1]

@@ -22,19 +22,18 @@ from tests.unit.controllers.links.test_direct import NAME, peer
 from tests.unit.controllers.networks.test_registry import entry
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.features.clusters import test_findings as clusters
-from tests.unit.features.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
-from tests.unit.features.external_ips import test_dnat
-from tests.unit.features.networks import test_pods
-from tests.unit.features.policy_set.replicas import make_replica, receive
-from tests.unit.features.policy_set.test_supervisor import Host as PolicyHost
-from tests.unit.features.services.host import Host as ServiceHost
-from tests.unit.features.services.test_controller import SHOP
-from tests.unit.features.sites import test_controller as sites
-from tests.unit.features.sites.builders import SETTINGS, member, table_of
-from tests.unit.features.sites.test_table import LOGIN, SITE
+from tests.unit.features.policy.policy_set.replicas import make_replica, receive
+from tests.unit.features.policy.policy_set.test_supervisor import Host as PolicyHost
+from tests.unit.features.runtimes.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
+from tests.unit.features.runtimes.secondary import test_pods
+from tests.unit.features.traffic.external_ips import test_dnat
+from tests.unit.features.traffic.services.host import Host as ServiceHost
+from tests.unit.features.traffic.services.test_controller import SHOP
+from tests.unit.features.traffic.sites import test_controller as sites
+from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
+from tests.unit.features.traffic.sites.test_table import LOGIN, SITE
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
-from weave.addresses import ip_address, ip_interface, ip_network
 from weave.api.control import ContainerAttachment
 from weave.api.egress import parse_egress_rule
 from weave.api.errors import RouterNotReady
@@ -54,37 +53,38 @@ from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.errors import DiskFull
-from weave.features.balancing.pools import Frontend, Pool
+from weave.features.clusters.exports.findings import explain_missing_backends
 from weave.features.clusters.findings import explain_isolated_client_subnet
-from weave.features.docker.controller import DockerIntegration
-from weave.features.docker.events import ContainerEvent
-from weave.features.docker.service_labels import ServiceLabelController
-from weave.features.egress.clients import EgressClientTracker
-from weave.features.egress.controller import EgressController
-from weave.features.egress.gossip import RULES
-from weave.features.egress.rule_store import EgressRuleStore
-from weave.features.exports.findings import explain_missing_backends
-from weave.features.external_ips.dnat import OVERFLOW
-from weave.features.networks.pods import PodNetworkSelectionStore
-from weave.features.podman import ports as podman_ports
-from weave.features.policy_guard import controller as policy_guard
-from weave.features.policy_set import gossip as policy_gossip
-from weave.features.policy_set.controller import PolicySetController
-from weave.features.policy_set.hosts import PolicyHostsClient
-from weave.features.policy_set.state import Author, PolicySet, apply_change
-from weave.features.policy_set.storage import ReplicaStorage
-from weave.features.sites import provider
-from weave.features.sites.controller import FIRST_POLL_S
-from weave.features.sites.report import list_sites
+from weave.features.policy.policy_guard import controller as policy_guard
+from weave.features.policy.policy_set import gossip as policy_gossip
+from weave.features.policy.policy_set.controller import PolicySetController
+from weave.features.policy.policy_set.hosts import PolicyHostsClient
+from weave.features.policy.policy_set.state import Author, PolicySet, apply_change
+from weave.features.policy.policy_set.storage import ReplicaStorage
+from weave.features.runtimes.docker.controller import DockerIntegration
+from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.service_labels import ServiceLabelController
+from weave.features.runtimes.podman import ports as podman_ports
+from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
+from weave.features.traffic.balancing.pools import Frontend, Pool
+from weave.features.traffic.egress.clients import EgressClientTracker
+from weave.features.traffic.egress.controller import EgressController
+from weave.features.traffic.egress.gossip import RULES
+from weave.features.traffic.egress.rule_store import EgressRuleStore
+from weave.features.traffic.external_ips.dnat import OVERFLOW
+from weave.features.traffic.sites import provider
+from weave.features.traffic.sites.controller import FIRST_POLL_S
+from weave.features.traffic.sites.report import list_sites
 from weave.hooks import AsyncHook, Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import ip_address, ip_interface, ip_network
+from weave.model.names import PeerName
+from weave.model.runtime_containers import ContainerDetails
 from weave.net import Endpoint, ForeignRoute
 from weave.netlink.replies import Address
 from weave.nft import conntrack, managed
 from weave.router.components import _core_components
-from weave.runtime_containers import ContainerDetails
 from weave.wire import pack
 
 RANGE = ip_network("10.32.0.0/12")

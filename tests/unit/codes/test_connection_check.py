@@ -32,18 +32,18 @@ from tests.unit.codes.simulated_hosts import (
     service,
 )
 from tests.unit.codes.test_network_check import DENIAL, INGRESS_DENIED, MAC, container, link, runtime
-from tests.unit.features.diagnosis import test_mesh, test_trace_steps
-from tests.unit.features.diagnosis.test_lan_paths import chain
-from weave.addresses import ip_address
+from tests.unit.diagnosis import test_mesh, test_trace_steps
+from tests.unit.diagnosis.test_lan_paths import chain
 from weave.api.check import HopKind
 from weave.api.report import Report
 from weave.api.severity import BROKEN, OK, WARNING
+from weave.diagnosis.facts import RouteLookup
+from weave.diagnosis.findings.names import ResolvConf, ResolverFiles
+from weave.diagnosis.findings.packets import REFUSED
 from weave.errors import EnvironmentFailure
-from weave.features.diagnosis.facts import RouteLookup
-from weave.features.diagnosis.findings.names import ResolvConf, ResolverFiles
-from weave.features.diagnosis.findings.packets import REFUSED
+from weave.model.addresses import ip_address
+from weave.model.runtime_containers import PublishedPort
 from weave.netlink.conntrack import NatEntry
-from weave.runtime_containers import PublishedPort
 
 TO_C2, TO_SERVER, TO_SERVICE = "c1 c2 80", f"c1 {SERVER} 80", "c1 front 80"
 CLIENT = "203.0.113.9"

@@ -27,23 +27,23 @@ from tests.unit.codes.simulated_hosts import (
     run_check,
     service,
 )
-from tests.unit.features.diagnosis import test_mesh
-from tests.unit.features.diagnosis.test_host import conntrack, dropping
-from weave.addresses import ip_address
+from tests.unit.diagnosis import test_mesh
+from tests.unit.diagnosis.test_host import conntrack, dropping
 from weave.api.report import LinkCondition, Report
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import refuse_until_restart
+from weave.diagnosis.facts import ArpReplies, DiskFacts, ProcessFacts, RouteLookup, SpoofedSource
+from weave.diagnosis.gather.process import CommandTimeout
+from weave.diagnosis.vip_check import MAX_ADDRESSES
 from weave.dns.rtypes import AAAA
 from weave.errors import EnvironmentFailure
-from weave.features.diagnosis.facts import ArpReplies, DiskFacts, ProcessFacts, RouteLookup, SpoofedSource
-from weave.features.diagnosis.gather.process import CommandTimeout
-from weave.features.diagnosis.vip_check import MAX_ADDRESSES
 from weave.mesh.handshake.reasons import RefusalReason
+from weave.model.addresses import ip_address
+from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 from weave.net.host.bridges import HostBridges
 from weave.netlink.replies import NetworkDevice
-from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 
 MAC, OTHER_MAC = "52:54:00:00:00:01", "52:54:00:00:00:02"
 NO_PINGS = h1(ping_burst={"small_reply_count": 0, "large_reply_count": 0, "back_to_back_reply_count": 0})
@@ -319,6 +319,6 @@ def test_the_default_readings_cause_no_finding(changes: Sequence[Change]) -> Non
 
 
 def test_a_forwarder_is_not_blamed_for_the_drops_of_other_containers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.features.diagnosis.trace.endpoints.FORWARDER_PREFIX", "c1")
+    monkeypatch.setattr("weave.diagnosis.trace.endpoints.FORWARDER_PREFIX", "c1")
     report = run_check("", c1(read_forwarded_packet_count=12), h1(source_guard_drop_count=12))
     assert report["Findings"] == []

@@ -9,10 +9,10 @@ from tests.unit.codes.simulated_hosts import H1, H2, Change, c2, everywhere, h1,
 from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.severity import OK, WARNING, Severity
-from weave.features.diagnosis import site_probes
-from weave.features.diagnosis.findings.packets import REFUSED
-from weave.features.diagnosis.judge.verdict import judge
-from weave.features.diagnosis.observations import NetworkObservations, SiteObservations
+from weave.diagnosis import site_probes
+from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.judge.verdict import judge
+from weave.diagnosis.observations import NetworkObservations, SiteObservations
 
 NAME = "a.example.com"
 WRONG_PORT = (c2(read_listeners=(listener(8080),)), everywhere(probe_outcomes={"tcp": REFUSED}))

@@ -10,19 +10,19 @@ import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import run_check
-from tests.unit.features.diagnosis.test_host import FINE
-from tests.unit.features.sites.builders import SETTINGS, member, table_of
+from tests.unit.diagnosis.test_host import FINE
+from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
 from weave.api.client import NotRunning, Unreachable
 from weave.api.severity import BROKEN, WARNING, Severity
 from weave.api.sites import NO_SITES, BackendState
 from weave.cli.diagnosis import liveness, proxy_hosts, site_check
+from weave.diagnosis.facts import HostFacts, ProcessFacts
+from weave.diagnosis.findings.offline import status_without_router
+from weave.diagnosis.gather import offline, process
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.status import Bridge
 from weave.errors import EnvironmentFailure
-from weave.features.diagnosis.facts import HostFacts, ProcessFacts
-from weave.features.diagnosis.findings.offline import status_without_router
-from weave.features.diagnosis.gather import offline, process
-from weave.features.diagnosis.judge.verdict import build_report
-from weave.features.diagnosis.status import Bridge
-from weave.features.sites.report import list_sites
+from weave.features.traffic.sites.report import list_sites
 
 STOPPED, CRASHED = "weave.router: stopped", "weave router: port 6783 is in use"
 

@@ -14,7 +14,6 @@ import trio.testing
 
 from store import MemoryStore
 from store.changes import Change
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import parse_address_requests
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.controllers.containers import exposure, records
@@ -35,7 +34,8 @@ from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
 from weave.hooks import AsyncHook
 from weave.ipam import Allocators, IpamService, SeedMode
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
+from weave.model.names import PeerName
 from weave.net import Attachment, AttachRequest, BridgeState, ContainerLinkState, Endpoint
 
 ME = PeerName("02:00:00:00:00:01")

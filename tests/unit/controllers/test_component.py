@@ -9,7 +9,7 @@ from weave.api import codes
 from weave.api.severity import BROKEN
 from weave.controllers.component import Component, ComponentRegistry, Stage, in_start_order
 from weave.errors import EnvironmentFailure
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.system.reconciler import Reconciler
 
 PEER = PeerName("02:00:00:00:00:01")

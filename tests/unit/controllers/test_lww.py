@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.controllers.lww import LwwMap, PerPeerMap, VersionedValue, Write, merge_writes
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 PEERS = H1, H2, H3 = tuple(PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))
 entries = st.builds(VersionedValue, st.integers(1, 3), st.sampled_from(["a", "b", None]))

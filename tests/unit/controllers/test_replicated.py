@@ -17,7 +17,7 @@ from weave.mesh.effects import ChannelChanged
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import WireError
 
 SEED = bytes(32)

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from weave.controllers.rpc import MAX_QUEUED, Body, RpcChannel, call_all_hosts, refuse_until_restart
 from weave.errors import RemoteError
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import Plain, WireError, pack
 
 H1, H2 = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")

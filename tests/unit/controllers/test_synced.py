@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from weave.controllers.synced import CATCH_UP_S, SYNC_TIMEOUT_S, InitialGossipSync
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 ME, OTHER = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 

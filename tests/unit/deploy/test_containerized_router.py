@@ -8,8 +8,8 @@ import pytest
 import yaml
 
 from tests.programs import PROJECT
-from weave.features.docker.controller import PLUGINS
-from weave.features.podman.controller import NETWORK_FILES
+from weave.features.runtimes.docker.controller import PLUGINS
+from weave.features.runtimes.podman.controller import NETWORK_FILES
 from weave.net.host.inspection import NAMESPACE_DIRECTORIES
 
 EXAMPLES = PROJECT / "examples" / "containers"

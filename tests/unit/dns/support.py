@@ -11,7 +11,7 @@ import dns.rdatatype
 
 from weave.dns import RecordStore
 from weave.dns.responder import ForwardedQuery, Responder
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 ME = PeerName("7a:00:00:00:00:01")
 OTHER = PeerName("7a:00:00:00:00:02")

@@ -10,8 +10,8 @@ import dns.message
 import pytest
 
 from tests.unit.dns.support import ME, OTHER, make_query, rcode, read, records, small_catalogue
-from weave.addresses import IPAddress
 from weave.dns.container_view import ContainerDnsView
+from weave.model.addresses import IPAddress
 
 ISOLATED_SUBNETS = {"shop_front": ip_network("10.40.1.0/24"), "shop_back": ip_network("10.40.2.0/24")}
 ZONE = (

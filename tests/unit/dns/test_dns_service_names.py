@@ -1,9 +1,9 @@
 """The name of a service has the service's address alone, in the networks of the service."""
 
-from weave.addresses import parse_address, parse_network
 from weave.dns import RecordStore
 from weave.dns.labels import labels_of
-from weave.names import PeerName
+from weave.model.addresses import parse_address, parse_network
+from weave.model.names import PeerName
 
 ME, OTHER = PeerName("00:00:00:00:00:01"), PeerName("00:00:00:00:00:02")
 SERVICE, HERE, THERE = map(parse_address, ("10.32.0.99", "10.32.0.1", "10.40.1.1"))

@@ -10,7 +10,7 @@ from weave.dns.container_view import ContainerDnsView
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of, labels_to_wire, reverse_name_of
 from weave.dns.responder import Responder
-from weave.networks import COMMON
+from weave.model.networks import COMMON
 
 
 def west(**dependencies) -> RecordStore:

@@ -5,7 +5,6 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.dns.support import OTHER, make_query, rcode, read, records, small_catalogue
-from weave.addresses import ip_network
 from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
 from weave.dns import RecordStore
 from weave.dns.container_view import ContainerDnsView
@@ -13,6 +12,7 @@ from weave.dns.labels import labels_of
 from weave.dns.own_domains import qualify_own_name
 from weave.dns.responder import Responder
 from weave.errors import LocalError
+from weave.model.addresses import ip_network
 
 WEB = ip_address("10.32.0.5")
 

@@ -10,7 +10,7 @@ from weave.dns import NameEntry, RecordStore, encode_name_entry, rtypes
 from weave.dns.finding import LookupOutcome, LookupResult
 from weave.dns.labels import labels_of, reverse_name_of
 from weave.errors import LocalError
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 def resolve(record_store: RecordStore, name: str, qtype: int = rtypes.A) -> LookupResult:

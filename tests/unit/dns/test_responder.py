@@ -24,7 +24,7 @@ from tests.unit.dns.support import (
 )
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_REPLY_CACHE_ENTRIES, MAX_ROTATIONS
 from weave.dns.responder import ForwardedQuery, Responder
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 SOA = ["SOA ns.weave.local. hostmaster.weave.local. 12 3600 600 86400 1"]
 

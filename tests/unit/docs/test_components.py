@@ -68,7 +68,7 @@ def test_the_wire_formats_list_exactly_the_advertised_capabilities() -> None:
         removal.FEATURE,
         *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}), receives_probes_in_vxlan=True)),
     }
-    for path in modules("weave/router", "weave/controllers", "weave/features"):
+    for path in modules("weave/router", "weave/controllers", "weave/features", "weave/diagnosis"):
         advertised.update(capabilities_in(path))
     table = (ROOT / "docs/wire-formats.md").read_text().partition("| capability |")[2].partition("\n\n")[0]
     assert set(re.findall(r"^\| `([^`]+)` \|", table, re.MULTILINE)) == advertised

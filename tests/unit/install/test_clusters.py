@@ -8,10 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from weave.clusters import CLUSTER_ID, FREE_RANGES, Cluster
 from weave.errors import LocalError
 from weave.install import clusters, joining
 from weave.mesh.handshake.reasons import RefusalReason
+from weave.model.clusters import CLUSTER_ID, FREE_RANGES, Cluster
 
 REQUEST = clusters.ClusterJoinRequest(Cluster("east", (ip_network("10.40.0.0/16"),)), ("192.0.2.1",))
 NETWORK: Any = SimpleNamespace(password="", shared_options={})

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from tests.sim.world import InvariantBroken, World
 from tests.unit.ipam.cluster import Cluster, Faults, Host, Snapshot
-from weave.addresses import IPInterface
 from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode
+from weave.model.addresses import IPInterface
 
 SETTLE_S = 40.0
 """Heals, rests and rounds of asking are over after this."""

@@ -19,7 +19,6 @@ from typing import Any
 
 from store import MemoryDisk
 from tests.sim.world import InvariantBroken, World
-from weave.addresses import IPNetwork
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import InitMode
 from weave.ipam.core import IpamCore
@@ -27,7 +26,8 @@ from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestComplet
 from weave.ipam.encoding.rows import table_names
 from weave.ipam.intervals import IntervalSet
 from weave.ipam.ring import RingSegment
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork
+from weave.model.names import PeerName
 
 RANGE = ip_network("10.32.0.0/24")
 HEAL_S = 1.0

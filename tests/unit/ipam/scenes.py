@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 from tests.sim.world import World
 from tests.unit.ipam.cluster import RANGE, Cluster, Faults, peer
-from weave.addresses import IPNetwork
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import InitMode, SeedMode
 from weave.ipam.core import IpamCore
+from weave.model.addresses import IPNetwork
 
 
 def cluster_of(*inits: InitMode, network: IPNetwork = RANGE, faults: Faults | None = None) -> Cluster:

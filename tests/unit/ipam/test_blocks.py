@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import IPNetwork
 from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between, is_aligned, largest_block
+from weave.model.addresses import IPNetwork
 
 BOUNDS = st.tuples(st.integers(0, 300), st.integers(0, 300)).map(lambda pair: (min(pair), max(pair)))
 

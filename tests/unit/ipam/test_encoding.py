@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from store.changes import Delete, Put
 from tests.unit.ipam.cluster import peer
 from weave import wire
-from weave.addresses import IPNetwork
 from weave.errors import LocalError, RemoteError
 from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
@@ -28,6 +27,7 @@ from weave.ipam.encoding.messages import (
 from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.ring import OwnedRange
 from weave.ipam.space import Allocation
+from weave.model.addresses import IPNetwork
 
 V4, V6 = AllocationRange(ip_network("10.32.0.0/12")), AllocationRange(ip_network("fd00:32::/48"))
 BOTH = pytest.mark.parametrize("address_range", [V4, V6], ids=["IPv4", "IPv6"])

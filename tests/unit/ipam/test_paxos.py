@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.ipam.cluster import peer
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Paxos, Vote
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 RESENT_S = 0.5
 

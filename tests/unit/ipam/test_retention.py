@@ -12,7 +12,7 @@ from weave.ipam.encoding.codec import encode_initial_allocation, encode_vote
 from weave.ipam.encoding.entries import GossipKeyCodec, encode_free_space, encode_range
 from weave.ipam.retention import peers_to_retain
 from weave.ipam.ring import OwnedRange
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 NETWORK = ip_network("10.32.0.0/24")
 KEYS = GossipKeyCodec(AllocationRange(NETWORK))

@@ -12,7 +12,7 @@ from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.limits import TAKEOVER_BUMP
 from weave.ipam.ring import OwnedRange, Ring
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 PEERS = [peer(number) for number in range(1, 5)]
 UNIVERSE = AllocationRange(RANGE)

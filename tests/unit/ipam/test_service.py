@@ -16,7 +16,7 @@ from tests.unit.ipam.cluster import peer
 from weave.errors import DiskFull, EnvironmentFailure, LocalError
 from weave.ipam import AddressNotHeld, AddressTaken, InitMode, IpamService, SeedMode
 from weave.ipam.service import FULL_RETRY_S
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 RANGE = ip_network("10.32.0.0/24")
 SMALL = ip_network("10.32.0.8/29")

@@ -9,7 +9,7 @@ from tests.unit.ipam.cluster import RANGE, peer
 from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
 from weave.ipam.ring import OwnedRange, RingSegment
 from weave.ipam.space import AddressPool, Allocation
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 BASE = AllocationRange(RANGE).start
 SIZE = 32

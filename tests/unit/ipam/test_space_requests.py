@@ -11,7 +11,7 @@ from weave.ipam.core import IpamCore
 from weave.ipam.encoding.messages import SpaceDenial, SpaceDenialReason, encode
 from weave.ipam.limits import SPACE_BACKOFF_MAX_S
 from weave.ipam.requests.space_requests import SpaceRequester
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 BOUNDS = (0, 256)
 A, B = peer(1), peer(2)

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from weave.kube.node.cni_monitor import DEFAULT_NETWORK, find_overriding_config, find_unattached_pods
-from weave.labels import POD_NAME, POD_NAMESPACE
+from weave.model.labels import POD_NAME, POD_NAMESPACE
 
 WEAVE = {"name": "weave", "plugins": [{"type": "weave-net"}, {"type": "portmap"}]}
 FLANNEL = {"name": "cbr0", "plugins": [{"type": "flannel"}]}

@@ -6,7 +6,6 @@ from itertools import count
 from random import Random
 
 from tests.sim.fakes import FakeSigner, FakeVerifier, identity_of
-from weave.connection_failures import ConnectionFailure
 from weave.mesh import messages
 from weave.mesh.core import MeshCore
 from weave.mesh.effects import (
@@ -22,7 +21,8 @@ from weave.mesh.effects import (
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.gossip.entries import GossipEntry, write_entry
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
-from weave.names import PeerName
+from weave.model.connection_failures import ConnectionFailure
+from weave.model.names import PeerName
 
 TRIP_S = 0.001
 

@@ -16,7 +16,7 @@ from weave.mesh.gossip.entries import GossipEntry, write_entry
 from weave.mesh.peers import RemotePeer
 from weave.mesh.routing import topology
 from weave.mesh.routing.topology import LinkRecord
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 def pair() -> tuple[Wiring, Peer, Peer, int]:

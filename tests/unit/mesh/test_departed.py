@@ -7,7 +7,7 @@ from weave.mesh import limits
 from weave.mesh.gossip import rows
 from weave.mesh.messages import GossipDelta
 from weave.mesh.peers import MeshConfig
-from weave.names import PeerName, peer_name_from_bytes
+from weave.model.names import PeerName, peer_name_from_bytes
 
 CONFIG = MeshConfig(
     channels=("ipam", "services"),

@@ -2,7 +2,7 @@
 
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.membership import UnreachablePeerTracker
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 A, B = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 

@@ -6,7 +6,7 @@ from weave import wire
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.routing.network import MeshTopologyView, RouteCache
 from weave.mesh.routing.topology import LINKS_KEY, PEER_KEY, LinkRecord, encode_links
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 ME, *OTHERS = NAMES = [PeerName(f"02:00:00:00:00:0{number}") for number in range(5)]
 

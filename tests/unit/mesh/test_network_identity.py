@@ -7,7 +7,7 @@ import pytest
 from weave.mesh import limits
 from weave.mesh.members.network_identity import NetworkClaim, RingRef, Verdict, decide
 from weave.mesh.members.removal import FEATURE, RemovalList, listed_peers
-from weave.names import peer_name_from_bytes
+from weave.model.names import peer_name_from_bytes
 
 A, B = (frozenset({RingRef(4, ring_id, "10.32.0.0/12")}) for ring_id in (b"a", b"b"))
 MEMBER, FOREIGN, NEW, SOLO = NetworkClaim(A), NetworkClaim(B), NetworkClaim(), NetworkClaim(B, is_solo=True)

@@ -5,7 +5,7 @@ from weave.mesh import limits
 from weave.mesh.gossip.entries import MIN_VERSION_KEY
 from weave.mesh.gossip.outbox import Outbox
 from weave.mesh.messages import encode
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 def identity_of(owner: PeerName) -> bytes | None:

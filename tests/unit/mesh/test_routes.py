@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from tests.unit.mesh.fixtures import name
 from weave.mesh.routing.routes import EMPTY, Graph, LruCache
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 Edges = set[tuple[int, int]]
 

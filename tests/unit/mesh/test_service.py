@@ -9,13 +9,13 @@ import pytest
 import trio
 
 from tests.unit.mesh.loopback import address_of, connected_to, free_port, linked, make_service, running, until
-from weave.connection_failures import FailureCode
 from weave.errors import EnvironmentFailure
 from weave.mesh import limits
 from weave.mesh import service as service_module
 from weave.mesh.effects import CloneStateChanged, ResumedFromSuspend
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.service import OBSERVED_ADDRESS
+from weave.model.connection_failures import FailureCode
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from tests.unit.mesh.fixtures import Peer, Wiring, name
 from weave import wire
 from weave.mesh.dialing.discovery import MAX_LOST
 from weave.mesh.dialing.stored_peers import TABLE
-from weave.names import peer_name_to_bytes
+from weave.model.names import peer_name_to_bytes
 
 H2 = "10.0.0.2:6783"
 

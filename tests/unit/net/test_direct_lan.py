@@ -9,9 +9,9 @@ import pytest
 import trio
 import trio.testing
 
-from weave.addresses import mac_bytes
 from weave.errors import EnvironmentFailure
-from weave.names import PeerName
+from weave.model.addresses import mac_bytes
+from weave.model.names import PeerName
 from weave.net.direct import service
 from weave.net.direct.devices import ensure_injection_veth
 from weave.net.direct.lan import find_lan_route, route_device_exists

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import mac_bytes
-from weave.names import PeerName
+from weave.model.addresses import mac_bytes
+from weave.model.names import PeerName
 from weave.net.direct.core import DirectProbeCore, SendDirectProbe
 from weave.net.direct.probe import decode, encode
 from weave.net.vxlan_probe.probe import REQUEST, VxlanProbe

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address, ip_interface, ip_network
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.direct.containers import DirectContainerMaps, NftMapUpdate
 from weave.net.direct.lan import DirectPeer, untrusted_lan_reason
 from weave.net.direct.limits import ELIGIBLE_AFTER_S

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.nft.table import Table
 

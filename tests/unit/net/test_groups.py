@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.bridge.groups import BLACK_HOLE, is_pruned, multicast_entries, multicast_mac
 from weave.net.model import SLEEVE, ForwardingEntries, Mac, Packed
 from weave.net.plan import plan_flood_and_multicast

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address, ip_interface, ip_network
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.net.firewall.ruleset import nat_table, parse_masqueraded_subnets, vxlan_filter_table
 from weave.nft.table import Table, element_diff_script
 

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
-from weave.addresses import ip_network, parse_address, parse_ip_interface
+from weave.model.addresses import ip_network, parse_address, parse_ip_interface
 from weave.net.host.uplink import MAX_LAN_NEIGHBOURS, lan_neighbours
 from weave.netlink.constants import NUD_FAILED, NUD_NOARP, RT_SCOPE_UNIVERSE, RT_TABLE_MAIN
 from weave.netlink.replies import Address, KernelRoute, Neighbour

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.limits import MTU_RAISE_S
 from weave.net.mtu import SegmentMtu, new_container_mtu, read_claim
 

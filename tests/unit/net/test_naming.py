@@ -3,7 +3,7 @@
 import pytest
 
 from weave.errors import LocalError
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import naming
 
 A, B = PeerName("02:00:00:00:00:0a"), PeerName("02:00:00:00:00:0b")

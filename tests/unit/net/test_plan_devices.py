@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.bridge.devices import desired_devices
 from weave.net.model import DatapathConfig
 from weave.net.plan import (

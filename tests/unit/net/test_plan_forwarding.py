@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding
 from weave.net.limits import COMPARE_BATCH
 from weave.net.model import Endpoint, ForwardingEntries, Mac, Packed

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.bridge.stale_devices import stale_bridges, stale_tunnels
 from weave.net.model import DatapathConfig
 from weave.net.naming import bridge_mac, tunnel_mac

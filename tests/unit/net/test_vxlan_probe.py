@@ -8,7 +8,7 @@ from math import inf
 
 import pytest
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.limits import VXLAN_GRACE_S
 from weave.net.vxlan_probe.core import SendVxlanProbe, VxlanPath, VxlanProbeCore
 from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VxlanProbe, decode, encode

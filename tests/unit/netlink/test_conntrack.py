@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.addresses import ip_address
+from weave.model.addresses import ip_address
 from weave.netlink.conntrack import NatEntry, create_entry, read_entry, read_packed_tuple_ips
 
 

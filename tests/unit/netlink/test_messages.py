@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from weave.addresses import mac_bytes
+from weave.model.addresses import mac_bytes
 from weave.netlink import codec, messages
 from weave.netlink import constants as nl
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import mac_bytes
+from weave.model.addresses import mac_bytes
 from weave.netlink import codec, messages, replies
 from weave.netlink import constants as nl
 from weave.netlink.codec import MalformedNetlink

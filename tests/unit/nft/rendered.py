@@ -5,21 +5,21 @@ from ipaddress import ip_address, ip_interface, ip_network
 from weave.cni.netavark import PortMapping
 from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
 from weave.controllers.networks.lan_guard import lan_guard_table
-from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.balancing.ruleset import build_table
-from weave.features.balancing.slots import assign_hash_slots
-from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables, reroute_table
-from weave.features.egress.state import SourceRoute
-from weave.features.external_ips.relay import IngressRelayConfig, ingress_relay_tables
-from weave.features.external_ips.ruleset import ReturnPathConfig, return_path_tables
-from weave.features.external_ips.uplinks import Uplink, uplink_fwmark_table
 from weave.features.flows.ruleset import build_flow_counter_table
-from weave.features.podman.ruleset import published_ports_table
-from weave.features.policy_set.hold.ruleset import hold_table
-from weave.features.policy_set.hold.state import HeldAddress
-from weave.features.services.publish.ruleset import PublishedAddress, reply_source_table
-from weave.features.vip.eligibility import Nic
-from weave.foreign_interfaces import ForeignInterface
+from weave.features.policy.policy_set.hold.ruleset import hold_table
+from weave.features.policy.policy_set.hold.state import HeldAddress
+from weave.features.runtimes.podman.ruleset import published_ports_table
+from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.features.traffic.balancing.ruleset import build_table
+from weave.features.traffic.balancing.slots import assign_hash_slots
+from weave.features.traffic.egress.ruleset import EgressBridge, EgressTableContents, egress_tables, reroute_table
+from weave.features.traffic.egress.state import SourceRoute
+from weave.features.traffic.external_ips.relay import IngressRelayConfig, ingress_relay_tables
+from weave.features.traffic.external_ips.ruleset import ReturnPathConfig, return_path_tables
+from weave.features.traffic.external_ips.uplinks import Uplink, uplink_fwmark_table
+from weave.features.traffic.services.publish.ruleset import PublishedAddress, reply_source_table
+from weave.features.traffic.vip.eligibility import Nic
+from weave.model.foreign_interfaces import ForeignInterface
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.net.bridge.dns_port import port_rewrite_table
 from weave.net.crypt.ruleset import encryption_filter_table

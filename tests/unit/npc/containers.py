@@ -7,9 +7,10 @@ from ipaddress import ip_address
 
 import yaml
 
-from weave.addresses import IPAddress
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
-from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, check_labels
+from weave.model.addresses import IPAddress
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, check_labels
+from weave.model.withheld_labels import public_labels
 from weave.npc.endpoints import HOST, HostNetwork, NetworkEndpoint
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.evaluator import evaluate
@@ -21,7 +22,6 @@ from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 from weave.npc.ruleset.compiler import RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
-from weave.withheld_labels import public_labels
 
 BRIDGE, RESOLVER = "10.32.0.254", "198.51.100.53"
 Labels = Mapping[str, str]

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable, Mapping
 
-from weave.addresses import IPAddress, parse_address
 from weave.api.flows import FlowEndpointReport, FlowReport
+from weave.model.addresses import IPAddress, parse_address
 from weave.npc.policy.model import ClusterSnapshot, Pod
 
 

@@ -5,11 +5,11 @@ import json
 import pytest
 
 from tests.unit.npc.containers import compose, host
-from weave.labels import COMPOSE_SERVICE, NAMESPACE, POD_NAME, POD_NAMESPACE
+from weave.model.labels import COMPOSE_SERVICE, NAMESPACE, POD_NAME, POD_NAMESPACE
+from weave.model.policy_labels import EGRESS_LABEL
 from weave.npc.explain.bypasses import find_bypassed_denials, find_namespace_escapes
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import Protocol
-from weave.policy_labels import EGRESS_LABEL
 
 
 def cilium_policy(namespace: str = "shop", **rules: object) -> dict:

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from tests.unit.npc.flows import end_at, flow, owners_of
-from weave.addresses import ip_address
 from weave.cli.policy.deny_check import verify_deny_assertions
 from weave.cli.policy.flow_history import CollectedFlowHistory
 from weave.errors import LocalError
+from weave.model.addresses import ip_address
 from weave.npc.explain.change_effects import newly_allowed_traffic
 from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.explain.suggestion import suggest_policies

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from weave.addresses import ip_address, ip_network
+from weave.model.addresses import ip_address, ip_network
 from weave.npc.endpoints import HOST, MeshHost, NetworkEndpoint
 from weave.npc.explain.unmatched import unmatchable_peer_warnings
 from weave.npc.placement import CompilerInputBuilder, PodSource

@@ -11,8 +11,8 @@ import pytest
 
 from tests.lab.policy import from_app, policy
 from weave.cli.policy.manifests import load_snapshot_from_files
+from weave.diagnosis.trace.policy import npc_status_findings
 from weave.errors import LocalError
-from weave.features.diagnosis.trace.policy import npc_status_findings
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint

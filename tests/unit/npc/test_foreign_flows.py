@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.npc.flows import end, end_at, flow, owners_of
 from tests.unit.npc.test_suggestion import applied
-from weave.addresses import ip_address
+from weave.model.addresses import ip_address
 from weave.npc.explain.recorded import resolve_flows
 from weave.npc.explain.replay import replay_flows
 from weave.npc.explain.suggestion import suggest_policies

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.npc.test_npc_placement import elsewhere, endpoint
 from weave.dns import upstream
 from weave.errors import RemoteError
-from weave.foreign_interfaces import (
+from weave.model.foreign_interfaces import (
     ForeignInterface,
     drop_duplicate_addresses,
     foreign_interface_to_json,

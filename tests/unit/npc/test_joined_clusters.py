@@ -11,9 +11,9 @@ from tests.conformance.policy.runner import passes
 from tests.unit.npc.random_clusters import labels as pod_labels
 from tests.unit.npc.random_clusters import namespace_labels, selectors
 from tests.unit.npc.test_cilium_peers import ALL, manifest
-from weave.addresses import ip_address, ip_network
 from weave.errors import RemoteError
-from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
+from weave.model.addresses import ip_address, ip_network
+from weave.model.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
 from weave.npc.explain.unmatched import unmatchable_peer_warnings
 from weave.npc.policy.evaluator import evaluate

@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 
 from tests.unit.npc.containers import BRIDGE, RESOLVER, compose, endpoint, host, network_policy
 from tests.unit.npc.flows import end_at, flow, owners_of
-from weave.labels import LABELS_UNKNOWN, NAMESPACE
+from weave.model.labels import LABELS_UNKNOWN, NAMESPACE
+from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES
 from weave.nft.hooks import DNS_DENIED_SETS
 from weave.npc.explain.closed_ports import find_closed_ports
 from weave.npc.explain.connection import connection_verdict_text
@@ -20,7 +21,6 @@ from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Protocol
 from weave.npc.ruleset.model import resolver_set_name
 from weave.npc.ruleset.nft_text import render_ruleset
-from weave.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES
 
 OTHERS = [compose(name) for name in ("shop/web", "shop/backup", "blog/web")]
 LAN = "192.168.1.7"

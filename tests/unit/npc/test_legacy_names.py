@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.lab.policy import policy
-from weave.addresses import ip_address
+from weave.model.addresses import ip_address
 from weave.npc.explain.change_effects import newly_allowed_traffic
 from weave.npc.explain.connection import explain_verdicts_json
 from weave.npc.explain.endpoints import resolve_connection_query

@@ -8,7 +8,7 @@ import pytest
 
 from tests.lab.policy import policy
 from weave.api.severity import is_broken
-from weave.features.diagnosis.trace.policy import npc_status_findings
+from weave.diagnosis.trace.policy import npc_status_findings
 from weave.npc.source.accepted_files import AcceptedFilesRecord
 from weave.npc.source.directory import DirectorySource
 from weave.npc.source.network_set import NetworkSetReader, encode_object

@@ -10,8 +10,8 @@ from hypothesis import given, settings
 
 from tests.conformance.policy.runner import passes
 from tests.unit.npc.random_clusters import OUTSIDE, PORTS, REMOTE, clusters, joined_clusters, mixed_origin_clusters
-from weave.addresses import IPAddress
-from weave.foreign_interfaces import ForeignInterface
+from weave.model.addresses import IPAddress
+from weave.model.foreign_interfaces import ForeignInterface
 from weave.nft.hooks import DNS_DENIED_SETS
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex

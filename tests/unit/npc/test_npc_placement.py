@@ -6,7 +6,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.errors import RemoteError
-from weave.labels import POD_NAME, POD_NAMESPACE
+from weave.model.labels import POD_NAME, POD_NAMESPACE
 from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, NetworkEndpoint, parse_router_endpoints
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS

@@ -16,7 +16,8 @@ from tests.unit.npc.containers import compose
 from tests.unit.npc.test_npc_source import pod, policy, upsert
 from weave.api.client import Client, Refused
 from weave.cli.policy.controller import restore_containers
-from weave.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
+from weave.model.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
+from weave.model.policy_labels import ALLOW_LABEL, encode_policy_labels
 from weave.npc.controller import PolicyController
 from weave.npc.endpoints import EndpointStore, NetworkEndpoint
 from weave.npc.kernel.enforcer import RulesetEnforcerOptions
@@ -28,7 +29,6 @@ from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.ruleset.compiler import RulesetCompiler
 from weave.npc.source.store import Deliver
 from weave.npc.status import serve_unix
-from weave.policy_labels import ALLOW_LABEL, encode_policy_labels
 
 DEADLINE_S = 10.0
 Answers = Callable[[str], tuple[int, object]]

@@ -11,7 +11,7 @@ from tests.unit.npc import test_http_maps as http
 from tests.unit.npc.containers import RESOLVER, compose, host, network_policy, parse
 from tests.unit.npc.random_clusters import PORTS, mixed_origin_clusters
 from weave.cli.policy.manifests import preview_change_from_snapshot
-from weave.labels import LABELS_UNKNOWN
+from weave.model.labels import LABELS_UNKNOWN
 from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.explain.reachability import contains_port, diff_reachability, reachability_diff_text, reachability_table
 from weave.npc.http.maps import compile_haproxy_maps

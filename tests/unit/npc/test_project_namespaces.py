@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.npc.containers import compose, endpoint, host, network_policy, parse
-from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
 from weave.npc.explain.endpoints import find_endpoint_or_service
 from weave.npc.explain.identity import WorkloadIndex
 from weave.npc.explain.reachability import reachability_table, reachability_table_text

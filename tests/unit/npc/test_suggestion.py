@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tests.unit.npc.flows import end, end_at, flow, flows_between, owners_of
 from tests.unit.npc.random_clusters import NAMESPACES, OUTSIDE, PORTS, clusters, pods
-from weave.addresses import parse_address
+from weave.model.addresses import parse_address
 from weave.npc.explain.identity import WorkloadIndex
 from weave.npc.explain.replay import replay_flows
 from weave.npc.explain.suggestion import PolicySuggestions, select_flows_to_allow, suggest_policies

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.unit.npc.random_clusters import clusters
 from tests.unit.npc.test_npc_compiler import packets
-from weave.labels import LABELS_UNKNOWN
+from weave.model.labels import LABELS_UNKNOWN
 from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.evaluator import evaluate

@@ -9,11 +9,11 @@ from typing import Any
 import trio
 
 from tests.unit.api.fake import FakeControl, report
-from tests.unit.features.diagnosis.builders import check_report, finding
-from weave.features.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
-from weave.features.diagnosis.findings.network import policy_denial_findings, summarise_mesh_size
-from weave.features.diagnosis.status import parse_status
-from weave.features.services.findings import service_findings
+from tests.unit.diagnosis.builders import check_report, finding
+from weave.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
+from weave.diagnosis.findings.network import policy_denial_findings, summarise_mesh_size
+from weave.diagnosis.status import parse_status
+from weave.features.traffic.services.findings import service_findings
 from weave.page import AccessControl, page_routes
 from weave.router.http_servers import page_source, serve_metrics_port
 

@@ -9,13 +9,13 @@ import trio
 
 from store import MemoryStore
 from store.changes import Put
-from weave.addresses import ip_interface
 from weave.config.settings import parse_settings
 from weave.controllers.containers.range_watch import diverts_container_traffic
 from weave.errors import LocalError
 from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.encoding.rows import table_names
+from weave.model.addresses import ip_interface
 from weave.net import ForeignRoute
 from weave.router import first_start
 

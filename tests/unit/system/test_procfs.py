@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from weave.features.diagnosis.gather.process import find_process
-from weave.features.podman.processes import list_podman_processes
-from weave.features.services.publish.listeners import describe_socket_users
-from weave.features.via.namespaces import find_namespace
+from weave.diagnosis.gather.process import find_process
+from weave.features.runtimes.podman.processes import list_podman_processes
+from weave.features.traffic.services.publish.listeners import describe_socket_users
+from weave.features.traffic.via.namespaces import find_namespace
 from weave.system.procfs import list_pids, read_process_file
 
 

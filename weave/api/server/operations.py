@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 from weave.api.samples import Metric
 from weave.api.server.replies import ApiReply
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 
 DEFAULT_DEADLINE_S = 10.0
 """The default deadline of an operation. Local operations normally take milliseconds."""

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from weave.addresses import ip_address
 from weave.api.server.replies import error_response
+from weave.model.addresses import ip_address
 
 WRONG_NAME = "use an IP address or `localhost`: a web site could read this through a host name of its own"
 _OWN = ("", "localhost", "weave")

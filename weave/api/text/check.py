@@ -5,10 +5,10 @@
 
 from collections.abc import Collection, Iterable, Sequence
 
-from weave.addresses import is_address
 from weave.api.check import LABELS, CheckReport, FindingReport, PathCheckReport, ProbeHopReport
 from weave.api.severity import BROKEN
 from weave.api.trace import DIRECTIONS, TraceReport, format_endpoint
+from weave.model.addresses import is_address
 
 
 def render_check(report: CheckReport) -> str:

@@ -8,7 +8,7 @@ from weave.api.flows import MIN_PREFIX_CHARACTERS, parse_subnet_or_address
 from weave.api.report import Report
 from weave.api.text.hosts import EXPOSE
 from weave.api.text.ids import short_id
-from weave.labels import pod_key_of
+from weave.model.labels import pod_key_of
 
 
 def reject_secondary_ips(

@@ -3,9 +3,9 @@
 from collections import Counter
 from typing import Literal, TypedDict
 
-from weave.addresses import parse_host_ip
 from weave.api.presence import state_of
 from weave.api.report import MODE_NONE, PLAIN, LinkReport, PeerReport, Report
+from weave.model.addresses import parse_host_ip
 
 EXPOSE = "weave:expose"
 """The container id that owns a host's own addresses on the network."""

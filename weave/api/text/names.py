@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import TYPE_CHECKING
 
-from weave.addresses import parse_address
 from weave.api.clusters import joined_clusters
 from weave.errors import LocalError
+from weave.model.addresses import parse_address
 
 if TYPE_CHECKING:
     from weave.api.report import DnsRecordReport, DnsReport, Report

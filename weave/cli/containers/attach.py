@@ -5,7 +5,6 @@ from pathlib import Path
 
 import click
 
-from weave.addresses import parse_address
 from weave.api.address_request import format_address_request, parse_address_requests
 from weave.api.client import Client, Refused
 from weave.cli import completion
@@ -19,6 +18,7 @@ from weave.cli.containers.resolve import (
 )
 from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
+from weave.model.addresses import parse_address
 from weave.system.text_files import read_file
 
 DEFAULT_EXTRA = "net1"

@@ -6,7 +6,6 @@ from contextlib import suppress
 
 import click
 
-from weave.addresses import parse_address, parse_ip_interface
 from weave.api.client import Client, Refused
 from weave.cli import completion
 from weave.cli.common import (
@@ -18,6 +17,7 @@ from weave.cli.common import (
 )
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.defaults import EXTERN_OWNER_ID
+from weave.model.addresses import parse_address, parse_ip_interface
 
 _LIKE_AN_ADDRESS = re.compile(r"\d+(\.\d+){3}(/.*)?|[0-9a-f]*:[0-9a-f]*:[0-9a-f:.]*(/.*)?", re.IGNORECASE)
 

@@ -68,8 +68,8 @@ def read_recorded_observations(path: Path) -> object:
 
 
 def _replay_support_bundle(path: Path) -> CheckReport:
-    from weave.features.diagnosis.judge.verdict import build_report
-    from weave.features.diagnosis.recording import parse_observations
+    from weave.diagnosis.judge.verdict import build_report
+    from weave.diagnosis.recording import parse_observations
 
     return build_report(parse_observations(read_recorded_observations(path)))
 
@@ -236,7 +236,7 @@ def _run_check(source: str | None, destination: str | None, port: str | None, *,
         return check_host_while_router_down(why, record=record)
     if source is not None and destination is None:
         from weave.cli.diagnosis.site_check import observe_site
-        from weave.features.diagnosis.judge.verdict import build_report
+        from weave.diagnosis.judge.verdict import build_report
 
         return build_report(observe_site(source), record=record)
     if record:
@@ -256,7 +256,7 @@ def _save_support_bundle(path: Path, report: CheckReport) -> None:
     if report["Hosts"] or not report["Silent"]:  # the check of a site that is down has probed no host
         hosts = cast("dict[str, dict[str, str]]", router_client().request_json("GET", "bundle"))
     else:
-        from weave.features.diagnosis.gather.bundle import collect_bundle_files
+        from weave.diagnosis.gather.bundle import collect_bundle_files
 
         hosts = {host: collect_bundle_files(()) for host in report["Silent"]}
     count = write_support_bundle(path, report, hosts)

@@ -24,9 +24,9 @@ def diagnose_router(
     router: Client, timeout_s: float = RESPONSE_TIMEOUT_S, busy_timeout_s: float = BUSY_TIMEOUT_S
 ) -> Finding | None:
     """Diagnose an unresponsive router; None if the router responds. Raise `LocalError` if socket access is denied."""
-    from weave.features.diagnosis.findings.offline import CpuUsage, unresponsive_router_finding
-    from weave.features.diagnosis.gather.log import find_exit_reason
-    from weave.features.diagnosis.gather.process import read_cpu_times, read_process_facts
+    from weave.diagnosis.findings.offline import CpuUsage, unresponsive_router_finding
+    from weave.diagnosis.gather.log import find_exit_reason
+    from weave.diagnosis.gather.process import read_cpu_times, read_process_facts
 
     host, start = socket.gethostname(), start_command(router.socket_path)
     try:
@@ -64,7 +64,7 @@ def state_directory() -> Path:
 
 def require_router_not_suspended(router: Client) -> None:
     """Raise `LocalError` if the router's process is suspended (SIGSTOP), so that the caller avoids a timeout."""
-    from weave.features.diagnosis.gather.process import read_process_facts
+    from weave.diagnosis.gather.process import read_process_facts
 
     try:
         found = read_process_facts(router.server_pid())
@@ -79,11 +79,11 @@ def require_router_not_suspended(router: Client) -> None:
 
 def check_host_while_router_down(why: Finding, *, record: bool = False) -> CheckReport:
     """Check this host's sysctls, firewall, routes and bridge directly, because the router does not respond."""
-    from weave.features.diagnosis.findings.host import host_findings
-    from weave.features.diagnosis.findings.offline import router_down_finding
-    from weave.features.diagnosis.gather.offline import read_host_state
-    from weave.features.diagnosis.judge.verdict import build_report
-    from weave.features.diagnosis.observations import NetworkObservations
+    from weave.diagnosis.findings.host import host_findings
+    from weave.diagnosis.findings.offline import router_down_finding
+    from weave.diagnosis.gather.offline import read_host_state
+    from weave.diagnosis.judge.verdict import build_report
+    from weave.diagnosis.observations import NetworkObservations
 
     host = why.host
     findings = [why]

@@ -8,9 +8,9 @@ from weave.api.findings import Qualifier
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.sites import ProxyReport
 from weave.cli.common import router_client
-from weave.features.diagnosis.judge.verdict import judge
-from weave.features.diagnosis.observations import NetworkObservations, SiteObservations
-from weave.features.diagnosis.recording import parse_observations
+from weave.diagnosis.judge.verdict import judge
+from weave.diagnosis.observations import NetworkObservations, SiteObservations
+from weave.diagnosis.recording import parse_observations
 
 
 def add_forwarding_faults(site: SiteObservations, proxies: Sequence[ProxyReport]) -> SiteObservations:

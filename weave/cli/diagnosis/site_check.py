@@ -12,9 +12,9 @@ from weave.cli.common import suggest_similar_name
 from weave.cli.diagnosis.proxy_hosts import add_forwarding_faults
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
-from weave.features.diagnosis.findings.sites import backend_findings, list_site_paths
-from weave.features.diagnosis.observations import ConnectionObservations, SiteObservations
-from weave.features.diagnosis.recording import parse_observations
+from weave.diagnosis.findings.sites import backend_findings, list_site_paths
+from weave.diagnosis.observations import ConnectionObservations, SiteObservations
+from weave.diagnosis.recording import parse_observations
 
 MAX_PATHS = 8
 """A path takes up to a few seconds."""

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from weave.addresses import split_destination
 from weave.api import codes
 from weave.api.client import Refused
 from weave.api.findings import Finding
@@ -16,6 +15,7 @@ from weave.cli.common import print_json, router_client, with_output_options
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.policy.controller import fetch_cluster_snapshot, npc_option
 from weave.errors import LocalError, WeaveError
+from weave.model.addresses import split_destination
 
 if TYPE_CHECKING:
     from weave.api.trace import TraceReport

@@ -39,10 +39,10 @@ def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
 
     Raise `LocalError` if `argument` names an imported service, or an unknown container of another cluster.
     """
-    from weave.addresses import ip_address, is_address
     from weave.api.clusters import joined_cluster_name_for_ip
     from weave.api.text.names import diagnose_name, joined_cluster_for_dns_name
     from weave.errors import LocalError
+    from weave.model.addresses import ip_address, is_address
 
     if (
         is_address(argument)

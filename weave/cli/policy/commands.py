@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from weave.addresses import ip_address, split_destination
 from weave.api.client import NotRunning
 from weave.cli import completion
 from weave.cli.common import (
@@ -31,6 +30,7 @@ from weave.cli.policy.network_set import fetch_set_of_host_without_npc, warn_of_
 from weave.cli.policy.options import npc_socket_path, origin_option, with_cluster_snapshot
 from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
+from weave.model.addresses import ip_address, split_destination
 
 if TYPE_CHECKING:
     from weave.npc.policy.matching import PodConnection, PolicyIndex

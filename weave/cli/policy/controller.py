@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from weave.addresses import ip_address
 from weave.api.client import Client, NotRunning
 from weave.defaults import DEFAULT_NPC_SOCKET
 from weave.errors import RemoteError
+from weave.model.addresses import ip_address
 
 if TYPE_CHECKING:
     from weave.npc.policy.model import ClusterSnapshot

@@ -6,13 +6,13 @@ Each value must name a known client or server, and the new policies must deny it
 from collections.abc import Sequence
 from dataclasses import replace
 
-from weave.addresses import ip_address
 from weave.api.client import Refused
 from weave.api.flows import matches_client_or_server, parse_subnet_or_address
 from weave.cli.diagnosis.trace import resolve_endpoint_addresses
 from weave.cli.policy.backends import expand_services_to_backends
 from weave.cli.policy.flow_history import CollectedFlowHistory
 from weave.errors import LocalError
+from weave.model.addresses import ip_address
 from weave.npc.explain.change_effects import find_connection_not_denied
 from weave.npc.explain.connection import summarise_allowed_connection
 from weave.npc.explain.recorded import resolve_flows

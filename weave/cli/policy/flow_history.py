@@ -4,14 +4,14 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
-from weave.addresses import ip_address, ip_network
 from weave.cli.common import router_client
+from weave.model.addresses import ip_address, ip_network
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 
-    from weave.addresses import IPAddress, IPNetwork
     from weave.api.flows import FlowReport, FlowsReport
+    from weave.model.addresses import IPAddress, IPNetwork
 
 MAX_QUERIES = 100
 """The maximum number of flow queries. If the flows do not fit into one response, the query is split by client subnet,

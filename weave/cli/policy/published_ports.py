@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from weave.addresses import ip_address, is_address, parse_address
 from weave.api.client import Refused, Unreachable
 from weave.cli.policy.manifests import warn
 from weave.cli.policy.network_set import fetch_npc_status
 from weave.cli.policy.options import npc_socket_path
+from weave.model.addresses import ip_address, is_address, parse_address
 
 if TYPE_CHECKING:
     from weave.npc.policy.matching import PodConnection, PolicyIndex

@@ -3,12 +3,12 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
 
-from weave.addresses import ip_interface
 from weave.api.presence import hosts_carrying_traffic
 from weave.api.text.ids import short_id
 from weave.api.workloads import endpoints_with_workloads, find_endpoints_by_name
 from weave.cli.tables import CUT, Cell, Terminal
 from weave.errors import LocalError
+from weave.model.addresses import ip_interface
 
 if TYPE_CHECKING:
     from weave.api.networks import NetworkReport

@@ -5,7 +5,6 @@ If the output is not a terminal, the pages have the format for scripts (`weave.a
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from weave.addresses import parse_host_ip
 from weave.api.check import LABELS, pluralise
 from weave.api.clusters import summarise_clusters
 from weave.api.codes import advised_router_option
@@ -20,9 +19,10 @@ from weave.api.text.status import all_control_connections, bgp_route_lines, form
 from weave.cli.common import router_option_hint
 from weave.cli.service_tables import render_service_tables
 from weave.cli.tables import Cell, Terminal, Value
-from weave.features.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
-from weave.features.diagnosis.judge.causes import merge_host_findings
-from weave.features.diagnosis.status import parse_status
+from weave.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
+from weave.diagnosis.judge.causes import merge_host_findings
+from weave.diagnosis.status import parse_status
+from weave.model.addresses import parse_host_ip
 
 _STATES = {"established": "ok", "pending": "warning", "connecting": "warning", "waiting": "faint"}
 _HOST_STATES = {"connected": "ok", "no path": "bad", "unreachable": "bad"}

@@ -6,9 +6,9 @@ import webbrowser
 
 import click
 
-from weave.addresses import parse_host_ip
 from weave.cli.common import print_json, router_client, with_output_options
 from weave.errors import LocalError
+from weave.model.addresses import parse_host_ip
 
 
 @click.command(epilog="Example: weave ui")

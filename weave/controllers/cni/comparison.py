@@ -6,9 +6,9 @@ plugins, users and the container itself may add them.
 
 from collections.abc import Collection
 
-from weave.addresses import IPInterface
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultInterface, ResultRoute
+from weave.model.addresses import IPInterface
 from weave.net import ContainerLinkState
 from weave.netlink.constants import RT_TABLE_MAIN
 

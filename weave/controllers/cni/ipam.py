@@ -1,6 +1,5 @@
 """The plugin `weave-ipam`: allocate addresses from weave's range for interfaces that another plugin creates."""
 
-from weave.addresses import IPAddress
 from weave.cni import plan
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.plan import RouterCniSettings
@@ -13,6 +12,7 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.leases import IpamLease, IpamLeases, read_netns_inode
 from weave.controllers.containers.records import ipam_owner_id
 from weave.errors import WeaveError
+from weave.model.addresses import IPAddress
 
 
 class IpamPlugin:

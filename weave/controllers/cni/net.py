@@ -11,7 +11,6 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-from weave.addresses import IPAddress
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec
 from weave.cni import plan
@@ -32,10 +31,11 @@ from weave.controllers.containers.rollback import rollback_on_error
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.dns.labels import qualify_name
 from weave.errors import LocalError, WeaveError
-from weave.labels import Labels
 from weave.logs import fields
+from weave.model.addresses import IPAddress
+from weave.model.labels import Labels
+from weave.model.policy_labels import encode_policy_labels, override_labels
 from weave.net import BandwidthLimit, Datapath
-from weave.policy_labels import encode_policy_labels, override_labels
 
 log = logging.getLogger("weave.cni")
 

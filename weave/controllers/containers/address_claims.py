@@ -10,7 +10,6 @@ from contextlib import suppress
 
 from store import Store
 from store.changes import Delete, Put
-from weave.addresses import IPInterface, parse_ip_interface
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.errors import NotFound
@@ -24,6 +23,7 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker, ServiceIps
 from weave.ipam.core import IpamCore
 from weave.logs import fields
+from weave.model.addresses import IPInterface, parse_ip_interface
 from weave.system.reconciler import Reconciler
 from weave.wire import expect_list, expect_str, pack, unpack
 

@@ -13,10 +13,10 @@ Without such evidence, the other host may be at fault, and the conflict is only 
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, IPInterface
 from weave.controllers.containers.remote_endpoints import GossipedAddressTracker
 from weave.defaults import IMPORT_OWNER_PREFIX, SERVICE_OWNER_PREFIX
 from weave.ipam.core import IpamCore
+from weave.model.addresses import IPAddress, IPInterface
 
 
 class AddressConflict(NamedTuple):

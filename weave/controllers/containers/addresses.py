@@ -11,7 +11,6 @@ from functools import partial
 
 import trio
 
-from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
@@ -19,6 +18,7 @@ from weave.defaults import EXTERN_OWNER_ID
 from weave.errors import LocalError, WeaveError
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.ipam import AddressNotHeld, AddressTaken, Allocators, Reservation
+from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.net import AttachRequest, Datapath, Route
 
 EXPOSE_OWNER_ID = "weave:expose"

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPAddress
 from weave.net import Datapath
 
 log = logging.getLogger("weave.admission")

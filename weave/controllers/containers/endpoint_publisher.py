@@ -14,7 +14,7 @@ from weave.controllers.containers.endpoints import CHANNEL, encode_endpoint, mac
 from weave.errors import LocalError
 from weave.logs import fields
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import Endpoint
 from weave.system.reconciler import Reconciler
 

@@ -8,8 +8,8 @@ IPAM may have reassigned that IP. No I/O.
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from weave.addresses import IPAddress
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 

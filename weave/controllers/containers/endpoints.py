@@ -5,12 +5,12 @@ value  map {"a": addresses with prefix length, "c": container, "i": interface, "
        "n": the name of the Docker or Podman network, if any}; unknown keys are skipped
 """
 
-from weave.addresses import IPInterface, mac_bytes, parse_ip_interface
 from weave.api.report import EndpointReport
 from weave.errors import LocalError
-from weave.labels import MAX_LABELS, check_labels
 from weave.mesh import channels
-from weave.names import PeerName
+from weave.model.addresses import IPInterface, mac_bytes, parse_ip_interface
+from weave.model.labels import MAX_LABELS, check_labels
+from weave.model.names import PeerName
 from weave.net import Endpoint
 from weave.wire import Plain, WireError, expect_bytes, expect_list, expect_map, expect_str, pack, unpack
 

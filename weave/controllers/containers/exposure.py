@@ -19,7 +19,6 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPInterface, IPNetwork, parse_ip_interface, strip_zone_id
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import (
@@ -36,6 +35,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.hooks import Hook
 from weave.ipam import Reservation
 from weave.logs import fields
+from weave.model.addresses import IPInterface, IPNetwork, parse_ip_interface, strip_zone_id
 from weave.net import Datapath, Endpoint
 from weave.wire import expect_bool, expect_map, pack, unpack
 

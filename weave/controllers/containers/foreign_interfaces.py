@@ -1,4 +1,4 @@
-"""Find the foreign interfaces of the local containers (see `weave.foreign_interfaces`).
+"""Find the foreign interfaces of the local containers (see `weave.model.foreign_interfaces`).
 
 The kernel is the only source, because Docker does not report its gateway bridge, and does not serve its API while it
 starts containers at boot. A bridge port belongs to a container if its veth peer is in the container's network
@@ -16,8 +16,8 @@ import trio
 from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
 from weave.errors import LocalError
-from weave.foreign_interfaces import ForeignInterface, drop_duplicate_addresses, select_valid_addresses
 from weave.hooks import Hook
+from weave.model.foreign_interfaces import ForeignInterface, drop_duplicate_addresses, select_valid_addresses
 from weave.net.host import inspection
 from weave.net.host.namespace import namespace
 from weave.net.naming import HOST_PREFIX, host_veth_name

@@ -14,13 +14,13 @@ import trio
 
 from store import Store
 from store.changes import Delete, Put
-from weave.addresses import IPInterface
 from weave.api.address_request import AddressRequest
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.records import ipam_owner_id
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
+from weave.model.addresses import IPInterface
 from weave.system.reconciler import Reconciler
 from weave.wire import expect_map, expect_str, pack, unpack
 

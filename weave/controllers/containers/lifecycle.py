@@ -12,7 +12,6 @@ from functools import partial
 
 from store import Store
 from store.changes import Change
-from weave.addresses import IPAddress, IPInterface
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec
 from weave.api.errors import Conflict, NotFound
@@ -39,14 +38,15 @@ from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.rollback import rollback_on_error, shield_from_cancellation
 from weave.controllers.runtime_table import RuntimeTable
 from weave.ipam import Reservation
-from weave.labels import LABELS_UNKNOWN, Labels
 from weave.logs import fields
+from weave.model.addresses import IPAddress, IPInterface
+from weave.model.labels import LABELS_UNKNOWN, Labels
+from weave.model.policy_labels import override_labels
+from weave.model.withheld_labels import check_container_labels
 from weave.net import Attachment as KernelAttachment
 from weave.net import AttachRequest, Datapath, Route, in_order
-from weave.policy_labels import override_labels
 from weave.system.concurrency import run_concurrently
 from weave.system.reconciler import Reconciler
-from weave.withheld_labels import check_container_labels
 
 log = logging.getLogger("weave.containers")
 

@@ -12,7 +12,6 @@ from dataclasses import replace
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPAddress
 from weave.api.errors import FeatureDisabled
 from weave.config.options import DEFAULT_DNS_DOMAIN
 from weave.controllers.component import Component
@@ -26,7 +25,8 @@ from weave.logs import fields
 from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 
 log = logging.getLogger("weave.dns")
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 
 import trio
 
-from weave.addresses import IPInterface, IPNetwork
+from weave.model.addresses import IPInterface, IPNetwork
 from weave.net import Datapath, ForeignRoute
 from weave.system.reconciler import Reconciler
 

@@ -9,15 +9,15 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import parse_address, parse_ip_interface, strip_zone_id
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import LocalError, WeaveError
-from weave.labels import LABELS_UNKNOWN, Labels, check_labels
+from weave.model.addresses import parse_address, parse_ip_interface, strip_zone_id
+from weave.model.labels import LABELS_UNKNOWN, Labels, check_labels
+from weave.model.withheld_labels import withhold_labels
 from weave.net import AssignedAddresses, Endpoint
 from weave.wire import expect_list, expect_map, expect_str, pack, unpack
-from weave.withheld_labels import withhold_labels
 
 TABLE = "router.containers"
 UPGRADED = Put("router.containers_format", b"copied", b"")

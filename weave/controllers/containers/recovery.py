@@ -13,7 +13,6 @@ from dataclasses import replace
 import trio
 
 from store.changes import Change
-from weave.addresses import IPInterface
 from weave.api import codes
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import ContainerAttachment
@@ -33,11 +32,12 @@ from weave.controllers.containers.records import (
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.ipam import Reservation
-from weave.labels import LABELS_UNKNOWN
 from weave.logs import fields
+from weave.model.addresses import IPInterface
+from weave.model.labels import LABELS_UNKNOWN
+from weave.model.withheld_labels import traefik_keys
 from weave.net import Attachment as KernelAttachment
 from weave.net import Datapath
-from weave.withheld_labels import traefik_keys
 
 log = logging.getLogger("weave.containers")
 

@@ -8,13 +8,13 @@ an unreachable peer may have moved, even to this host.
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from weave.addresses import IPAddress
 from weave.api.errors import Conflict
 from weave.api.text.ids import short_id
 from weave.controllers.containers.endpoints import decode_endpoint
 from weave.errors import RemoteError
 from weave.mesh.gossip.entries import ChannelChange
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 Announced = list[tuple[IPAddress, frozenset[PeerName]]]

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from weave.hooks import Hook, QueryHook
-from weave.labels import Labels
-from weave.runtime_containers import ContainerDetails, RuntimeContainer
+from weave.model.labels import Labels
+from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
 
 T = TypeVar("T")
 

@@ -10,7 +10,6 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from pathlib import PurePosixPath
 
-from weave.addresses import IPNetwork
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding, mark_unusable_labels
@@ -21,7 +20,9 @@ from weave.api.workloads import identify_workload
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import WeaveError
-from weave.labels import (
+from weave.logs import fields
+from weave.model.addresses import IPNetwork
+from weave.model.labels import (
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     HAS_VOLUME,
@@ -33,9 +34,8 @@ from weave.labels import (
     is_label_key,
     is_label_value,
 )
-from weave.logs import fields
-from weave.policy_labels import encode_policy_labels
-from weave.withheld_labels import MAX_TRAEFIK_LABELS, traefik_keys
+from weave.model.policy_labels import encode_policy_labels
+from weave.model.withheld_labels import MAX_TRAEFIK_LABELS, traefik_keys
 
 log = logging.getLogger("weave.containers")
 
@@ -47,7 +47,7 @@ DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[obje
 
 
 def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
-    """Return the labels to attach a container with, including those that stay on its host (`weave.withheld_labels`)."""
+    """Return the labels of an attachment, including those that stay on its host (`weave.model.withheld_labels`)."""
     traefik = {key: labels[key] for key in sorted(traefik_keys(labels)) if is_label_value(labels[key])}
     if len(traefik) > MAX_TRAEFIK_LABELS:
         labels, traefik = {**labels, LABELS_UNKNOWN: "true"}, {}

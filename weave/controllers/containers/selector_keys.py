@@ -17,9 +17,9 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import LocalError
 from weave.mesh.service import MeshService
+from weave.model.withheld_labels import traefik_keys
 from weave.system.reconciler import Reconciler
 from weave.wire import pack, unpack
-from weave.withheld_labels import traefik_keys
 
 FEATURE = "selector_keys"
 """The capability with the keys that a host's policies name. Its value is nil while they are unknown."""

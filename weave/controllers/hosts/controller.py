@@ -12,7 +12,6 @@ import trio
 
 from store import Store
 from store.changes import Change
-from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.control import HostAddresses
 from weave.api.findings import Finding
@@ -33,7 +32,8 @@ from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.net.host import inspection
 from weave.netlink import constants as nl
 from weave.netlink import messages

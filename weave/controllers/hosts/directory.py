@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from store.changes import Change, Delete, Put
-from weave.addresses import IPAddress, ip_address
 from weave.controllers.hosts.nicknames import FORMER_NICKNAMES, HostMatch, decode_former_nicknames, match_nicknames
 from weave.controllers.presence.view import Presence
 from weave.errors import LocalError
 from weave.hooks import Hook
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, ip_address
+from weave.model.names import PeerName
 from weave.wire import Plain, expect_list, expect_map, expect_str, pack, unpack
 
 FEATURE = "addrs"

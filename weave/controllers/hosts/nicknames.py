@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from weave.api.presence import HostState
 from weave.api.vip import MAX_NICKNAME_CHARACTERS
 from weave.controllers.presence.view import Hosts, Presence
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 FORMER_NICKNAMES = "aka"
 """The key of a host's former nicknames in its peer record."""

@@ -13,9 +13,9 @@ So a large cluster uses plain VXLAN without a control connection between each pa
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 
-from weave.addresses import IPAddress, IPNetwork, parse_host_ip
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork, parse_host_ip
+from weave.model.names import PeerName
 
 CACHED_ADDRESSES = 4096
 

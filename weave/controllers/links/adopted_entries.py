@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 
-from weave.addresses import IPAddress, IPNetwork
 from weave.controllers.links.underlay import LinkDecision
 from weave.mesh.limits import FORGET_AFTER_S
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.names import PeerName
 from weave.net import Endpoint, Remote
 
 ANNOUNCE_S = 5.0

@@ -8,13 +8,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from weave.addresses import IPNetwork, ip_network
 from weave.api import codes
 from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_VXLAN, NOT_DIRECT, LinkCondition
 from weave.controllers.component import Component
 from weave.controllers.links.underlay import LinkDecision
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork, ip_network
+from weave.model.names import PeerName
 from weave.net import DirectLinks, DirectPeer, Endpoint
 from weave.wire import Plain
 

@@ -10,7 +10,7 @@ interfaces on which the peer's address was proved, and nftables enforces that wi
 
 from collections.abc import Callable, Collection, Mapping
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.net.model import UnderlayRoute
 
 POLL_INTERVAL_S = 1.0

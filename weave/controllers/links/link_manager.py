@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, mac_bytes, parse_host_ip
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import Settings
 from weave.controllers.component import Component
@@ -33,7 +32,8 @@ from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import OBSERVED_ADDRESS
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork, mac_bytes, parse_host_ip
+from weave.model.names import PeerName
 from weave.net import (
     INNER_NETWORK,
     Datapath,

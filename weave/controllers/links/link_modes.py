@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from weave.addresses import IPAddress, ip_address, ip_network, parse_host_ip
 from weave.api.report import BEHIND_NAT, MODE_VXLAN
 from weave.config.settings import Settings
 from weave.controllers.links.linked_peers import MultiClusterMeshView
@@ -34,7 +33,8 @@ from weave.mesh.identity import static_key_of
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.service import OBSERVED_ADDRESS, TRUSTS_LOCAL
 from weave.mesh.views import ConnectionView, PeerView
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, ip_address, ip_network, parse_host_ip
+from weave.model.names import PeerName
 from weave.net import Datapath, Key, PeerConfig, SleeveClient, TunnelSupport, VxlanProber, VxlanWay, read_features
 
 if TYPE_CHECKING:

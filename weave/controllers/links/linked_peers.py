@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from weave.controllers.links.wan import WanLinks, find_wan_links
 from weave.mesh.service import MeshService
 from weave.mesh.views import ConnectionView, PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class MultiClusterMeshView:

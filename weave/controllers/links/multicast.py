@@ -31,7 +31,7 @@ from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import Datapath, Mac, MulticastMembership, Receivers, is_pruned
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError, pack

@@ -7,12 +7,12 @@ link from plain VXLAN to the sleeve, which that peer does not run. The proofs la
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 
-from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.controllers.links.address_proof import verified_peer_addresses
 from weave.controllers.links.interface_proof import InterfaceProofs, ProvedInterfaces
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork, parse_address
+from weave.model.names import PeerName
 from weave.net.model import UnderlayRoute
 
 KEY = b"proofs"

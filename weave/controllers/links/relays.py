@@ -9,7 +9,7 @@ to both. A standby request expires unless it is repeated.
 from collections.abc import Collection, Iterable, Mapping
 from math import inf
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import PeerStatus
 
 KIND = "standby"

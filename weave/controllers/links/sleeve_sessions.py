@@ -9,7 +9,6 @@ from math import inf
 
 import trio
 
-from weave.addresses import mac_bytes
 from weave.api.report import MODE_SLEEVE, LinkCondition
 from weave.config.settings import Settings
 from weave.controllers.links.link_modes import LinkModeSelector
@@ -18,7 +17,8 @@ from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.relays import StandbyRelaySessions, peers_needing_relay
 from weave.controllers.links.wan import WanLinks
 from weave.controllers.peer_state import LocalPeerState
-from weave.names import PeerName
+from weave.model.addresses import mac_bytes
+from weave.model.names import PeerName
 from weave.net import Datapath, DatapathConfig, Endpoint, Keys, Remote, SleeveClient, SleeveConfig, sleeve_psk
 
 SLEEVE_UNUSED_S = 30.0

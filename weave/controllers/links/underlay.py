@@ -12,10 +12,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from weave.addresses import IPAddress, IPNetwork, parse_host_ip
 from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED, LinkCondition
 from weave.mesh.views import ConnectionView
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork, parse_host_ip
+from weave.model.names import PeerName
 from weave.net.crypt.probing import LARGE_DROPPED, NEVER_ANSWERED, NO_LONGER_ANSWERED
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from weave.addresses import IPNetwork, ip_address, ip_network
 from weave.mesh.dialing.dial_address import host_of
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork, ip_address, ip_network
+from weave.model.names import PeerName
 
 RENDEZVOUS_RELAYS = 2
 """The number of rendezvous relays, so that one may fail."""

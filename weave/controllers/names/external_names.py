@@ -20,7 +20,6 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPAddress
 from weave.api.errors import NotFound
 from weave.controllers.component import Component
 from weave.controllers.containers import names
@@ -36,7 +35,8 @@ from weave.errors import LocalError
 from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError, expect_bool, expect_int, expect_map, pack, unpack
 

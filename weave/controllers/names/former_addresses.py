@@ -6,10 +6,10 @@ addresses of the bridge they are, so the router lists them in the runtime direct
 
 from functools import partial
 
-from weave.addresses import IPAddress, parse_address
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
+from weave.model.addresses import IPAddress, parse_address
 from weave.net.bridge.dns_address import remove_from_bridge
 from weave.nft.hooks import DNS
 from weave.nft.runner import remove

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, ip_network
 from weave.api import codes
 from weave.api.presence import HostState
 from weave.config.settings import Settings
@@ -30,7 +29,8 @@ from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPInterface, ip_network
+from weave.model.names import PeerName
 from weave.net import Endpoint
 from weave.net.bridge.dns_address import DnsAddressManager
 from weave.net.bridge.dns_port import LISTEN_PORT, DnsPortRewriter

@@ -10,12 +10,12 @@ from contextlib import contextmanager
 
 import trio
 
-from weave.addresses import IPNetwork
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPNetwork
 
 DEADLINE_MARGIN_S = 1.0
 """The wait for an IP ends this long before the caller's deadline, which leaves time to roll back and to respond."""

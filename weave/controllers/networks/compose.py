@@ -8,12 +8,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from hashlib import blake2s
 from typing import NamedTuple
 
-from weave.addresses import IPNetwork
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.services import ONE_OFF_LABEL
-from weave.labels import HAS_VOLUME, compose_service_of
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork
+from weave.model.labels import HAS_VOLUME, compose_service_of
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 REPLICAS_LABEL = "weave.replicas"

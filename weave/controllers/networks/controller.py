@@ -3,7 +3,6 @@
 from collections.abc import Callable, Collection, Iterable
 
 from store import Store
-from weave.addresses import IPInterface, IPNetwork
 from weave.api.findings import Finding
 from weave.api.networks import NetworkReport
 from weave.controllers.component import Component
@@ -20,6 +19,7 @@ from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.synced import InitialGossipSync
+from weave.model.addresses import IPInterface, IPNetwork
 from weave.net import Endpoint
 
 

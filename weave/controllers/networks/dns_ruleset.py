@@ -16,7 +16,7 @@ allow no DNS, a second chain drops all packets to that resolver. The router stil
 from collections.abc import Sequence
 from struct import Struct
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.constants import NLM_F_APPEND, NLM_F_CREATE
 from weave.netlink.nftables import (

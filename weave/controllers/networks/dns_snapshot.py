@@ -6,12 +6,12 @@ The snapshot omits the names of joined clusters.
 
 from typing import NotRequired, TypedDict
 
-from weave.addresses import ip_address
 from weave.dns.entry import SERVICE, NameEntry, encode_name_entry
 from weave.dns.own_domains import parse_target
 from weave.dns.record_store import RecordStore
-from weave.names import PeerName
-from weave.networks import COMMON
+from weave.model.addresses import ip_address
+from weave.model.names import PeerName
+from weave.model.networks import COMMON
 
 _LOCAL_PEER = PeerName("02:00:00:00:00:01")
 _REMOTE_PEER = PeerName("02:00:00:00:00:02")

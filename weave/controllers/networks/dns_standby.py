@@ -21,12 +21,12 @@ from typing import NotRequired, TypedDict
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.controllers.networks.dns_intercept import bind_standby_nfqueues, redirect_to_standby, serve_queries
 from weave.controllers.networks.dns_snapshot import DnsSnapshot, restore_snapshot
 from weave.dns.container_view import ContainerDnsView
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPAddress
 from weave.net.host.namespace import namespace_identity
 from weave.nft.routing import STANDBY_QUEUE
 from weave.system import process

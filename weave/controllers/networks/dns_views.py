@@ -15,7 +15,6 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.dns_intercept import block_resolver, open_dns_nfqueue, serve_queries
@@ -26,8 +25,9 @@ from weave.controllers.synced import InitialGossipSync
 from weave.dns.container_view import ContainerDnsView
 from weave.errors import LocalError, WeaveError
 from weave.hooks import QueryHook
-from weave.labels import COMPOSE_PROJECT
 from weave.logs import fields
+from weave.model.addresses import IPAddress
+from weave.model.labels import COMPOSE_PROJECT
 from weave.net.host.namespace import namespace_identity, open_namespace
 
 log = logging.getLogger("weave.networks")

@@ -8,8 +8,8 @@ the nftables tables of the VIPs.
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from weave.addresses import IPNetwork, parse_network
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
+from weave.model.addresses import IPNetwork, parse_network
 
 KEY = b"subnets"
 

@@ -11,7 +11,6 @@ from math import ceil
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.report import EndpointReport
@@ -21,10 +20,11 @@ from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.isolation_ruleset import DOCKER_BRIDGES, HostIsolationConfig, Ports, isolation_tables
 from weave.controllers.networks.registry import NetworkRegistry
+from weave.model.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
+from weave.model.networks import outermost_subnets
 from weave.net.host import inspection
 from weave.net.naming import host_veth_name
 from weave.netlink.connection import Netlink
-from weave.networks import outermost_subnets
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION, is_quotable_ifname
 from weave.nft.managed import ManagedTable
 from weave.nft.table import Table

@@ -14,10 +14,10 @@ The host itself can reach its containers, as with Docker's own networks. The tab
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPNetwork, is_subnet_of
-from weave.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.addresses import IPNetwork, is_subnet_of
+from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.networks import outermost_subnets
 from weave.net.naming import HOST_PREFIX
-from weave.networks import outermost_subnets
 from weave.nft.hooks import BRIDGED_ISOLATION, HTTP_PROXY_GROUP, ROUTED_ISOLATION
 from weave.nft.mark_boundary import older_tables_chain
 from weave.nft.marks import FROM_EXTERNAL, VIA_EGRESS_IP, VIA_PUBLISHED_PORT

@@ -7,8 +7,8 @@ of the host's forwarders.
 
 from collections.abc import Collection, Mapping, Sequence
 
-from weave.addresses import IPAddress, IPNetwork
 from weave.controllers.containers.exposure import HostExposure
+from weave.model.addresses import IPAddress, IPNetwork
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import VIA
 from weave.nft.managed import ManagedTable

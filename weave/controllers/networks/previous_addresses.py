@@ -12,12 +12,12 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, strip_zone_id
 from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, strip_zone_id
 from weave.wire import expect_list, expect_str, pack, unpack
 
 RESERVED_TABLE = "router.docker.last"

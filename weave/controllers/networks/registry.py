@@ -23,7 +23,6 @@ from dataclasses import dataclass
 
 from store import Store
 from store.changes import Delete, Put
-from weave.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.networks import NetworkReport
@@ -37,8 +36,9 @@ from weave.hooks import Hook
 from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
-from weave.names import PeerName
-from weave.networks import NetworkMap
+from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
+from weave.model.names import PeerName
+from weave.model.networks import NetworkMap
 from weave.wire import Plain, WireError, expect_bool, expect_list, expect_map, expect_str, pack, unpack
 
 log = logging.getLogger("weave.networks")

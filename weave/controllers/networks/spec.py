@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPNetwork
 from weave.errors import LocalError
+from weave.model.addresses import IPNetwork
 
 SUBNET_OPTION = "subnet"
 """The driver option that selects the common subnet or a dedicated subnet."""

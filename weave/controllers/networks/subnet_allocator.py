@@ -11,7 +11,6 @@ all others                          the common subnet
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.containers.addresses import AddressManager
@@ -19,7 +18,8 @@ from weave.controllers.networks.registry import HOST_SEPARATOR, NetworkRegistry
 from weave.controllers.networks.spec import COMMON, HOST, SCOPE_OPTION, SUBNET_OPTION, NetworkOptions, NetworkSpec
 from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet
 from weave.errors import LocalError
-from weave.networks import most_specific_subnet
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
+from weave.model.networks import most_specific_subnet
 
 MIN_PROJECT_ADDRESSES = 32
 

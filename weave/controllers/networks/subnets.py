@@ -10,7 +10,7 @@ the blocks are tried. A block that only unreachable hosts own is skipped, becaus
 from collections.abc import Callable, Collection, Iterator
 from hashlib import blake2b
 
-from weave.addresses import IPInterface, IPNetwork, int_to_address, parse_network
+from weave.model.addresses import IPInterface, IPNetwork, int_to_address, parse_network
 
 LARGEST_V4 = 24
 """The preferred minimum subnet size (254 addresses), used if the range has room for 16 such subnets."""

@@ -16,7 +16,6 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, is_subnet_of
 from weave.controllers.component import Component, Stage
 from weave.controllers.containers.exposure import GatewayPurpose, HostExposure
 from weave.controllers.networks.forwarded_subnets import ForwardedSubnets
@@ -26,11 +25,12 @@ from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.hooks import Hook
+from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of
+from weave.model.networks import outermost_subnets
 from weave.net import Datapath
 from weave.net.host import inspection, sysctl
 from weave.netlink.connection import Netlink
 from weave.netlink.replies import NetworkDevice
-from weave.networks import outermost_subnets
 from weave.nft.hooks import is_quotable_ifname
 from weave.system.reconciler import Reconciler
 

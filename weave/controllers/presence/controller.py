@@ -19,7 +19,7 @@ from weave.controllers.synced import InitialGossipSync
 from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.presence")

@@ -24,7 +24,7 @@ from weave.controllers.presence.liveness import Liveness
 from weave.controllers.presence.observations import Boot, MeshObservation
 from weave.controllers.presence.view import Hosts, Presence
 from weave.mesh.limits import HOST_DEAD_AFTER_S
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

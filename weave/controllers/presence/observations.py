@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from weave.api.presence import HostState
 from weave.mesh.status import MeshStatus
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import Plain
 
 BOOT_FEATURE = "boot"

@@ -16,12 +16,12 @@ from math import inf
 
 import trio
 
-from weave.addresses import mac_bytes
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.presence.core import Probes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.names import PeerName
+from weave.model.addresses import mac_bytes
+from weave.model.names import PeerName
 from weave.net import Datapath, Endpoint, arp_ndp
 from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6
 from weave.net.host.uplink import LanNeighbour

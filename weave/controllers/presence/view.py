@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from weave.api.presence import HostState
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 Hosts = frozenset[PeerName]
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from weave.addresses import IPAddress, parse_address
 from weave.defaults import MAX_PORT
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_SERVICE_RECORDS
 from weave.errors import LocalError, RemoteError
+from weave.model.addresses import IPAddress, parse_address
 
 
 class InvalidServiceJson(RemoteError):  # noqa: N818 - named after the document

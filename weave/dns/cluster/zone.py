@@ -18,12 +18,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import TypeAlias, TypeVar
 
-from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.dns import rtypes
 from weave.dns.cluster.services import ClusterService, NamedPort, ServiceEndpoint
 from weave.dns.finding import FOREIGN, LookupOutcome, LookupResult
 from weave.dns.labels import Labels, labels_of, labels_to_wire, reverse_name_of
 from weave.errors import LocalError
+from weave.model.addresses import IPAddress, IPNetwork, parse_address
 
 SCHEMA_VERSION = b"1.1.0"
 CLUSTERSET_SCHEMA_VERSION = b"1.0.0"

@@ -13,14 +13,11 @@ import trio
 
 from store import Store
 from store.changes import Put
-from weave.addresses import IPAddress, IPNetwork
 from weave.api import codes
 from weave.api.clusters import UNREACHABLE, ClusterReport, JoinedClusterEndpointReport
 from weave.api.errors import Conflict, NotFound
 from weave.api.findings import Finding
 from weave.api.report import EndpointReport
-from weave.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster
-from weave.connection_failures import FailureCode
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import endpoint_to_report
@@ -44,7 +41,6 @@ from weave.features.clusters.known_hosts import JoinedClusterHost
 from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays, sole_relay_clusters
 from weave.features.clusters.state import ClusterState
 from weave.hooks import Hook
-from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.exchange import Hello
@@ -58,7 +54,11 @@ from weave.mesh.inter_cluster import (
 )
 from weave.mesh.link import ConnectionClosed
 from weave.mesh.service import INTER_CLUSTER, AuthenticatedPeer, MeshService
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster
+from weave.model.connection_failures import FailureCode
+from weave.model.labels import UNKNOWN_LABELS, Labels, PodLabels
+from weave.model.names import PeerName
 from weave.net import ForeignRoute
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError

@@ -9,20 +9,20 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from weave.addresses import IPAddress
-from weave.clusters import Cluster
 from weave.controllers.containers import endpoints, names
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.links import multicast
 from weave.dns import RecordStore
 from weave.dns.entry import decode_name_entry
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
-from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.inter_cluster import SHARED_CHANNELS
 from weave.mesh.service import MeshService
-from weave.names import PeerName
-from weave.networks import COMMON
+from weave.model.addresses import IPAddress
+from weave.model.clusters import Cluster
+from weave.model.labels import UNKNOWN_LABELS, Labels, PodLabels
+from weave.model.names import PeerName
+from weave.model.networks import COMMON
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError
 

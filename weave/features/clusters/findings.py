@@ -8,15 +8,15 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
 
-from weave.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
 from weave.api import codes
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, ClusterReport, summarise_clusters
 from weave.api.findings import THIS_HOST, Finding, Qualifier
 from weave.api.report import EndpointReport
 from weave.api.text.formatting import abbreviate_list
-from weave.clusters import Cluster
 from weave.features.clusters.state import ClusterState
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
+from weave.model.clusters import Cluster
+from weave.model.names import PeerName
 
 MAX_HOSTS_SHOWN = 3
 

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
-from weave.addresses import parse_network
-from weave.clusters import CLUSTER, CLUSTER_ID, Cluster, check_cluster_name
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL
+from weave.model.addresses import parse_network
+from weave.model.clusters import CLUSTER, CLUSTER_ID, Cluster, check_cluster_name
 from weave.wire import WireError, expect_bool, expect_int, expect_map, expect_str, pack, unpack
 
 MAX_VERSION = 1 << 48

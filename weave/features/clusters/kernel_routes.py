@@ -11,11 +11,11 @@ from math import inf
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
 from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
 from weave.net.containers.namespace_state import NamespaceRoute, NamespaceScope, NamespaceState
 from weave.netlink.constants import RT_TABLE_MAIN
 from weave.system.reconciler import Reconciler

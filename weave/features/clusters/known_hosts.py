@@ -8,9 +8,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from store.changes import Change, Delete, Put
-from weave.clusters import Cluster
 from weave.features.clusters.gossip import decode_cluster
-from weave.names import PeerName
+from weave.model.clusters import Cluster
+from weave.model.names import PeerName
 from weave.wire import expect_bytes, expect_map, expect_str, pack, unpack
 
 TABLE = "router.cluster_hosts"

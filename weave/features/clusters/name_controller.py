@@ -11,9 +11,7 @@ import trio
 
 from store import Store
 from store.changes import Put
-from weave.addresses import IPAddress, parse_host_ip
 from weave.api.errors import Conflict
-from weave.clusters import check_cluster_name
 from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.options import DEFAULT_NETWORK_RANGE
 from weave.config.settings import Settings, parse_network_range
@@ -29,6 +27,8 @@ from weave.features.clusters.assignment import (
 from weave.features.clusters.gossip import cluster_from_features
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
+from weave.model.addresses import IPAddress, parse_host_ip
+from weave.model.clusters import check_cluster_name
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError
 

@@ -8,8 +8,8 @@ The labels are in the same entry as the addresses, so a reused IP address never 
 from collections.abc import Callable, Mapping
 from typing import cast
 
-from weave.labels import Labels, PodLabels, read_pod_labels
 from weave.mesh.limits import MAX_BYTES_PER_OWNER
+from weave.model.labels import Labels, PodLabels, read_pod_labels
 from weave.wire import Plain, expect_map, pack, unpack
 
 KEY = "p"

@@ -8,10 +8,10 @@ disagree, the link between them stays active (`weave.net.sleeve.idle`).
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
-from weave.clusters import Cluster
 from weave.controllers.links.wan import select_rendezvous_relays
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.clusters import Cluster
+from weave.model.names import PeerName
 
 
 def rendezvous_relays(peers: Iterable[PeerView], members: Mapping[PeerName, Cluster]) -> frozenset[PeerName]:

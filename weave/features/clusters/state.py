@@ -13,15 +13,15 @@ then joins only one of the two, preferring one with known hosts, then one that i
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from weave.addresses import IPNetwork, ip_network, is_subnet_of
 from weave.api import clusters as api
 from weave.api.clusters import ClusterReport
-from weave.clusters import Cluster, choose_free_cluster_range, find_free_range
 from weave.config.options import DEFAULT_RANGE
 from weave.controllers.lww import LwwMap
 from weave.features.clusters.gossip import ClusterRegistration, derive_cluster_id
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork, ip_network, is_subnet_of
+from weave.model.clusters import Cluster, choose_free_cluster_range, find_free_range
+from weave.model.names import PeerName
 
 
 class ClusterState:

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import trio
 
-from weave.addresses import IPAddress, parse_address
 from weave.api.control import ContainerAttachment
 from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, HttpRequestCountReport
 from weave.api.report import EndpointReport
@@ -33,8 +32,9 @@ from weave.features.flows.ruleset import (
     select_counters_to_evict,
 )
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
-from weave.foreign_interfaces import ForeignInterface
 from weave.logs import fields
+from weave.model.addresses import IPAddress, parse_address
+from weave.model.foreign_interfaces import ForeignInterface
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import FiveTuple
 from weave.netlink.constants import NETLINK_NETFILTER

@@ -18,9 +18,9 @@ from weave.features.flows.messages import (
     encode_flows,
     encode_query,
 )
-from weave.features.services.compatibility import HAS_SERVICES
+from weave.features.traffic.services.definitions.compatibility import HAS_SERVICES
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.nft.hooks import FLOWS
 from weave.nft.managed import ManagedTable
 from weave.wire import Plain

@@ -6,12 +6,12 @@ flows are read from the kernel.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from weave.addresses import IPAddress, IPNetwork, ip_interface
 from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport
 from weave.api.report import EndpointReport
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.foreign_addresses import ForeignAddressTable
-from weave.labels import pod_key_of
+from weave.model.addresses import IPAddress, IPNetwork, ip_interface
+from weave.model.labels import pod_key_of
 
 MAX_REMOVED = 10_000
 """The number of addresses of removed containers whose names are kept: about 5 MB."""

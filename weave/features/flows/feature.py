@@ -4,13 +4,13 @@ from weave.controllers.component import Feature, Stage
 from weave.controllers.router_core import RouterCore
 from weave.defaults import NPC_SOCKET_NAME
 from weave.dns.labels import reverse_name_of
-from weave.features.flow_cache.controller import FlowCacheController
 from weave.features.flows import routes
+from weave.features.flows.cache.controller import FlowCacheController
 from weave.features.flows.collector import FlowCollector, flow_snapshot_path
 from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY, FlowController
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history_file import FlowHistoryFile, history_path
-from weave.features.services.controller import ServiceController
+from weave.features.traffic.services.controller import ServiceController
 
 
 def build(core: RouterCore, services: ServiceController, cache: FlowCacheController) -> Feature[FlowController]:

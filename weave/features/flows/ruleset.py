@@ -16,8 +16,8 @@ accepts no new elements; packets are not affected.
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, ip_address
-from weave.foreign_interfaces import PROXY_PORT_PREFIX
+from weave.model.addresses import IPAddress, ip_address
+from weave.model.foreign_interfaces import PROXY_PORT_PREFIX
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.netlink.set_elements import ElementWithCounters

@@ -28,7 +28,7 @@ from weave.mesh.handshake.password import PSK_BYTES, password_to_psk
 from weave.mesh.handshake.reasons import RefusalReason, sanitize_text
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
-from weave.names import PeerName, parse_peer_name
+from weave.model.names import PeerName, parse_peer_name
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.revocation")

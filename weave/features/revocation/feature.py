@@ -8,7 +8,7 @@ from weave.controllers.component import Feature, Stage
 from weave.controllers.router_core import RouterCore
 from weave.features.clusters.feature import JoinedClusters
 from weave.features.revocation import routes
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from weave.features.revocation.controller import RevocationController

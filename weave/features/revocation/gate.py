@@ -25,7 +25,7 @@ from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.invitations import JOINING_PEER
 from weave.mesh.link import ConnectionTransport
 from weave.mesh.messages import GossipDelta, Message, Unicast
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import Plain
 
 log = logging.getLogger("weave.revocation")

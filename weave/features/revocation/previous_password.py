@@ -12,7 +12,7 @@ import trio
 
 from weave.features.revocation.gate import RevocationAdmissionPolicy
 from weave.mesh.service import MeshService
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.revocation")

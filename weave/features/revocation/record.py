@@ -15,7 +15,7 @@ from enum import Enum, auto
 from weave.errors import LocalError
 from weave.mesh.handshake.password import PSK_BYTES
 from weave.mesh.limits import MAX_PAYLOAD_BYTES
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 from weave.wire import WireError, expect_bytes, expect_map, expect_str, pack, unpack
 
 ID_BYTES = 16

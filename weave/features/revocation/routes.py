@@ -12,7 +12,7 @@ from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, 
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
 from weave.mesh.invitations import InvitationStore
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from weave.features.revocation.controller import RevocationController

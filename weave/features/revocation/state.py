@@ -24,7 +24,7 @@ from weave.features.revocation.record import (
 )
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,6 @@ from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
-from weave.addresses import IPNetwork
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode, SeedMode
@@ -34,7 +33,8 @@ from weave.ipam.encoding.entries import (
 from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.limits import SEED_COPIES
 from weave.ipam.outbox import PendingEffects
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

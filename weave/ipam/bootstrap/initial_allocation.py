@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
 
-from weave.addresses import IPNetwork
 from weave.ipam.blocks import AddressBlock
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork
+from weave.model.names import PeerName
 
 RING_ID_BYTES = 8
 _CONTEXT = "weave ring 1"

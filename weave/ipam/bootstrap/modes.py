@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from weave.ipam import limits
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

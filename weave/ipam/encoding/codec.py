@@ -7,14 +7,14 @@ value is invalid.
 from collections.abc import Sequence
 
 from weave import wire
-from weave.addresses import IPNetwork, parse_network
 from weave.errors import LocalError, RemoteError
 from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import RING_ID_BYTES, InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.limits import MAX_SEED_PEERS, MAX_VERSION
 from weave.ipam.ring import OwnedRange
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.model.addresses import IPNetwork, parse_network
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 
 MAX_NETWORK_CHARS = 64
 

@@ -18,13 +18,13 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from weave import wire
-from weave.addresses import IPNetwork, ip_network
 from weave.errors import RemoteError
 from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding import codec
 from weave.ipam.ring import OwnedRange
+from weave.model.addresses import IPNetwork, ip_network
 
 RANGE_PREFIX = b"t"
 

@@ -15,7 +15,7 @@ from weave.ipam.blocks import AllocationRange
 from weave.ipam.encoding import codec
 from weave.ipam.limits import MAX_ENTRIES_PER_MESSAGE, MAX_IDENT_CHARS, MAX_INTERVALS
 from weave.ipam.ring import OwnedRange
-from weave.names import PeerName, peer_name_to_bytes
+from weave.model.names import PeerName, peer_name_to_bytes
 
 MAX_NONCE = (1 << 63) - 1
 MAX_BYTES = 64 * 1024

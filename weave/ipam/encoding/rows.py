@@ -18,7 +18,6 @@ from dataclasses import dataclass
 
 from store.changes import Change, Delete, Put
 from weave import wire
-from weave.addresses import IPNetwork
 from weave.errors import LocalError, RemoteError
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
@@ -27,7 +26,8 @@ from weave.ipam.encoding import codec, entries
 from weave.ipam.limits import MAX_IDENT_CHARS
 from weave.ipam.ring import OwnedRange
 from weave.ipam.space import Allocation
-from weave.names import PeerName, parse_peer_name
+from weave.model.addresses import IPNetwork
+from weave.model.names import PeerName, parse_peer_name
 
 RESERVED = "weave:reserved "
 """The ident prefix that marks an address as reserved; the name of the peer follows it."""

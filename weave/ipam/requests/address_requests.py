@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
 from weave.ipam.blocks import AllocationRange
@@ -18,6 +17,7 @@ from weave.ipam.errors import AddressNotHeld, AddressTaken, Released
 from weave.ipam.limits import FREED_HOLD_S, MAX_IDENT_CHARS, MAX_PENDING, MIN_SUBNET_ADDRESSES, SERVICE_IP_OFFSET
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.space import AddressPool, Allocation, Skip
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from weave.ipam.encoding.messages import MAX_NONCE, PeerRangesRequest, RangeHand
 from weave.ipam.ownership import RingOwnership
 from weave.ipam.requests.takeovers import End, Send
 from weave.ipam.ring import OwnedRange
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

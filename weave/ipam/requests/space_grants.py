@@ -13,7 +13,7 @@ from weave.ipam.encoding.messages import SpaceDenial, SpaceDenialReason, SpaceGr
 from weave.ipam.limits import MAX_CACHED_GRANTS, MAX_ENTRIES_PER_MESSAGE, MAX_RECLAIM, MAX_WRITTEN
 from weave.ipam.ownership import RingOwnership
 from weave.ipam.ring import OwnedRange, RingSegment
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 SHOWN_RANGES = 32
 """The maximum number of ranges in a denial: enough to name the owners of a small subnet."""

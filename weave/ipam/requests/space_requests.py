@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from weave.ipam import limits
 from weave.ipam.encoding.messages import MAX_NONCE, SpaceRequest
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

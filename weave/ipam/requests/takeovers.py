@@ -25,7 +25,7 @@ from weave.ipam.encoding.messages import (
 )
 from weave.ipam.intervals import IntervalSet
 from weave.ipam.ownership import RingOwnership
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

@@ -1,6 +1,6 @@
 """Convert between the objects of the multi-cluster services API and the router's exports and imports. No I/O.
 
-`weave/features/exports/gossip.py` describes the document of an export.
+`weave/features/clusters/exports/gossip.py` describes the document of an export.
 """
 
 import json

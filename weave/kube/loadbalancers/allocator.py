@@ -13,7 +13,6 @@ from collections.abc import Callable, Mapping
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.config_map import SingleKeyConfigMap
@@ -42,6 +41,7 @@ from weave.kube.loadbalancers.statuses import (
 )
 from weave.kube.node.nodes import NodeView, weave_nodes
 from weave.kube.resource import SERVICES, Object, as_mapping
+from weave.model.addresses import IPAddress
 from weave.system.reconciler import Reconciler
 
 MAX_CONFLICTS = 5

@@ -11,12 +11,12 @@ because kube-proxy would also capture the traffic to it.
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from weave.address_ranges import AddressRanges
-from weave.addresses import IPAddress, is_address, parse_address
 from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice
 from weave.kube.loadbalancers.pool_config import DEFAULT_POOL, POOLS_VARIABLE, VARIABLE, merge_pools
 from weave.kube.loadbalancers.requests import CROSS_NAMESPACE, SHARING, IpRequest
 from weave.kube.node.nodes import NodeView
+from weave.model.address_ranges import AddressRanges
+from weave.model.addresses import IPAddress, is_address, parse_address
 
 MAX_SERVICES = 5000
 """The maximum number of services with an external IP; their record must fit into a ConfigMap (1 MiB)."""

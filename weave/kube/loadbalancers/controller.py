@@ -12,7 +12,6 @@ from functools import partial
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.delta import Document, build_router_sync_messages
@@ -30,6 +29,7 @@ from weave.kube.node.nodes import NodeView, is_excluded_from_load_balancers
 from weave.kube.node.options import NodeOptions
 from weave.kube.resource import SERVICES, Object
 from weave.kube.watch import list_and_watch
+from weave.model.addresses import IPAddress
 from weave.system.reconciler import Reconciler
 
 COMPONENT = "weave-kube"

@@ -18,12 +18,12 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.kube.delta import Document
 from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, SliceEndpoint
 from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.loadbalancers.requests import LOCAL, Port, is_weave_load_balancer, parse_service_port, status_addresses
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
+from weave.model.addresses import IPAddress, IPNetwork, ip_network
 
 MAX_BACKENDS = 1000
 """The maximum number of backends of all ports together."""

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, is_address, parse_address
 from weave.kube.resource import Object, as_list, as_mapping, as_text, service_key_of
+from weave.model.addresses import IPAddress, is_address, parse_address
 
 NODE_OF_ENDPOINT = "kubernetes.io/hostname"
 """Kubernetes 1.20 stores an endpoint's node under this topology key."""

@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from weave.address_ranges import AddressRanges, parse_ranges
-from weave.addresses import IPNetwork
 from weave.errors import LocalError
+from weave.model.address_ranges import AddressRanges, parse_ranges
+from weave.model.addresses import IPNetwork
 
 VARIABLE = "EXTERNAL_RANGE"
 ALIAS = "OUTSIDE_RANGE"

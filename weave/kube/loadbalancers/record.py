@@ -6,10 +6,10 @@ status of the services.
 
 import json
 
-from weave.addresses import parse_address
 from weave.errors import LocalError
 from weave.kube.loadbalancers.assignment import IpAssignment, Record
 from weave.kube.resource import as_mapping, as_text
+from weave.model.addresses import parse_address
 
 NAME = "weave-load-balancers"
 """The name of the ConfigMap."""

@@ -11,9 +11,9 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, is_address, parse_address
 from weave.errors import LocalError
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
+from weave.model.addresses import IPAddress, is_address, parse_address
 
 LOAD_BALANCER = "LoadBalancer"
 WEAVE_CLASS = "weave.network/load-balancer"

@@ -6,11 +6,11 @@ The events use MetalLB's reasons and messages, because operators and scripts sea
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress
 from weave.kube.events import KubeEvent
 from weave.kube.loadbalancers.assignment import AllocationResult, Record
 from weave.kube.loadbalancers.requests import IpRequest, status_addresses
 from weave.kube.resource import Object, as_text, metadata, resource_version_of
+from weave.model.addresses import IPAddress
 
 ASSIGNED = "IPAllocated"
 FAILED = "AllocationFailed"

@@ -19,9 +19,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from weave.addresses import IPNetwork
 from weave.api.exports import CLUSTERSET_DOMAIN
 from weave.kube.names.caddyfile import BadCorefile, Directive, ServerBlock, imported_files, parse_server_blocks
+from weave.model.addresses import IPNetwork
 
 BEGIN = "# BEGIN weave: the agent of weave keeps these lines. DNS_STUB_ZONE=0 in weave-net-options removes them."
 END = "# END weave"

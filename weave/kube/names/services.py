@@ -7,9 +7,9 @@ A service is sent to the router as one JSON document, or as several if it has ma
 import json
 from collections.abc import Iterable, Iterator
 
-from weave.addresses import address_to_dns_label, is_address
 from weave.kube.delta import Document
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
+from weave.model.addresses import address_to_dns_label, is_address
 
 MAX_ENDPOINTS = 5000
 """The maximum number of endpoints per service; more than any DNS response has room for."""

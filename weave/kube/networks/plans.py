@@ -24,7 +24,7 @@ from weave.errors import LocalError
 from weave.kube.delta import Document
 from weave.kube.networks.weave_interface import annotations_to_cni_config
 from weave.kube.resource import as_mapping, as_text, metadata
-from weave.labels import read_pod_labels
+from weave.model.labels import read_pod_labels
 
 ALL_NAMESPACES = "*"
 SYSTEM_NAMESPACE = "kube-system"

@@ -11,11 +11,11 @@ The parsed settings are merged into the pod's CNI configuration, as if the conta
 import re
 from collections.abc import Mapping
 
-from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.api.egress import LABEL as EGRESS
 from weave.api.egress import encode_egress_label
 from weave.errors import LocalError
 from weave.kube.resource import as_mapping, as_text, metadata
+from weave.model.addresses import parse_address, parse_ip_interface, parse_network
 
 SUBNET = "weave.network/subnet"
 BANDWIDTH = "weave.network/bandwidth"

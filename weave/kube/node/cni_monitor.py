@@ -15,8 +15,8 @@ from weave.kube.informer import Informer
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.cni_install import CONFLIST
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
-from weave.labels import POD_NAME, POD_NAMESPACE
 from weave.logs import fields
+from weave.model.labels import POD_NAME, POD_NAMESPACE
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.kube")

@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from weave.addresses import ip_address, is_address
 from weave.kube import limits
 from weave.kube.resource import as_list, as_mapping, as_text, metadata
+from weave.model.addresses import ip_address, is_address
 
 UP_REASON = "WeaveIsUp"
 STARTING_REASON = "WeaveIsStarting"

@@ -9,15 +9,15 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Literal
 
-from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.mesh.dialing.backoff import RESET_AFTER_UP_S, DialBackoff
 from weave.mesh.dialing.dial_address import host_of
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 if TYPE_CHECKING:
     from collections.abc import Collection
     from random import Random
 
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 LONGEST_REASON = 400
 """The maximum length of a dial failure reason, which may come from the remote peer. Every handshake refusal fits."""

@@ -9,8 +9,8 @@ never gossiped.
 import re
 from functools import lru_cache
 
-from weave.addresses import ip_address, join_host_port, unmap_ipv4
 from weave.errors import LocalError
+from weave.model.addresses import ip_address, join_host_port, unmap_ipv4
 
 LONGEST_HOST = 253
 """The longest DNS name; IP addresses are shorter."""

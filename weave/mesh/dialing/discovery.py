@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
     from random import Random
 
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 DIAL_DELAY_LOW_S = 3.0
 DIAL_DELAY_HIGH_S = 5.0

@@ -10,7 +10,7 @@ from weave.mesh.dialing.dial_address import host_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 
 class LiveConnection(NamedTuple):

@@ -19,7 +19,7 @@ from collections.abc import Collection, Sequence
 from functools import lru_cache
 from hashlib import blake2s
 
-from weave.names import PeerName, peer_name_to_bytes
+from weave.model.names import PeerName, peer_name_to_bytes
 
 REACH = 2
 """The number of links to each side of a ring. If half of a small mesh dies, one link would isolate a tenth of the

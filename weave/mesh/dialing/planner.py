@@ -24,7 +24,6 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
-from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.errors import LocalError
 from weave.mesh.dialing.attempts import (
     UNREACHABLE_AFTER,
@@ -37,12 +36,13 @@ from weave.mesh.dialing.dial_address import host_of, normalize_address, normaliz
 from weave.mesh.dialing.discovery import PeerDiscovery
 from weave.mesh.dialing.link_table import ConnectedPeers, LiveConnection, LiveConnectionTable
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, max_full_mesh_size
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
     from random import Random
 
-    from weave.names import PeerName
+    from weave.model.names import PeerName
 
 DIAL_LIMIT_S = 60.0
 """A dial without a result counts as failed after this time. Normally the shell reports a result much earlier."""

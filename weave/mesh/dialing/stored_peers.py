@@ -12,7 +12,7 @@ from store.changes import Change, Delete, Put
 from weave import wire
 from weave.errors import RemoteError
 from weave.mesh.dialing.dial_address import normalize_gossiped_address
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 
 TABLE = "mesh_peer"
 

@@ -20,7 +20,7 @@ from weave.mesh import limits
 from weave.mesh.connections import MeshConnection
 from weave.mesh.gossip.channel import GossipChannel, OwnerSummary, digest_bucket_of
 from weave.mesh.messages import Digest, EntryRequest, Message, OwnerSummaryList
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 ALL_BUCKETS = (1 << limits.DIGEST_BUCKETS) - 1
 

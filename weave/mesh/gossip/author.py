@@ -23,7 +23,7 @@ from weave.mesh.gossip.entries import (
     size_of,
     write_entry,
 )
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)

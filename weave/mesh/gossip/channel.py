@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from weave.mesh import limits
 from weave.mesh.gossip.entries import MIN_VERSION_KEY, ChannelChange, GossipEntry, supersedes
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 EMPTY_ROOT = 0
 

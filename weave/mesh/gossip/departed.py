@@ -15,7 +15,7 @@ from weave.mesh import limits
 from weave.mesh.gossip.channel import GossipChannel
 from weave.mesh.gossip.entries import MIN_VERSION_KEY
 from weave.mesh.peers import RetentionRule
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 COLLECTS_DEPARTED = "collects"
 """The capability of a peer that garbage-collects departed peers."""

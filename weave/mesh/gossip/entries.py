@@ -12,7 +12,7 @@ from hashlib import blake2b
 from typing import Protocol
 
 from weave import wire
-from weave.names import PeerName, peer_name_to_bytes
+from weave.model.names import PeerName, peer_name_to_bytes
 
 MIN_VERSION_KEY = b""
 INCARNATION_SHIFT = 32

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from weave.mesh import limits
 from weave.mesh.gossip.entries import MIN_VERSION_KEY, GossipEntry
 from weave.mesh.messages import GossipDelta, GossipEntryBatch
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 IdentityOf = Callable[[PeerName], bytes | None]
 

@@ -30,7 +30,7 @@ from weave.mesh.messages import GossipDelta, GossipEntryBatch, Message
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
 from weave.mesh.views import ChannelView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 BAD_SIGNATURE = "bad signature"
 UNKNOWN_CHANNEL = "unknown channel"

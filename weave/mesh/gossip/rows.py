@@ -18,7 +18,7 @@ from weave.mesh.dialing import stored_peers
 from weave.mesh.gossip.entries import GossipEntry
 from weave.mesh.members import removal
 from weave.mesh.messages import decode_entry
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 
 ENTRY_TABLE = "mesh_entry"
 IDENTITY_TABLE = "mesh_identity"

@@ -8,8 +8,8 @@ refused host shows the reason from `swap_local_and_remote`, in which "this end" 
 
 from enum import Enum
 
-from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.errors import RemoteError
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 MAX_DETAIL_CHARACTERS = 160
 

@@ -28,7 +28,7 @@ from weave.mesh.members.network_identity import (
 )
 from weave.mesh.messages import EntryRequest, GossipDelta, Message
 from weave.mesh.peers import RemotePeer
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import Plain, WireError
 
 

@@ -18,7 +18,7 @@ from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from weave import wire
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 HELLO_KEY = "network"
 """The key of the `NetworkClaim` in a hello. Older routers do not send it."""

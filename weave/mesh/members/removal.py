@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from store.changes import Change, Delete, Put
 from weave.mesh import limits
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 from weave.wire import Plain
 
 TABLE = "mesh_removed"

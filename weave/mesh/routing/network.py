@@ -8,7 +8,6 @@ simulated peers share one result cache (`RouteCache`).
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from weave.addresses import join_host_port
 from weave.errors import RemoteError
 from weave.mesh import limits
 from weave.mesh.dialing.dial_address import host_of
@@ -17,7 +16,8 @@ from weave.mesh.routing import topology
 from weave.mesh.routing.routes import EMPTY, Graph, LruCache
 from weave.mesh.routing.topology import NO_LINKS, LinkRecord, PeerLinksRecord, PeerRecord, Topology
 from weave.mesh.views import BroadcastRoute, LinkView, PeerView, UnicastRoute
-from weave.names import PeerName
+from weave.model.addresses import join_host_port
+from weave.model.names import PeerName
 
 BAD_PEER_RECORD = "malformed peer record"
 BAD_LINKS_RECORD = "malformed links record"

@@ -14,7 +14,7 @@ from weave.mesh import limits
 from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.routing.network import MeshTopologyView, TopologyChange
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random

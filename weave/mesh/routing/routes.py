@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import Generic, TypeVar
 
 from weave.mesh import limits
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 Tree = Mapping[PeerName, PeerName]
 """The parent of each peer except the root."""

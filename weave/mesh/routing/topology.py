@@ -11,13 +11,13 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from weave import wire
-from weave.addresses import join_host_port
 from weave.defaults import MAX_PORT
 from weave.mesh import limits
 from weave.mesh.dialing.dial_address import normalize_gossiped_address
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import LocalPeer
-from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.model.addresses import join_host_port
+from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 from weave.wire import WireError
 
 CHANNEL = "topology"

@@ -12,7 +12,7 @@ from weave.mesh.effects import DeliverUnicast, Effect
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.messages import Unicast
 from weave.mesh.routing.network import MeshTopologyView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class UnicastRouter:

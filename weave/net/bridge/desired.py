@@ -10,8 +10,8 @@ kernel's entries are kept until both `set_vteps` and `set_endpoints` have been c
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TypeVar
 
-from weave.addresses import mac_bytes
-from weave.names import PeerName
+from weave.model.addresses import mac_bytes
+from weave.model.names import PeerName
 from weave.net.limits import COMPARE_BATCH
 from weave.net.model import Endpoint, ForwardingEntries, Mac, Packed
 from weave.net.plan import ForwardingChange, LocalMacsAndIps

@@ -12,7 +12,7 @@ stops. If no other host answers DNS queries, there is no table, and the local ro
 import errno
 from collections.abc import Sequence
 
-from weave.addresses import IPAddress, IPInterface, parse_ip_interface
+from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 from weave.net.bridge.dns_port import HAS_LISTENER, PORT, NftSocketMatchDetector
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure

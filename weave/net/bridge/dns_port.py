@@ -16,8 +16,8 @@ from contextlib import suppress
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPAddress
 from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.hooks import DNS_PORT_REWRITE
 from weave.nft.managed import ManagedTable

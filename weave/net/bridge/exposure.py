@@ -7,9 +7,9 @@ from functools import partial
 
 import trio
 
-from weave.addresses import IPInterface, IPNetwork, mac_bytes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPInterface, IPNetwork, mac_bytes
 from weave.net import naming
 from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp

@@ -15,8 +15,8 @@ Members of link-local groups need not send reports, so every group that may shar
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.net.model import Mac, Packed
 
 PREFIX4 = b"\x01\x00\x5e"

@@ -7,7 +7,7 @@ remains because it is public API.
 from collections.abc import Iterable
 from pathlib import Path
 
-from weave.addresses import IPAddress, ip_address, strip_zone_id
+from weave.model.addresses import IPAddress, ip_address, strip_zone_id
 from weave.net.host.namespace import namespace
 from weave.nft import runner
 from weave.nft.hooks import REDIRECT, hook_declaration

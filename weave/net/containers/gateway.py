@@ -7,8 +7,8 @@ import errno
 from collections.abc import Sequence
 from pathlib import Path
 
-from weave.addresses import EVERYWHERE, IPAddress
 from weave.errors import LocalError
+from weave.model.addresses import EVERYWHERE, IPAddress
 from weave.net.containers.default_route import replace_default_route
 from weave.net.containers.veth import find_link
 from weave.net.host.namespace import namespace, run_in_netns_async

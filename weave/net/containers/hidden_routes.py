@@ -8,7 +8,7 @@ before it moves the routes back, they stay in the temporary table and keep worki
 
 from collections.abc import Iterable, Sequence
 
-from weave.addresses import IPNetwork
+from weave.model.addresses import IPNetwork
 from weave.net.containers.default_route import RTM_DELROUTE, modified_route_message
 from weave.netlink import messages
 from weave.netlink.codec import Message, u32

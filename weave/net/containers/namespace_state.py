@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from weave.addresses import IPAddress, IPNetwork, ip_network
+from weave.model.addresses import IPAddress, IPNetwork, ip_network
 from weave.net.containers.default_route import RTM_DELROUTE, modified_route_message, route_metric
 from weave.netlink import messages, policy_routing
 from weave.netlink.codec import Message, attribute

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from weave.addresses import mac_bytes
+from weave.model.addresses import mac_bytes
 from weave.net.model import Attachment, Mac, Packed
 
 Key = tuple[str, str]

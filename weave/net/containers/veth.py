@@ -14,8 +14,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from weave.addresses import EVERYWHERE, IPInterface, mac_bytes
 from weave.errors import EnvironmentFailure, LocalError
+from weave.model.addresses import EVERYWHERE, IPInterface, mac_bytes
 from weave.net import limits, naming
 from weave.net.containers.default_route import replace_default_route
 from weave.net.containers.frames import gratuitous_arp_ndp_frame

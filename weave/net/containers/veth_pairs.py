@@ -11,10 +11,10 @@ from typing import TypeVar
 
 import trio
 
-from weave.addresses import IPInterface, mac_bytes
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.hooks import Hook
 from weave.logs import fields
+from weave.model.addresses import IPInterface, mac_bytes
 from weave.net import limits, naming
 from weave.net.containers import veth
 from weave.net.containers.registry import Key, VethRecord, VethRegistry

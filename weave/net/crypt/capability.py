@@ -9,8 +9,8 @@ import os
 from collections.abc import Callable
 from contextlib import closing
 
-from weave.addresses import ip_address
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import ip_address
 from weave.net.crypt.candidates import KernelCapabilities
 from weave.net.crypt.keys import ESP_KEY_BYTES
 from weave.net.host.namespace import new_namespace, run_in_netns

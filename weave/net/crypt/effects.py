@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.net.crypt.candidates import KernelTunnel
 from weave.netlink.xfrm import SecurityAssociation
 

@@ -25,7 +25,7 @@ from math import inf
 from random import Random
 
 from weave.errors import RemoteError
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.crypt import key_effects, keys, limits
 from weave.net.crypt import key_messages as wire
 from weave.net.crypt.key_effects import (

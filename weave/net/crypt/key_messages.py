@@ -22,8 +22,8 @@ from dataclasses import dataclass
 from hashlib import sha256
 from hmac import compare_digest, digest
 
-from weave.addresses import IPAddress, ip_address
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, ip_address
+from weave.model.names import PeerName
 from weave.net.crypt.limits import MAX_MESSAGE_BYTES, MAX_REASON_CHARACTERS, MAX_SPI, MIN_SPI
 from weave.noise.protocol import AES_GCM, IKPSK2, SHA256, NoiseProtocol
 from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, expect_map, expect_str, pack, unpack

@@ -18,7 +18,7 @@ from ipaddress import IPv6Address, IPv6Network
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from weave.names import PeerName, peer_name_to_bytes
+from weave.model.names import PeerName, peer_name_to_bytes
 from weave.noise.keys import KeyPair
 
 KEY_BYTES = 32

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from math import inf
 from random import Random
 
-from weave.addresses import IPAddress
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.net.crypt import key_effects, keys, limits, probe_messages
 from weave.net.crypt.candidates import (
     KernelCapabilities,

@@ -5,8 +5,8 @@ from typing import Any
 
 import trio
 
-from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPAddress, ip_address
 from weave.net.crypt.limits import PROBE_BUFFER_BYTES
 
 IP_MTU_DISCOVER = 10

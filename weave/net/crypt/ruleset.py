@@ -13,7 +13,7 @@ another process has flushed them. The table exists while a password is set, and 
 
 from collections.abc import Iterable
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.net.crypt.keys import INNER_NETWORK
 from weave.net.model import WIREGUARD_DEVICE as WIREGUARD
 from weave.nft.hooks import LINKS

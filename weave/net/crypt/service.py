@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 
 import trio
 
-from weave.addresses import IPAddress, ip_address
 from weave.clock import sleep_aligned_to_second
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.logs import fields
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, ip_address
+from weave.model.names import PeerName
 from weave.net.crypt import limits
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, build_tunnel_support
 from weave.net.crypt.cleanup import encrypted_vxlan_filter_table

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from math import inf
 
-from weave.addresses import IPNetwork, mac_bytes
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork, mac_bytes
+from weave.model.names import PeerName
 from weave.net import naming
 from weave.net.direct.limits import ELIGIBLE_AFTER_S
 from weave.net.direct.table import local_container_element, remote_container_element, remote_container_element_text

@@ -9,9 +9,9 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from math import inf
 
-from weave.addresses import IPNetwork
 from weave.errors import RemoteError
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork
+from weave.model.names import PeerName
 from weave.net.crypt.probing import VERIFIED, TunnelMonitor
 from weave.net.direct.probe import decode, encode
 from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VxlanProbe

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.model.addresses import IPAddress, IPNetwork
 from weave.net.bridge.devices import find_device
 from weave.net.direct.table import LanRoute
 from weave.net.host.inspection import link_by_index

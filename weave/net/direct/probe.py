@@ -13,8 +13,8 @@ the sender has verified the path. Padding makes a probe as large as the largest 
 
 from struct import Struct
 
-from weave.addresses import IPNetwork, mac_bytes
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork, mac_bytes
+from weave.model.names import PeerName
 from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VERIFIED, VxlanProbe
 from weave.system.checksum import with_checksum
 from weave.wire import WireError

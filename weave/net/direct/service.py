@@ -12,12 +12,12 @@ from contextlib import closing
 
 import trio
 
-from weave.addresses import IPNetwork
 from weave.clock import DeadlineTimer, sleep_aligned_to_second
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.logs import fields
-from weave.names import PeerName
+from weave.model.addresses import IPNetwork
+from weave.model.names import PeerName
 from weave.net.bridge.devices import find_device
 from weave.net.direct import devices
 from weave.net.direct.containers import DirectContainerMaps

@@ -15,8 +15,8 @@ The elements of the set `lease` expire after a few seconds. If no router renews 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, IPNetwork, ip_address
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, IPNetwork, ip_address
+from weave.model.names import PeerName
 from weave.net.direct.limits import LEASE_S
 from weave.net.direct.probe import ETH_P, ETHERTYPE
 from weave.net.model import DIRECT_DEVICE, Mac, Packed

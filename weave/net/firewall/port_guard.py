@@ -16,7 +16,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from weave.addresses import ip_address, mac_bytes
+from weave.model.addresses import ip_address, mac_bytes
 from weave.net.model import Attachment, Mac, Packed
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from weave.addresses import IPInterface
 from weave.logs import fields
+from weave.model.addresses import IPInterface
 from weave.net.firewall.port_guard import GuardedPort, anti_spoofing_elements, anti_spoofing_table, can_match_nd_target
 from weave.net.model import Packed
 from weave.netlink.nftables import element_transaction

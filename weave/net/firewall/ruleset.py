@@ -26,7 +26,7 @@ chains handle the most frequent packets.
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_network
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT
 from weave.nft.host_snat import host_snat

@@ -6,7 +6,7 @@ from math import inf
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_address
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address
 from weave.net import naming
 from weave.net.firewall.ruleset import (
     LOCAL,

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from weave.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.foreign_interfaces import DOCKER_GATEWAY
 from weave.net import naming
 from weave.net.host import sysctl
 from weave.netlink import messages

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import WeaveError
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.net import limits, naming
 from weave.net.host import uplink
 from weave.net.host.namespace import namespace

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.net import limits
 from weave.netlink.constants import NUD_FAILED, NUD_INCOMPLETE, NUD_NOARP, RT_SCOPE_UNIVERSE
 from weave.netlink.replies import Address, KernelRoute, Neighbour, NetworkDevice

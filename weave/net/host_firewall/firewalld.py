@@ -16,8 +16,8 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 
-from weave.addresses import IPNetwork
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPNetwork
 from weave.net.model import RequiredInboundPort
 
 MARK = "Written by the weave router; `weave reset` removes it."

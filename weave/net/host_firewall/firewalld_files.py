@@ -13,9 +13,9 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPNetwork
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPNetwork
 from weave.net.host_firewall.firewalld import (
     FILES,
     ZONE,

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
-from weave.addresses import IPNetwork
+from weave.model.addresses import IPNetwork
 from weave.net.host_firewall import iptables
 from weave.net.host_firewall.rules import forwarding_rules, input_rules
 from weave.net.model import RequiredInboundPort

@@ -29,7 +29,7 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import takewhile
 
-from weave.addresses import IPNetwork
+from weave.model.addresses import IPNetwork
 from weave.net.model import RequiredInboundPort
 
 

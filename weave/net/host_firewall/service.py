@@ -10,9 +10,9 @@ from contextlib import contextmanager
 
 import trio
 
-from weave.addresses import IPNetwork
 from weave.errors import EnvironmentFailure, FirewallNotCleaned
 from weave.logs import fields
+from weave.model.addresses import IPNetwork
 from weave.net.host import inspection
 from weave.net.host_firewall import nftables
 from weave.net.host_firewall.filters import (

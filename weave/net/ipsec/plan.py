@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.netlink.xfrm import REQID, InstalledAssociation, InstalledPolicy, PolicySelector
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 
-from weave.addresses import parse_address
 from weave.errors import WeaveError
 from weave.logs import configure
+from weave.model.addresses import parse_address
 from weave.net.sleeve.process import SleeveProcess
 
 PRIORITY = -10

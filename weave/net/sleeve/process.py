@@ -13,8 +13,8 @@ import select
 import time
 from pathlib import Path
 
-from weave.addresses import IPAddress
 from weave.logs import fields
+from weave.model.addresses import IPAddress
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.control_socket import ControlSocket
 from weave.net.sleeve.control.messages import (

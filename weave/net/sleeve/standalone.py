@@ -20,10 +20,10 @@ from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 
-from weave.addresses import parse_address
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.logs import configure, fields
-from weave.names import PeerName
+from weave.model.addresses import parse_address
+from weave.model.names import PeerName
 from weave.net.host import inspection
 from weave.net.model import DatapathConfig
 from weave.net.sleeve.control.command import sleeve_command

@@ -10,9 +10,9 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from math import inf
 
-from weave.addresses import IPAddress
 from weave.errors import RemoteError
-from weave.names import PeerName
+from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 from weave.net.crypt.limits import STALLED_S
 from weave.net.crypt.probing import FAILED, VERIFIED, TunnelMonitor
 from weave.net.limits import VXLAN_GRACE_S, VXLAN_PEERS_AT_FULL_PACE, VXLAN_SLOTS_S

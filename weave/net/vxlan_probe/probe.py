@@ -17,8 +17,8 @@ The probes of encrypted tunnels use the same frame: their body is the kind 3, fo
 from dataclasses import dataclass
 from struct import Struct
 
-from weave.addresses import mac_bytes
-from weave.names import PeerName
+from weave.model.addresses import mac_bytes
+from weave.model.names import PeerName
 from weave.wire import WireError
 
 ETHERTYPE = 0x88B5

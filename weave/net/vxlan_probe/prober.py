@@ -15,7 +15,7 @@ import trio
 from weave.clock import DeadlineTimer
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.crypt.probe_sockets import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig

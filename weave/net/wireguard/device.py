@@ -8,8 +8,8 @@ import errno
 import time
 from ipaddress import IPv6Interface
 
-from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPAddress
 from weave.net.bridge import devices
 from weave.net.crypt.keys import INNER_NETWORK, inner_address
 from weave.net.host import inspection, sysctl

@@ -6,7 +6,7 @@ endpoint is set only initially, and again after the session has expired.
 
 from dataclasses import dataclass, replace
 
-from weave.addresses import IPAddress, ip_network
+from weave.model.addresses import IPAddress, ip_network
 from weave.net.crypt.limits import HANDSHAKE_STALE_S
 from weave.netlink.wireguard import WireGuardDevice, WireGuardPeer
 

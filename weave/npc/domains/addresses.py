@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.npc.domains.message import DnsResolution
 from weave.npc.policy.domains import is_glob, matches_domain, matching_patterns
 from weave.npc.policy.model import ClusterSnapshot, DomainPeer, ExternalPeer

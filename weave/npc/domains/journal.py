@@ -15,9 +15,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from zlib import crc32
 
-from weave.addresses import ip_address
 from weave.errors import WeaveError
 from weave.logs import fields
+from weave.model.addresses import ip_address
 from weave.npc.domains.addresses import LearnedAddress, LearnedAddressCache
 from weave.system.text_files import replace_file, write_unbuffered
 

@@ -19,9 +19,9 @@ from typing import Self
 
 import trio
 
-from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message, read_attributes
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER

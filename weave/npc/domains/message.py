@@ -9,7 +9,7 @@ from struct import Struct
 from struct import error as struct_error
 from typing import NamedTuple
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 
 A = 1
 CNAME = 5

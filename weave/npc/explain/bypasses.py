@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 from itertools import islice, product
 
-from weave.addresses import EVERYWHERE
-from weave.labels import DEFAULT_NAMESPACE, compose_service_of
+from weave.model.addresses import EVERYWHERE
+from weave.model.labels import DEFAULT_NAMESPACE, compose_service_of
 from weave.npc.policy.cilium import original_cilium_policy_name
 from weave.npc.policy.evaluator import EvaluationStage, evaluate_direction
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
 
-from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 from weave.npc.policy.evaluator import (
     DirectionDecision,
     EvaluationStage,

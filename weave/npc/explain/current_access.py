@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.npc.explain.identity import Workload
 from weave.npc.policy.evaluator import EvaluationStage, evaluate_direction
 from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints

@@ -6,9 +6,9 @@ over IPv4 and IPv6. Each connection is evaluated separately.
 
 from collections.abc import Iterator, Sequence
 
-from weave.addresses import parse_address
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
+from weave.model.addresses import parse_address
 from weave.npc.policy.domains import is_domain
 from weave.npc.policy.matching import (
     ConnectionEndpoint,

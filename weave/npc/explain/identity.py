@@ -8,11 +8,11 @@ which is selected by its project and service.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, compose_service_of, is_label_key, is_label_value
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, compose_service_of, is_label_key, is_label_value
+from weave.model.policy_labels import POLICY_LABELS
 from weave.npc.policy.fields import MAX_LABEL_VALUE_CHARACTERS
 from weave.npc.policy.model import ClusterSnapshot, Labels, NamespacedName, Operator, Pod, Requirement, Selector
 from weave.npc.policy.selectors import make_selector, matches_requirement, select_by_labels
-from weave.policy_labels import POLICY_LABELS
 
 PREFERRED = (
     COMPOSE_SERVICE,

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from weave.labels import namespaces_of
+from weave.model.labels import namespaces_of
 from weave.npc.policy.cilium import original_cilium_policy_name
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.matching import PolicyIndex

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, collapse_addresses
 from itertools import count
 
-from weave.addresses import IPAddress
 from weave.api.flows import FlowQuery, FlowReport, matches_client_or_server
-from weave.labels import parse_labels
+from weave.model.addresses import IPAddress
+from weave.model.labels import parse_labels
 from weave.npc.explain.current_access import CurrentPolicyChecker
 from weave.npc.explain.identity import Workload, WorkloadIndex
 from weave.npc.explain.recorded import Owners, RecordedConnection, resolve_flows

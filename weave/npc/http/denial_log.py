@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress, ip_address
+from weave.model.addresses import IPAddress, ip_address
 from weave.npc.http.config import ALLOWED
 
 MAX_LINE_BYTES = 4096

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from weave.errors import EnvironmentFailure
-from weave.foreign_interfaces import PROXY_PORT_PREFIX, ForeignInterface
+from weave.model.foreign_interfaces import PROXY_PORT_PREFIX, ForeignInterface
 from weave.nft.hooks import is_quotable_ifname
 from weave.npc.http.host import list_links
 from weave.npc.ruleset.model import ForeignRedirect

@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from itertools import groupby, takewhile
 from operator import eq, itemgetter
 
-from weave.addresses import ip_network
+from weave.model.addresses import ip_network
 from weave.npc.http.config import MAX_PREVIOUS_GENERATIONS, PREVIOUS
 from weave.npc.policy.domains import domain_to_regex
 from weave.npc.policy.model import ContentPattern, PatternIntersection, RequestPattern, ServerNamePattern

@@ -21,8 +21,8 @@ from functools import cache, partial
 
 import trio
 
-from weave.addresses import ip_address
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import ip_address
 from weave.netlink import sock_diag
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import NETLINK_SOCK_DIAG

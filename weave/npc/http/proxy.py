@@ -21,11 +21,11 @@ from typing import Any
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.errors import EnvironmentFailure
-from weave.foreign_interfaces import ForeignInterface
 from weave.logs import fields
-from weave.networks import most_specific_subnet
+from weave.model.addresses import IPAddress, IPNetwork, ip_network
+from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.networks import most_specific_subnet
 from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, MAX_CONNECTIONS, render_configuration

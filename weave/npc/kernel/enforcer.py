@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPAddress
 from weave.nft.foreign_ports import hold_commands
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
 from weave.nft.runner import list_table_terse_json, remove

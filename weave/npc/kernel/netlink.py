@@ -12,8 +12,8 @@ from typing import Self
 
 import trio
 
-from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPAddress, ip_address
 from weave.netlink import nftables
 from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.connection import Netlink, NetlinkFailure

@@ -6,7 +6,7 @@ can join the weave network without the router, so a network namespace without a 
 
 from collections.abc import Sequence
 
-from weave.foreign_interfaces import PORT_PREFIX
+from weave.model.foreign_interfaces import PORT_PREFIX
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER

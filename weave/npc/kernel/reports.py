@@ -14,8 +14,8 @@ from struct import Struct
 
 import trio
 
-from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message, attribute, encode_message, read_attributes, read_error, split_datagram
 from weave.netlink.constants import NETLINK_NETFILTER, NLM_F_ACK, NLM_F_REQUEST, NLMSG_ERROR
 from weave.netlink.nftables import GENERIC

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from weave.addresses import ip_network
+from weave.model.addresses import ip_network
 from weave.npc.policy.domains import parse_domain, parse_fqdn_match_pattern
 from weave.npc.policy.fields import (
     Fields,

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial, reduce
 from typing import TypeVar
 
-from weave.addresses import IPNetwork
+from weave.model.addresses import IPNetwork
 from weave.npc.policy.cilium_peers import ALL_EXTERNAL, ALL_PEERS
 from weave.npc.policy.model import (
     CidrPeer,

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from weave.errors import RemoteError
-from weave.labels import MAX_VALUE_CHARACTERS
+from weave.model.labels import MAX_VALUE_CHARACTERS
 
 MAX_ITEMS = 10_000
 """The maximum number of list items or object keys. Few more fit into the API server's 1.5 MB object limit."""

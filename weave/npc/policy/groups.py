@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from itertools import pairwise
 
-from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, int_to_address, ip_network
 from weave.defaults import MAX_PORT
+from weave.model.addresses import EVERYWHERE, IPAddress, IPNetwork, int_to_address, ip_network
 from weave.npc.policy.joined import joined_cluster_addresses
 from weave.npc.policy.matching import ConnectionEndpoint, pod_to_endpoint, resolve_named_port
 from weave.npc.policy.model import (

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from weave.addresses import IPAddress, ip_network
+from weave.model.addresses import IPAddress, ip_network
 from weave.npc.policy.model import (
     DNS_PORT,
     CidrPeer,

@@ -10,8 +10,8 @@ a deny rule. A deny rule also matches every address of other clusters for which 
 from collections.abc import Iterator
 from dataclasses import replace
 
-from weave.addresses import IPAddress
-from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespaces_of, pod_key_of
+from weave.model.addresses import IPAddress
+from weave.model.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespaces_of, pod_key_of
 from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.model import (
     CLUSTER_LABEL,

@@ -13,9 +13,10 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
-from weave.addresses import ip_network, is_address
 from weave.defaults import MAX_PORT
-from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, is_label_value
+from weave.model.addresses import ip_network, is_address
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, is_label_value
+from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES, read_policy_labels
 from weave.npc.policy.domains import parse_domain
 from weave.npc.policy.fields import ManifestError, quote
 from weave.npc.policy.model import (
@@ -37,7 +38,6 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.parts import parse_cidr_block
 from weave.npc.policy.selectors import EVERYTHING, select_by_labels
-from weave.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES, read_policy_labels
 
 SUBJECT_LABEL = "weave.local/policy-subject"
 """Has a unique value on each pod with policy labels. `weave-npc` sets this label; a container cannot."""

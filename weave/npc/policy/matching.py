@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.npc.policy.domains import matches_domain
 from weave.npc.policy.host_dns import allow_host_resolvers
 from weave.npc.policy.joined import joined_cluster_addresses, may_select_other_clusters, to_local_cluster_peers

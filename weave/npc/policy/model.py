@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
-from weave.addresses import IPAddress, IPNetwork
-from weave.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels, compose_service_of, namespace_and_pod_name
+from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels, compose_service_of, namespace_and_pod_name
 
 Labels = Mapping[str, str]
 SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"

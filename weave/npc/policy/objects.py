@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from weave.addresses import IPAddress, parse_address
 from weave.errors import LocalError
-from weave.labels import is_label_value
+from weave.model.addresses import IPAddress, parse_address
+from weave.model.labels import is_label_value
 from weave.npc.policy.fields import (
     Fields,
     ManifestError,

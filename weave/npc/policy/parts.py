@@ -3,7 +3,7 @@
 import re
 from ipaddress import IPv6Network
 
-from weave.addresses import IPNetwork, ip_network
+from weave.model.addresses import IPNetwork, ip_network
 from weave.npc.policy.fields import ManifestError, expect_list, expect_object, expect_text, quote
 from weave.npc.policy.model import CidrPeer, Protocol
 

@@ -7,7 +7,7 @@ unintentionally match nothing (or, with `NotIn`, everything).
 
 import unicodedata
 
-from weave.labels import is_label_key, is_label_value
+from weave.model.labels import is_label_key, is_label_value
 from weave.npc.policy.fields import (
     MAX_LABEL_VALUE_CHARACTERS,
     ManifestError,

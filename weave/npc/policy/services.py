@@ -6,7 +6,7 @@ the pods that the service selects. For a service without a selector, they are th
 
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.npc.policy.model import ClusterSnapshot, NamespacedName, Selector, ServicePeer
 from weave.npc.policy.selectors import select_by_labels, selector_matches
 

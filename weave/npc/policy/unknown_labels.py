@@ -11,7 +11,7 @@ policies therefore block each connection whose verdict could depend on the label
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from weave.labels import LABELS_UNKNOWN
+from weave.model.labels import LABELS_UNKNOWN
 from weave.npc.policy.cilium import FIRST
 from weave.npc.policy.cilium_peers import ALL_PEERS
 from weave.npc.policy.manifests import NAME_LABEL

@@ -3,7 +3,7 @@
 from functools import lru_cache
 from ipaddress import IPv6Address
 
-from weave.addresses import IPAddress, int_to_address
+from weave.model.addresses import IPAddress, int_to_address
 from weave.npc.policy.model import CidrPeer
 
 

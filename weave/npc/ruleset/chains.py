@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from weave.addresses import EVERYWHERE
 from weave.defaults import MAX_PORT
+from weave.model.addresses import EVERYWHERE
 from weave.npc.policy.joined import may_select_other_clusters, to_local_cluster_peers
 from weave.npc.policy.model import (
     ICMP_TYPES,

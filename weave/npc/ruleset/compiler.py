@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from weave.addresses import IPAddress
-from weave.foreign_interfaces import ForeignInterface
+from weave.model.addresses import IPAddress
+from weave.model.foreign_interfaces import ForeignInterface
 from weave.npc.policy.host_dns import allow_host_resolvers, has_dns_rule, has_domain_rule, list_trusted_dns_servers
 from weave.npc.policy.matching import OriginPolicies, split_by_origin
 from weave.npc.policy.model import (

@@ -6,7 +6,7 @@ the router blocks Docker's resolver inside the containers that `weave-npc` lists
 
 from collections.abc import Mapping
 
-from weave.addresses import ip_address
+from weave.model.addresses import ip_address
 from weave.nft.hooks import DNS_DENIED_SETS
 from weave.npc.policy.model import DNS_PORT, Direction, HostDns, Protocol
 from weave.npc.ruleset.interpreter import NewConnectionPacket, is_allowed_by_chain

@@ -7,7 +7,7 @@ containers have no further restriction.
 
 from collections.abc import Container, Iterator, Mapping, Sequence
 
-from weave.foreign_interfaces import ForeignInterface
+from weave.model.foreign_interfaces import ForeignInterface
 from weave.nft.foreign_ports import FOREIGN_PORTS
 from weave.nft.hooks import ADMISSION
 from weave.nft.table import IP

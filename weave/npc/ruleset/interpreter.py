@@ -6,7 +6,7 @@ independently of the policies, so that tests can compare the two.
 
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, ip_address
+from weave.model.addresses import IPAddress, ip_address
 from weave.npc.policy.model import ECHO_REQUEST, Direction, Protocol
 from weave.npc.ruleset.model import (
     Accept,

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import blake2s
 
-from weave.foreign_interfaces import ForeignInterface
+from weave.model.foreign_interfaces import ForeignInterface
 from weave.npc.policy.model import Direction, Protocol
 
 DIGEST_BYTES = 8

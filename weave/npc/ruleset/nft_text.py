@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import assert_never
 
-from weave.foreign_interfaces import PORT_PREFIX
+from weave.model.foreign_interfaces import PORT_PREFIX
 from weave.nft.hooks import ADMISSION, POLICY, TableName, hook_declaration
 from weave.nft.marks import DIVERTED, FROM_PROXY, PROXY_TO_LOCAL, RESENT
 from weave.nft.routing import NAME_REPLIES, POLICY_REPORTS

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
-from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, int_to_address, ip_network
+from weave.model.addresses import EVERYWHERE, IPAddress, IPNetwork, int_to_address, ip_network
 from weave.npc.policy.groups import (
     EndpointGroup,
     EndpointGroupKind,

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from weave.labels import LABELS_UNKNOWN, Labels, namespaces_of
+from weave.model.labels import LABELS_UNKNOWN, Labels, namespaces_of
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.manifests import NAME_LABEL, Manifest, add_undeclared_namespaces, build_snapshot
 from weave.npc.policy.matching import PolicyIndex

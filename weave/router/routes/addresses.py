@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from functools import partial
 
-from weave.addresses import IPInterface
 from weave.api.errors import FeatureDisabled, NotFound
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
+from weave.model.addresses import IPInterface
 from weave.router.control import RouterControl
 
 LEGACY = ArgumentSpec(

@@ -20,11 +20,11 @@ from weave.api.report import EndpointReport
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
-from weave.foreign_interfaces import foreign_interface_to_json
-from weave.labels import split_labels
-from weave.policy_labels import encode_policy_labels
+from weave.model.foreign_interfaces import foreign_interface_to_json
+from weave.model.labels import split_labels
+from weave.model.policy_labels import encode_policy_labels
+from weave.model.withheld_labels import check_container_labels
 from weave.router.control import RouterControl
-from weave.withheld_labels import check_container_labels
 
 MIN_MTU = 576
 MAX_MTU = 65535

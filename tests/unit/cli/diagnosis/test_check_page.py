@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
-from tests.unit.features.diagnosis.builders import check_report
-from tests.unit.features.diagnosis.test_conclusion import DROP, OPEN, SHUT, path
+from tests.unit.diagnosis.builders import check_report
+from tests.unit.diagnosis.test_conclusion import DROP, OPEN, SHUT, path
 from weave.api import codes
 from weave.api.findings import Breakdown
 from weave.cli.diagnosis.check_page import render_page
 from weave.cli.tables import Terminal
-from weave.features.diagnosis.judge.check_result import build_check_result
-from weave.features.diagnosis.results import check_result_to_json
+from weave.diagnosis.judge.check_result import build_check_result
+from weave.diagnosis.results import check_result_to_json
 
 SCREEN = Terminal(80, False)
 

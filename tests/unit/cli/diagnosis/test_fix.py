@@ -4,7 +4,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from tests.unit.features.diagnosis.builders import check_report, finding
+from tests.unit.diagnosis.builders import check_report, finding
 from weave.cli.diagnosis.check import prompt_and_run_fixes
 
 

@@ -20,7 +20,7 @@ from weave.install.layout import PackageLayout
 from weave.install.membership import find_membership
 from weave.mesh.gossip.rows import identity_row
 from weave.mesh.invitations import JoinSettings
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 TOKEN = "abcdefgh" * 4
 INVITER = PeerName("02:00:00:00:00:77")

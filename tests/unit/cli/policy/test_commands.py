@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from tests.unit.api.fake import SERVICE
 from tests.unit.cli.conftest import SHUT
 from tests.unit.cli.controller import PODS, controller
-from tests.unit.features.diagnosis.test_trace_steps import joined
+from tests.unit.diagnosis.test_trace_steps import joined
 from tests.unit.npc.random_clusters import WEST
 from tests.unit.npc.test_explain import B
 from weave.api.control import SecondaryInterfaceAttachment

@@ -24,7 +24,7 @@ from weave.controllers.containers.remote_endpoints import (
     ServiceIps,
 )
 from weave.mesh.gossip.entries import ChannelChange
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 SHOP = "weave:service/shop"

@@ -10,12 +10,12 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from weave.addresses import parse_ip_interface
 from weave.controllers.containers.endpoint_publisher import DEBOUNCE_S, EndpointPublisher
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, mac_to_key
 from weave.errors import LocalError
 from weave.mesh.service import MeshService
-from weave.names import parse_peer_name
+from weave.model.addresses import parse_ip_interface
+from weave.model.names import parse_peer_name
 from weave.net import Endpoint
 
 ME = parse_peer_name("7a:00:00:00:00:01")

@@ -1,10 +1,10 @@
 """Which peers announce which addresses: sent to the allocator incrementally, for any order of entries."""
 
-from weave.addresses import IPAddress, parse_address, parse_ip_interface
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.containers.remote_endpoints import Announced, GossipedAddressTracker
 from weave.mesh.gossip.entries import ChannelChange
-from weave.names import PeerName
+from weave.model.addresses import IPAddress, parse_address, parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 ONE, TWO = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")

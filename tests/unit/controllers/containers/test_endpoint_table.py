@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import parse_ip_interface
 from weave.controllers.containers.endpoint_table import EndpointTable
-from weave.names import PeerName
+from weave.model.addresses import parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 PEERS = [PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 4)]

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import parse_ip_interface
 from weave.controllers.containers.endpoints import decode_endpoint, encode_endpoint
 from weave.errors import RemoteError
-from weave.names import PeerName
+from weave.model.addresses import parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import Endpoint
 from weave.wire import pack
 

@@ -10,12 +10,12 @@ from trio.testing import MockClock
 
 from store.memory import MemoryStore
 from tests.unit.controllers.host import FakeHost, FakeKernel, attachment_copies, cut_short, fake_host, fake_router
-from weave.addresses import IPInterface, parse_ip_interface
 from weave.api.address_request import DEFAULT_REQUEST, parse_address_requests
 from weave.api.errors import Conflict
 from weave.controllers.containers.exposure import GatewayPurpose
 from weave.errors import EnvironmentFailure, LocalError
-from weave.names import PeerName
+from weave.model.addresses import IPInterface, parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 OWN = parse_ip_interface("10.32.0.1/24")

@@ -8,10 +8,10 @@ import trio.testing
 from trio.testing import MockClock
 
 from store import MemoryStore
-from weave.addresses import IPAddress, IPInterface, parse_ip_interface
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.controllers.containers.leases import GC_INTERVAL_S, GRACE_S, IpamLease, IpamLeases, read_netns_inode
+from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 
 ADDRESS = parse_ip_interface("10.32.0.5/12")
 

@@ -10,14 +10,14 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.controllers.host import ME, MTU, FakeHost, cut_short, fake_host, spec
-from weave.addresses import parse_ip_interface
 from weave.api.address_request import parse_address_requests
 from weave.api.control import AttachSpec, DetachSpec
 from weave.api.errors import Conflict
 from weave.controllers.containers.lifecycle import GC_DEBOUNCE_S, GC_RESYNC_S
 from weave.controllers.containers.records import read_assigned_addresses
 from weave.errors import EnvironmentFailure, LocalError
-from weave.names import PeerName
+from weave.model.addresses import parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import AssignedAddresses, Endpoint
 from weave.router.control import RouterControl
 

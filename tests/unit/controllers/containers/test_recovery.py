@@ -12,7 +12,7 @@ from weave.api.control import DetachSpec
 from weave.api.severity import BROKEN
 from weave.controllers.containers import names, records
 from weave.controllers.containers.records import attachment_copies
-from weave.labels import LABELS_UNKNOWN
+from weave.model.labels import LABELS_UNKNOWN
 from weave.wire import pack, unpack
 
 UNKNOWN = {LABELS_UNKNOWN: "true"}

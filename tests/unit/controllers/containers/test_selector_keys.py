@@ -16,7 +16,7 @@ from weave.controllers.containers.runtime_labels import labels_for_policy_select
 from weave.controllers.containers.selector_keys import FEATURE, SelectorKeyController
 from weave.errors import LocalError
 from weave.hooks import Hook
-from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, check_labels
+from weave.model.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, check_labels
 
 KEY = "traefik.http.routers.admin.entrypoints"
 TOKENS = {f"traefik.tcp.middlewares.m{number}.token": "s3cret" for number in range(2 * MAX_LABELS)}

@@ -1,10 +1,10 @@
 """The directory of host addresses: old routers, invalid gossip, and hosts that are down."""
 
 from store.changes import Put
-from weave.addresses import ip_address
 from weave.controllers.hosts.directory import FEATURE, HostDirectory, decode_host, encode_addresses
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import ip_address
+from weave.model.names import PeerName
 
 ONE, TWO = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 

@@ -11,7 +11,7 @@ import pytest
 from weave.controllers.links.address_proof import verified_peer_addresses
 from weave.controllers.links.proof_store import VerifiedAddressStore
 from weave.mesh.views import LinkView, PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 LAN = "192.168.1."
 RELAY = "198.51.100.1"

@@ -16,7 +16,7 @@ from weave.controllers.links.direct import (
 )
 from weave.controllers.links.underlay import LinkDecision, degrade_to_sleeve
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import DirectPeer, Endpoint
 
 NAME = PeerName("02:00:00:00:00:02")

@@ -9,7 +9,6 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.controllers.links.test_wan import topology
-from weave.addresses import ip_address, mac_bytes, parse_ip_interface
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import parse_settings
 from weave.controllers.containers.endpoints import encode_endpoint
@@ -25,7 +24,8 @@ from weave.errors import EnvironmentFailure
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import Identity
 from weave.mesh.views import PeerView
-from weave.names import PeerName
+from weave.model.addresses import ip_address, mac_bytes, parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import Endpoint, Remote
 from weave.net.limits import MTU_RAISE_S
 from weave.net.sleeve.control.client import RunningSleeveConfig

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from weave.controllers.links.multicast import ALL_GROUPS, SETTLE_S, GroupMembershipTable
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import Mac, MulticastMembership
 
 H2, H3 = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")

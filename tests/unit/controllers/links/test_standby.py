@@ -9,7 +9,7 @@ from weave.controllers.links.relays import (
     StandbyRelaySessions,
     peers_needing_relay,
 )
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net import PeerStatus
 
 PEERS = [PeerName(f"02:00:00:00:00:{number:02x}") for number in range(1, 8)]

@@ -4,7 +4,6 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from weave.addresses import parse_host_ip
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.underlay import (
     LocalLinkCapabilities,
@@ -14,7 +13,8 @@ from weave.controllers.links.underlay import (
     sleeve_candidate_addresses,
 )
 from weave.mesh.views import ConnectionView
-from weave.names import PeerName
+from weave.model.addresses import parse_host_ip
+from weave.model.names import PeerName
 
 HERE = ip_address("192.0.2.1")
 THERE = ip_address("192.0.2.2")

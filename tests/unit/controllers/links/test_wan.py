@@ -7,7 +7,7 @@ import pytest
 
 from weave.controllers.links.wan import WanLinks, find_wan_links
 from weave.mesh.views import LinkView, PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 ADDRESSES = {"vps": "172.31.0.10", "home1": "192.168.1.2", "home2": "192.168.1.3", "office": "192.168.1.2"}
 CONNECTIONS = (

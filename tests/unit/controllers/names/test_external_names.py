@@ -24,7 +24,7 @@ from weave.mesh.core import TABLES
 from weave.mesh.effects import ChannelChanged
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import MeshConfig
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 OTHER = PeerName("02:00:00:00:00:02")
 ADDRESS = ip_address("192.0.2.9")

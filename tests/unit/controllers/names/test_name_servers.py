@@ -3,7 +3,7 @@ from ipaddress import ip_address
 from weave.api.presence import HostState
 from weave.controllers.names.name_servers import MAX_SERVERS, select_fallback_dns_servers, select_last_resort_hosts
 from weave.controllers.presence.view import Presence
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 A, B, C = (PeerName(f"7a:00:00:00:00:0{number}") for number in (1, 2, 3))
 

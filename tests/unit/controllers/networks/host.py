@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.unit.controllers.host import ME, RANGE, FakeHost, FakeMesh
-from weave.addresses import IPNetwork
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
+from weave.model.addresses import IPNetwork
 
 
 class NoIsolation:

@@ -15,9 +15,9 @@ from weave.controllers.networks.compose import (
     duplicate_volume_findings,
     find_unrelated_services,
 )
-from weave.features.docker.engine import read_container_labels
-from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, LABELS_UNKNOWN, MAX_LABELS, Labels
-from weave.names import PeerName
+from weave.features.runtimes.docker.engine import read_container_labels
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, LABELS_UNKNOWN, MAX_LABELS, Labels
+from weave.model.names import PeerName
 from weave.net import Endpoint
 
 DB = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"}

@@ -14,7 +14,7 @@ from weave.controllers.networks.dns_standby import MAX_STANDBY_S, serve_queue_un
 from weave.dns.container_view import ContainerDnsView
 from weave.dns.labels import labels_of, labels_to_wire
 from weave.dns.record_store import RecordStore
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 LOCAL, REMOTE, DEAD = (PeerName(f"02:00:00:00:01:0{number}") for number in range(3))
 RECORDS = [

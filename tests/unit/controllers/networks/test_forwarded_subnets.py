@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from weave.addresses import IPNetwork
 from weave.controllers.networks.forwarded_subnets import ForwardedSubnets
+from weave.model.addresses import IPNetwork
 
 NONE = frozenset[IPNetwork]()
 ONE = frozenset({ip_network("10.2.0.0/24")})

@@ -3,8 +3,8 @@
 from dataclasses import replace
 from ipaddress import ip_network
 
-from weave.addresses import IPNetwork
 from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
+from weave.model.addresses import IPNetwork
 
 FRONT, BACK = ip_network("10.40.1.0/24"), ip_network("10.40.2.0/24")
 HOST = HostIsolationConfig("weave", "02:00:00:00:00:01")

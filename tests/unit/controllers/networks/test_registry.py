@@ -15,7 +15,7 @@ from weave.controllers.networks.compose import ComposeServiceDigests
 from weave.controllers.networks.registry import NetworkEntry, NetworkRegistry, encode_network
 from weave.controllers.networks.spec import NetworkOptions
 from weave.mesh.gossip.entries import ChannelChange
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 OTHERS = [PeerName(f"02:00:00:00:00:0{number}") for number in (2, 3)]
 FRONT, BACK, ELSEWHERE = (ip_network(f"10.40.{number}.0/24") for number in (1, 2, 3))

@@ -9,11 +9,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from weave.addresses import IPNetwork
 from weave.controllers.component import in_start_order
 from weave.controllers.networks import vip_gateways
 from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
 from weave.hooks import Hook
+from weave.model.addresses import IPNetwork
 from weave.system.reconciler import running_reconcilers
 
 COMMON, SHOP, FULL = map(ip_network, ("10.32.0.0/12", "10.42.7.0/24", "10.42.8.0/29"))

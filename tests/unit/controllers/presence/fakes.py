@@ -9,7 +9,7 @@ from weave.controllers.presence.controller import PresenceController
 from weave.controllers.presence.core import Probes
 from weave.controllers.presence.observations import MeshObservation
 from weave.controllers.synced import InitialGossipSync
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 
 class FakeProber:

@@ -4,10 +4,10 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.controllers.presence.fakes import ScriptedPresence
-from weave.addresses import parse_address, parse_ip_interface
 from weave.controllers.presence.limits import HOLD_S
 from weave.controllers.presence.prober import encode_tunnel_probe
-from weave.names import PeerName
+from weave.model.addresses import parse_address, parse_ip_interface
+from weave.model.names import PeerName
 from weave.net import Endpoint
 from weave.net.arp_ndp import NeighbourPacket, decode_packet
 

@@ -9,7 +9,7 @@ from weave.controllers.presence import limits
 from weave.controllers.presence.core import PresenceCore, Probes
 from weave.controllers.presence.observations import Boot, MeshObservation
 from weave.controllers.presence.view import Presence
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 ME, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 FIRST_BOOT = Boot(b"first", 1)

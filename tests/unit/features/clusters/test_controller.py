@@ -16,10 +16,8 @@ from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.presence.fakes import FakeProber
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
-from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
 from weave.api.severity import BROKEN, severity_of
-from weave.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION
 from weave.config.settings import parse_settings
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.endpoint_table import EndpointTable
@@ -29,6 +27,9 @@ from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.presence import limits as presence_limits
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import InitialGossipSync
+from weave.diagnosis.name_check import status_with_resolved_name
+from weave.diagnosis.status import parse_status
+from weave.diagnosis.trace.endpoints import find_endpoint_pairs
 from weave.dns import RecordStore
 from weave.errors import LocalError
 from weave.features.clusters import controller
@@ -37,17 +38,16 @@ from weave.features.clusters.exchange import GossipImportSinks
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, derive_cluster_id
 from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.features.clusters.known_hosts import JoinedClusterHost
-from weave.features.diagnosis.name_check import status_with_resolved_name
-from weave.features.diagnosis.status import parse_status
-from weave.features.diagnosis.trace.endpoints import find_endpoint_pairs
 from weave.install.joining import _request_settings
-from weave.labels import UNKNOWN_LABELS
 from weave.mesh.core import MeshCore
 from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.invitations import JoinSettings, make_token
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.peers import MeshConfig
+from weave.model.addresses import IPNetwork
+from weave.model.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION
+from weave.model.labels import UNKNOWN_LABELS
 from weave.net import Endpoint, ForeignRoute
 from weave.router.report import inter_cluster_connection_rows
 

@@ -10,11 +10,11 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.severity import severity_of
 from weave.controllers.lww import VersionedValue
+from weave.diagnosis.judge.causes import merge_findings
 from weave.features.clusters.findings import ClusterHealth, explain_isolated_client_subnet
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster
 from weave.features.clusters.state import ClusterState
-from weave.features.diagnosis.judge.causes import merge_findings
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 WEST, EAST, TWIN = map(decode_cluster, ("west 10.32.0.0/13", "east 10.40.0.0/14", "twin 10.40.0.0/13"))
 W1, E1, E2 = (PeerName(f"02:00:00:00:00:0{number}") for number in range(3))

@@ -19,7 +19,7 @@ from weave.features.clusters.assignment import ClusterNameAssignment, apply_assi
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster
 from weave.features.clusters.name_controller import ClusterNameController, read_assignment
 from weave.features.clusters.state import ClusterState
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 WEST = ClusterNameAssignment(1, "west", "10.32.0.0/11")
 EXPLICIT = ("--cluster-name=east", "--network-range=10.32.0.0/11")

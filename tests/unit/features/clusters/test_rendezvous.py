@@ -2,10 +2,10 @@
 
 import pytest
 
-from weave.clusters import Cluster
 from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays, sole_relay_clusters
 from weave.mesh.views import LinkView, PeerView
-from weave.names import PeerName
+from weave.model.clusters import Cluster
+from weave.model.names import PeerName
 
 
 def topology(*connections: str, down: str = "") -> tuple[list[PeerView], dict[PeerName, Cluster]]:

@@ -5,12 +5,12 @@ from ipaddress import ip_network
 import pytest
 
 from weave.api.clusters import render_clusters
-from weave.clusters import Cluster
 from weave.controllers.lww import VersionedValue
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, decode_registration, derive_cluster_id
 from weave.features.clusters.state import ClusterState
 from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, RefusalReason
-from weave.names import PeerName
+from weave.model.clusters import Cluster
+from weave.model.names import PeerName
 from weave.wire import pack
 
 WEST, EAST, NORTH = map(decode_cluster, ("west 10.32.0.0/13", "east 10.40.0.0/13", "north 10.40.0.0/14"))

@@ -4,13 +4,13 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from weave.addresses import IPAddress
 from weave.api.report import EndpointReport
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
 from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNameResolver
 from weave.features.flows.ruleset import TCP, UDP
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
+from weave.model.addresses import IPAddress
 
 WEB, DB, HOST, OUTSIDE = "10.32.0.1", "10.32.0.2", "10.32.0.9", "198.51.100.7"
 

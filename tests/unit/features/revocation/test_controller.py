@@ -34,7 +34,7 @@ from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.identity import Identity
 from weave.mesh.inter_cluster import InterClusterService
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 OLD = "old"
 PREVIOUS = "previous"

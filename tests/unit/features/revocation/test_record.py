@@ -15,7 +15,7 @@ from weave.features.revocation.record import (
     merge_records,
     psks_to_retire,
 )
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.wire import WireError
 
 X, Y = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")

@@ -7,7 +7,7 @@ from weave.features.revocation.record import RevocationRecordOrder
 from weave.features.revocation.state import Keyring, peers_reachable_without
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.views import LinkView, PeerView
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 OLD, NEW, MANUAL, SECOND = map(secret, "onms")
 RECORD = Keyring((OLD,)).revoke([X], [b"member"], NEW, b"1" * 16)

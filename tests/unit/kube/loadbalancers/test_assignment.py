@@ -3,9 +3,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.unit.kube.loadbalancers.services import addresses, of_our_class, requests_of, service
-from weave.address_ranges import parse_ranges
 from weave.kube.loadbalancers.assignment import IpAssignment, assign_external_ips, services_losing_ips
 from weave.kube.loadbalancers.requests import read_requests
+from weave.model.address_ranges import parse_ranges
 
 RANGE = parse_ranges("192.168.1.50-192.168.1.52")
 BOTH = parse_ranges("192.168.1.50-192.168.1.52,fd00::50-fd00::52")

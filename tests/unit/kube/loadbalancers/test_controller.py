@@ -7,7 +7,7 @@ from tests.unit.kube.loadbalancers.test_destinations import a_slice, endpoint
 from tests.unit.kube.server import Reply, until
 from tests.unit.kube.test_agent import Scene
 from weave.cni.reading import JsonFields
-from weave.features.load_balancers.spec import parse_service, vip_requests
+from weave.features.traffic.load_balancers.spec import parse_service, vip_requests
 from weave.kube import limits
 from weave.kube.node.nodes import EXCLUDE_LABEL, network_unavailable_patch
 

@@ -1,6 +1,6 @@
 """Peers for the tests: names that sort by their number, and the addresses at which they listen."""
 
-from weave.names import PeerName, peer_name_from_bytes
+from weave.model.names import PeerName, peer_name_from_bytes
 
 
 def name(number: int) -> PeerName:

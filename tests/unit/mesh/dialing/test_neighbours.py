@@ -16,7 +16,7 @@ from weave.mesh.dialing.neighbours import (
     replacement_neighbours,
     skip_graph_neighbours,
 )
-from weave.names import PeerName
+from weave.model.names import PeerName
 
 Graph = dict[PeerName, set[PeerName]]
 MOST_DEGREE = 30

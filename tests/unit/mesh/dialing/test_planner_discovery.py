@@ -6,13 +6,13 @@ from random import Random
 import pytest
 
 from tests.unit.mesh.dialing.peers import address, known, name
-from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.mesh.dialing.attempts import NO_ADDRESS_TIMEOUT_S, RESTART_REFUSALS
 from weave.mesh.dialing.backoff import LONGEST_RETRY_S
 from weave.mesh.dialing.discovery import DIAL_DELAY_HIGH_S, DIAL_DELAY_LOW_S, LOST_FOR_S
 from weave.mesh.dialing.neighbours import nearest_ring_peers, replacement_neighbours, skip_graph_neighbours
 from weave.mesh.dialing.planner import DIAL_LIMIT_S, SURPLUS_AFTER_S, DialPlan, DialPlanner, PlannerConfig
-from weave.names import PeerName
+from weave.model.connection_failures import ConnectionFailure, FailureCode
+from weave.model.names import PeerName
 
 MANY = range(100, 200)
 

@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.mesh.dialing.peers import address, known, name
-from weave.connection_failures import ConnectionFailure
 from weave.mesh.dialing.planner import DialPlanner, PlannerConfig
+from weave.model.connection_failures import ConnectionFailure
 
 PARALLEL = 3
 LIMIT = 6

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from tests.unit.mesh.dialing.peers import address, name
-from weave.connection_failures import ConnectionFailure
 from weave.mesh.dialing.planner import DialPlanner, PlannerConfig
+from weave.model.connection_failures import ConnectionFailure
 
 DIAL_S = 0.05
 GOSSIP_S = 0.2

@@ -8,13 +8,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.mesh.dialing.peers import address, known, name
-from weave.connection_failures import ConnectionFailure
 from weave.errors import LocalError
 from weave.mesh.dialing import planner as planner_module
 from weave.mesh.dialing.attempts import YIELD_S
 from weave.mesh.dialing.backoff import LONGEST_RETRY_S
 from weave.mesh.dialing.planner import DIAL_LIMIT_S, DialPlan, DialPlanner, PlannerConfig
 from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, HandshakeRefused, RefusalReason
+from weave.model.connection_failures import ConnectionFailure
 
 HOST = "10.0.0.2"
 KEY = "10.0.0.2:6783"

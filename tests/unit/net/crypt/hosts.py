@@ -9,7 +9,7 @@ from heapq import heappop, heappush
 from ipaddress import ip_address
 from random import Random
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, build_tunnel_support
 from weave.net.crypt.core import AdoptedTunnels, EncryptedTunnelCore
 from weave.net.crypt.effects import (

@@ -9,7 +9,7 @@ from heapq import heappop, heappush
 from ipaddress import ip_address
 from random import Random
 
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.crypt.key_effects import (
     ActivateKeyEpoch,
     ActivateOutboundSa,

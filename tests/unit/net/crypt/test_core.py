@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.net.crypt.hosts import ABLE, ADDRESS, NO_ESP, NO_WIREGUARD, SETTLED_S, UNABLE, VXLAN_PORT, A, B, Hosts
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel
 from weave.net.crypt.keys import inner_address
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.errors import RemoteError
-from weave.names import PeerName
+from weave.model.names import PeerName
 from weave.net.crypt import key_messages, keys, probe_messages
 from weave.net.crypt.candidates import (
     KernelCapabilities,

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.net.crypt.ruleset import encryption_filter_table
 from weave.nft.table import Table, element_diff_script
 

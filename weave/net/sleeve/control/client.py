@@ -13,10 +13,10 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.hooks import Hook
 from weave.logs import fields
+from weave.model.addresses import IPAddress
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.command import sleeve_command
 from weave.net.sleeve.control.messages import (

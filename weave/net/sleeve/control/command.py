@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 
 
 def sleeve_command(socket: Path, device: str, listen: IPAddress | None, port: int, max_payload: int) -> list[str]:

@@ -4,7 +4,7 @@ import socket
 from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
-from weave.addresses import IPAddress
+from weave.model.addresses import IPAddress
 from weave.net.sleeve.protocol.ecn import mark_of
 
 IP_PKTINFO = 8

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 
-from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.model.addresses import IPAddress, ip_address
 from weave.net.sleeve import limits
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SocketAddress
 from weave.net.sleeve.io.pktinfo import IP_PKTINFO, encode_ecn, encode_source, to_ancillary_data

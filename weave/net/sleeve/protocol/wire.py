@@ -22,8 +22,8 @@ from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 from typing import NewType
 
-from weave.addresses import IPAddress, ip_address, unmap_ipv4
 from weave.errors import RemoteError
+from weave.model.addresses import IPAddress, ip_address, unmap_ipv4
 from weave.net.sleeve import limits
 
 Key = NewType("Key", bytes)

@@ -1,0 +1,40 @@
+"""Build findings and check reports from literal text."""
+
+from collections.abc import Sequence
+
+from weave.api.check import CheckReport, PathCheckReport
+from weave.api.findings import UNCLASSIFIED, Finding
+from weave.api.severity import Severity, as_reported
+from weave.diagnosis.results import CheckResult, check_result_to_json
+
+
+def finding(
+    severity: Severity,
+    subject: str,
+    host: str,
+    cause: str,
+    remedy: str = "",
+    command: str = "",
+    *,
+    seen: str = "",
+    other: str = "",
+    safe: bool = False,
+    code: str = UNCLASSIFIED,
+) -> Finding:
+    return as_reported(Finding(code, subject, cause, remedy, command, seen, host, other, safe), severity)
+
+
+def step(subject: str, severity: Severity, *texts: str, seen: str = "", code: str = UNCLASSIFIED) -> Finding:
+    """Return a trace step; `texts` are its cause, remedy and command."""
+    return finding(severity, subject, "", *texts, seen=seen, code=code)
+
+
+def check_report(
+    findings: Sequence[Finding],
+    *,
+    hosts: Sequence[str],
+    unresponsive: Sequence[str] = (),
+    summary: str = "",
+    paths: Sequence[PathCheckReport] = (),
+) -> CheckReport:
+    return {**check_result_to_json(CheckResult(findings, hosts, summary, unresponsive)), "Paths": list(paths)}

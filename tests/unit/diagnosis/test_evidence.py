@@ -1,0 +1,142 @@
+"""Plain `weave check` reports an error only with evidence. h1 and h2 have containers, and h3 has none."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from ipaddress import ip_address
+from unittest.mock import AsyncMock, Mock, patch
+
+import pytest
+import trio
+
+from tests.unit.api.fake import report
+from weave.api import codes
+from weave.api.findings import Finding, Qualifier
+from weave.api.severity import severity_of
+from weave.api.virtual_servers import VirtualServer
+from weave.diagnosis import host_check
+from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
+from weave.diagnosis.findings.network import observe_usage
+from weave.diagnosis.findings.underlay import duplicate_address_findings
+from weave.diagnosis.gather.process import CommandTimeout
+from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
+from weave.diagnosis.status import EgressIp, Peer, RouterStatus, parse_status
+
+VIP, BACKEND = ip_address("192.0.2.50"), ip_address("10.40.0.1")
+TWO_HOSTS = parse_status(report())
+STATUS = replace(TWO_HOSTS, peers=[*TWO_HOSTS.peers, Peer("x", "h3", True, None)])
+SETTINGS = [
+    codes.PEER_UNROUTABLE.finding("h1", other_host="h2", host="h2", error="", remote=""),
+    codes.PEER_MISROUTED.finding("h1", other_host="h2", host="h2", device="tun0", on_link="", remote=""),
+    codes.FIREWALL_DROPS.finding("h1", other_host="h2", cause="", command=""),
+    codes.UNDERLAY_MAC_DUPLICATE.finding("h1", other_host="h2", first_host="h1", second_host="h2", mac=""),
+    codes.BRIDGE_PORT_BLOCKED.finding("h1", subject="forwarding", port="tap0", affected=""),
+]
+
+
+def severity(*findings: Finding, status: RouterStatus = STATUS, servers: Sequence[VirtualServer] = ()) -> str:
+    """Return the severity of the first finding."""
+    evaluated = downgrade_unconfirmed_errors(findings, observe_usage(status, servers), ["h1", "h2"])
+    assert [finding.code for finding in evaluated] == [finding.code for finding in findings]
+    return severity_of(evaluated[0])
+
+
+def dead_link(host: str, peer: str) -> Finding:
+    return codes.LINK_NO_REPLY.finding(host, other_host=peer, peer=peer, port=6783)
+
+
+@pytest.mark.parametrize("setting", SETTINGS, ids=lambda setting: setting.code)
+def test_a_setting_of_the_underlay_is_an_error_only_if_traffic_between_hosts_fails(setting: Finding) -> None:
+    relayed = codes.LINK_RELAYED.finding("h1", other_host="h2", peer="h2", address="via h3", port=6783)
+    assert severity(setting) == severity(setting, relayed) == severity(setting, dead_link("h1", "h3")) == "doubt"
+    assert severity(setting, dead_link("h2", "h1")) == "broken"
+    assert severity(setting, codes.PEER_UNREACHABLE.finding("h1", other_host="h2", peer="h2")) == "broken"
+    assert severity(setting.qualified(Qualifier.EXPLAINS_FAILURE)) == "broken"
+
+
+def test_an_address_conflict_is_an_error_if_the_link_of_its_host_loses_packets() -> None:
+    def conflict(*reported: Finding, proxies: tuple[str, ...] = ()) -> str:
+        replies = {"h2": ArpReplies(ip_address("192.0.2.2"), ("own", "foreign"), proxies)}
+        settings = {"h2": ComparedHostSettings(6784, "", ("own",))}
+        return severity(*duplicate_address_findings("h1", replies, settings, ["h2"], reported), *reported)
+
+    loss = codes.PACKET_LOSS.finding("h1", other_host="h2", percent=3, pair="", answered="").qualified(
+        Qualifier.DEGRADED
+    )
+    limit = replace(loss, code=codes.PING_LIMITED.code, subject=codes.PING_LIMITED.subject, other_host="")
+    assert conflict(loss) == "broken"
+    assert conflict() == conflict(replace(loss, other_host="h3")) == "doubt"
+    assert conflict(loss, limit) == conflict(loss, proxies=("foreign",)) == "doubt"
+
+
+def test_a_setting_that_cuts_off_containers_needs_no_failed_link() -> None:
+    assert severity(codes.FIREWALL_DROPS.finding("h1", cause="", command="")) == "broken"
+    assert severity(codes.BRIDGE_PORT_DOWN.finding("h1", port="vethwe1", affected="")) == "broken"
+
+
+def test_a_failed_link_is_an_error_only_if_both_hosts_have_traffic() -> None:
+    assert (severity(dead_link("h1", "h2")), severity(dead_link("h1", "h3"))) == ("broken", "doubt")
+    assert severity(dead_link("h1", "h3"), status=replace(STATUS, vip_owners={VIP: "h3"})) == "broken"
+
+
+def test_an_ownerless_vip_is_an_error_only_if_it_has_backends_or_clients() -> None:
+    fault, idle = codes.VIP_FAULT.finding("h1", message=""), VirtualServer("shop", VIP, is_external_ip=True)
+    assert severity(fault, servers=[idle]) == "doubt"
+    assert severity(fault, servers=[replace(idle, backends=(BACKEND,))]) == "broken"
+    assert severity(fault, status=replace(STATUS, egress_ips=[EgressIp(VIP, "", [])])) == "doubt"
+    assert severity(fault, status=replace(STATUS, egress_ips=[EgressIp(VIP, "", [str(BACKEND)])])) == "broken"
+
+
+def test_a_bgp_session_is_redundant_while_another_host_may_have_one() -> None:
+    down = [codes.BGP_SESSION_DOWN.finding(host, neighbour="192.0.2.1", error="") for host in ("h1", "h2")]
+    assert (severity(down[0]), severity(*down)) == ("doubt", "broken")
+
+
+def test_a_host_whose_command_times_out_is_reported_as_not_tested() -> None:
+    reader = Mock(container_names_by_veth=dict)
+    checker = host_check.HostChecker(Mock(no_source_guard=True), reader, Mock(), Mock(), Mock(), str, lambda _: None)
+    with (
+        patch.object(host_check, "_read_host_facts", side_effect=CommandTimeout("`nft` did not finish in 3 s")),
+        patch.object(host_check, "read_tc_and_xfrm_state", return_value=TcAndXfrmState()),
+        patch("weave.diagnosis.link_quality.LinkQualityMeter.measure", AsyncMock(return_value=(STATUS, {}))),
+    ):
+        findings = trio.run(lambda: checker.check_host(replace(STATUS, dns=None), is_initiator=False))
+    assert [(finding.code, severity_of(finding), finding.host) for finding in findings] == [
+        ("host-check-timed-out", "doubt", "h1")
+    ]
+    assert "`nft` did not finish" in findings[0].cause
+
+
+@pytest.mark.parametrize(
+    "loss",
+    [
+        codes.PACKET_LOSS.finding("h1", other_host="h2", percent=90, pair="", answered=""),
+        codes.PATH_FLAPPING.finding("h1", other_host="h2", percent=90, pair="", answered=""),
+        codes.LARGE_PINGS_LOST.finding("h1", other_host="h2", pair="", answered="", large=101),
+    ],
+    ids=lambda loss: loss.code,
+)
+def test_lost_pings_between_hosts_are_an_error_only_with_other_evidence(loss: Finding) -> None:
+    reverse = replace(loss, host="h2", other_host="h1")
+    assert severity(loss) == severity(loss, reverse) == severity(loss, dead_link("h1", "h3")) == "doubt"
+    for evidence in (
+        codes.LINK_LOSS.finding("h2", other_host="h1", loss_percent=20, peer="h1", remedy="").qualified(
+            Qualifier.DEGRADED
+        ),
+        codes.UNDERLAY_MTU_TOO_SMALL.finding("h2", device="eth0", mtu=1300, needed=1500),
+        codes.QDISC.finding("h1", kind="netem", device="eth0"),
+    ):
+        assert severity(loss, evidence) == "broken"
+
+
+def test_another_host_reports_that_its_pods_bypass_weave() -> None:
+    warning = codes.CNI_CONFIG_OVERRIDDEN.finding(file="10-flannel.conflist")
+    status = replace(STATUS, dns=None, warnings=(warning,))
+    reader = Mock(container_names_by_veth=dict)
+    checker = host_check.HostChecker(Mock(no_source_guard=True), reader, Mock(), Mock(), Mock(), str, lambda _: None)
+    with (
+        patch.object(host_check, "_read_host_facts", side_effect=CommandTimeout("`nft` did not finish in 3 s")),
+        patch.object(host_check, "read_tc_and_xfrm_state", return_value=TcAndXfrmState()),
+        patch("weave.diagnosis.link_quality.LinkQualityMeter.measure", AsyncMock(return_value=(status, {}))),
+    ):
+        findings = trio.run(lambda: checker.check_host(status, is_initiator=False))
+    assert ("cni-config-overridden", "h1") in [(finding.code, finding.host) for finding in findings]

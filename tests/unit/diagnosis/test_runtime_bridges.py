@@ -1,0 +1,113 @@
+"""What `weave check` finds for a container whose default route is Docker's gateway bridge.
+
+c1 ── eth0 172.18.0.2, MTU 1500 ── docker_gwbridge ── h1 ── eth0 ── server
+"""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.codes.simulated_hosts import SERVER, Change, c1, everywhere, h1, h2, run_check
+from tests.unit.codes.test_network_check import container, runtime
+from tests.unit.diagnosis.test_compose_hosts import ETH0, GATEWAY, SOURCE, docker_rules
+from weave.api.severity import BROKEN, WARNING, severity_of
+from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
+from weave.diagnosis.findings.host import EXTERNAL
+from weave.diagnosis.findings.runtime_bridges import RoutedContainer, runtime_bridge_findings
+from weave.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
+from weave.model.addresses import ip_address
+from weave.model.runtime_containers import PublishedPort
+
+HTTP = PublishedPort("tcp", ip_address("0.0.0.0"), 8080, 80)
+WEB = RoutedContainer("docker_gwbridge", SOURCE, GATEWAY, (HTTP,))
+PUBLISH = "-A FORWARD -d 172.18.0.2/32 -o docker_gwbridge -p tcp --dport 80 -j ACCEPT"
+ESTABLISHED = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"
+OUTBOUND = "-i docker_gwbridge -j ACCEPT"
+VIA_BRIDGE = RouteLookup("eth0", GATEWAY, source=SOURCE)
+ON_BRIDGE = h1(foreign_interfaces=[replace(ETH0, container="c1")])
+NO_FORWARDING = {"ipv4.ip_forward": "0", "ipv4.conf.docker_gwbridge.forwarding": "0"}
+
+
+def docker_after(*rules: str) -> FirewallRuleset:
+    """Return Docker's rules, preceded by some of the operator."""
+    return docker_rules("\n".join([*(f"-A FORWARD {rule}" for rule in rules), PUBLISH]))
+
+
+def second_firewall(*rules: str) -> FirewallRuleset:
+    """Return Docker's rules, and another forward chain with the policy drop."""
+    chain = "*mangle\n:FORWARD DROP\n" + "".join(f"-A FORWARD {rule}\n" for rule in rules)
+    return docker_after().merge(parse_iptables_save(chain, 4))
+
+
+def severities(rules: FirewallRuleset, web: RoutedContainer = WEB) -> list[str]:
+    host = HostNetnsFacts(rules, route_to_external_ip=RouteLookup("eth0"))
+    return [severity_of(finding) for finding in runtime_bridge_findings(host, [web])]
+
+
+def check(command: str, *changes: Change) -> list[tuple[str, str]]:
+    report = run_check(command, ON_BRIDGE, h2(rpc_responses={"host": {"g": []}}), *changes)
+    return [(finding["Code"], finding["State"]) for finding in report["Findings"]]
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        docker_after(),
+        docker_after("-s 172.18.0.2/32 -j DROP"),
+        docker_after("-d 192.0.2.0/24 -j DROP"),
+        docker_after("-p tcp --dport 443 -j REJECT"),
+        docker_after("-i eth0 -m conntrack --ctstate NEW -j DROP"),
+        second_firewall(ESTABLISHED, OUTBOUND, "-m conntrack --ctstate DNAT -j ACCEPT"),
+        second_firewall(ESTABLISHED, OUTBOUND, "-s 10.0.0.0/8 -j ACCEPT"),
+        second_firewall("-m set --match-set bridges dst -j ACCEPT"),
+    ],
+    ids=["Docker", "one container", "bogons", "one port", "ports only for a VPN", "DNAT", "some clients", "ipset"],
+)
+def test_a_firewall_that_may_be_intended_causes_no_finding(rules: FirewallRuleset) -> None:
+    assert severities(rules) == []
+
+
+@pytest.mark.parametrize(
+    ("rules", "severity"),
+    [
+        (second_firewall(), BROKEN),
+        (second_firewall(ESTABLISHED), BROKEN),
+        (docker_after("-i eth0 -j DROP"), BROKEN),
+        (second_firewall(ESTABLISHED, OUTBOUND), WARNING),
+        (second_firewall(ESTABLISHED, "-p tcp --dport 80 -j ACCEPT"), WARNING),
+    ],
+)
+def test_a_drop_is_an_error_if_it_stops_both_directions(rules: FirewallRuleset, severity: str) -> None:
+    assert severities(rules) == [severity]
+
+
+def test_a_port_on_loopback_needs_no_forwarding() -> None:
+    local = replace(WEB, published_ports=[replace(HTTP, host_ip=ip_address("127.0.0.1"))])
+    assert severities(second_firewall(ESTABLISHED, OUTBOUND), local) == []
+
+
+@pytest.mark.parametrize(
+    ("route", "expected"),
+    [(VIA_BRIDGE, [("firewall-drops-routed", BROKEN)]), (RouteLookup(error="Network is unreachable"), [])],
+    ids=["default route", "internal network"],
+)
+def test_the_plain_check_evaluates_the_bridge_of_the_default_route(route: RouteLookup, expected: object) -> None:
+    docker = runtime(container("c1", published_ports=(HTTP,)))
+    firewall = h1(read_ruleset=second_firewall())
+    assert check("", docker, firewall, c1(routes={str(EXTERNAL[4]): route})) == expected
+
+
+def test_disabled_forwarding_fails_the_plain_check() -> None:
+    changes = h1(host_netns={"sysctls": NO_FORWARDING}), c1(routes={str(EXTERNAL[4]): VIA_BRIDGE})
+    assert ("forwarding-disabled", BROKEN) in check("", *changes)
+
+
+@pytest.mark.parametrize(
+    ("path_mtu", "mss", "expected"), [(1500, 1448, []), (1492, 1448, [("mtu-black-hole", BROKEN)]), (1492, 1440, [])]
+)
+def test_large_pings_have_the_mtu_of_the_outgoing_interface(path_mtu: int, mss: int, expected: object) -> None:
+    def lose_large_pings(size: int) -> dict[str, int]:
+        return {"large_reply_count": 0, "back_to_back_reply_count": 0} if size > path_mtu else {}
+
+    uplink = everywhere(ping_burst=lose_large_pings, mss=mss, path_mtu=1500)
+    assert check(f"c1 {SERVER} 80", uplink, c1(routes={SERVER: VIA_BRIDGE})) == expected

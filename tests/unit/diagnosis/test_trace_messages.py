@@ -1,0 +1,103 @@
+"""The wire format of trace requests and responses."""
+
+from dataclasses import replace
+from ipaddress import ip_address
+
+import pytest
+
+from tests.unit.diagnosis.builders import finding, step
+from weave.api.findings import ContainerRef, Finding
+from weave.diagnosis.trace.messages import (
+    MAX_STEPS,
+    MAX_TEXT,
+    TraceRequest,
+    decode_findings,
+    decode_request,
+    decode_steps,
+    encode_findings,
+    encode_request,
+    encode_steps,
+)
+from weave.diagnosis.trace.path import ANY_FLOW, TracedFlow
+from weave.wire import Plain, WireError, expect_map, pack, unpack
+
+STEP: Finding = step("link", "doubt", "vxlan to 10.0.0.9")
+
+
+@pytest.mark.parametrize(
+    "flow",
+    [
+        ANY_FLOW,
+        TracedFlow("icmp", 0, is_explicit_port=True, is_return_path=True),
+        TracedFlow(
+            transit_container_ip=ip_address("10.40.0.2"), lan_ingress_ip_and_port=(ip_address("192.0.2.50"), 443)
+        ),
+    ],
+)
+@pytest.mark.parametrize("address", ["10.32.0.1", "fd00::1"])
+def test_a_request_round_trips(address: str, flow: TracedFlow) -> None:
+    request = TraceRequest(ip_address(address), ip_address("10.40.0.1"), flow, ("web", "shop/db"))
+    assert decode_request(expect_map(unpack(pack(encode_request(request))), "it")) == request
+
+
+def test_a_request_of_an_older_router_has_only_addresses() -> None:
+    found = decode_request({"q": 7, "f": b"\x0a\x20\0\x01", "t": b"\x0a\x28\0\x01"})
+    assert found == TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1"), TracedFlow(port=0))
+
+
+@pytest.mark.parametrize("steps", [[], [STEP, STEP]])
+def test_a_response_round_trips(steps: list[Finding]) -> None:
+    assert decode_steps(expect_map(unpack(pack(encode_steps(steps))), "it")) == steps
+
+
+def test_a_response_is_truncated_to_the_limits() -> None:
+    long: Finding = replace(STEP, cause="x" * (MAX_TEXT + 1))
+    found = decode_steps(expect_map(unpack(pack(encode_steps([long] * (MAX_STEPS + 1)))), "it"))
+    assert len(found) == MAX_STEPS
+    assert found[0].text == "x" * MAX_TEXT
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {},
+        {"f": b"abcde", "t": b"abcd"},
+        {"f": "10.32.0.1", "t": b"abcd"},
+        {"f": b"abcd", "t": b"abcd", "n": 65536},
+        {"f": b"abcd", "t": b"abcd", "p": 6},
+        {"f": b"abcd", "t": b"abcd", "b": 1},
+        {"f": b"abcd", "t": b"abcd", "w": ["web"]},
+        {"f": b"abcd", "t": b"abcd", "w": ["web", "\x1b[2J"]},
+    ],
+    ids=str,
+)
+def test_an_invalid_request_is_rejected(body: dict[str, object]) -> None:
+    with pytest.raises(WireError):
+        decode_request(body)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        None,
+        [["link", "ok"]],
+        [["link", "fine", "text"]],
+        [["link", ["ok"], "text"]],
+        [["link", "ok", "\x1b[2J"]],
+        [["link", "ok", "x" * (MAX_TEXT + 1)]],
+        [["x" * 33, "ok", ""]],
+        [["link", "ok", ""]] * (MAX_STEPS + 1),
+    ],
+    ids=str,
+)
+def test_an_invalid_response_is_rejected(rows: Plain) -> None:
+    with pytest.raises(WireError):
+        decode_steps({"s": rows})
+
+
+def test_a_finding_keeps_its_container_on_the_wire() -> None:
+    sent: list[Finding] = [
+        finding("broken", "disk", "h2", "the disk is full"),
+        replace(finding("broken", "container", "h2", "db has lost its interface"), container=ContainerRef("c0f", "db")),
+    ]
+    assert decode_findings(encode_findings(sent, structured=True), "h2") == sent

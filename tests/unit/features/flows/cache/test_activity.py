@@ -1,0 +1,37 @@
+"""The selection of busy ports."""
+
+from weave.features.flows.cache.activity import IDLE_PORT_S, MAX_PORTS, BusyPortDetector, read_packet_counts
+
+WEB, DB = 11, 12
+
+
+def busy_ports(activity: BusyPortDetector, packets: dict[int, int], now: float) -> set[int]:
+    activity.update(packets, now)
+    return {*activity.busy_ports}
+
+
+def test_a_port_has_the_programs_from_its_first_busy_second_until_it_is_idle_or_gone() -> None:
+    activity = BusyPortDetector()
+    assert busy_ports(activity, {WEB: 1000, DB: 0}, 0) == set()
+    assert busy_ports(activity, {WEB: 1100, DB: 100}, 1) == {WEB, DB}
+    assert busy_ports(activity, {WEB: 1101}, 2) == {WEB}
+    assert busy_ports(activity, {WEB: 1102}, 1 + IDLE_PORT_S) == set()
+
+
+def test_at_the_limit_a_busy_port_replaces_only_a_much_slower_port() -> None:
+    activity, first, late = BusyPortDetector(), range(MAX_PORTS), MAX_PORTS
+    activity.update(dict.fromkeys([*first, late], 0), 0)
+    activity.update({**dict.fromkeys(first, 100), late: 0}, 1)
+    assert busy_ports(activity, {**dict.fromkeys(first, 200), late: 150}, 2) == {*first}
+    assert busy_ports(activity, {**dict.fromkeys(first, 300), 0: 260, late: 300}, 3) == {*first[1:], late}
+
+
+def test_many_ports_are_polled_less_often_and_need_the_same_rate() -> None:
+    activity, idle = BusyPortDetector(), dict.fromkeys(range(800), 0)
+    activity.update(idle, 100)
+    assert activity.next_poll_at == 117
+    assert busy_ports(activity, {**idle, WEB: 49 * 17, DB: 50 * 17}, 117) == {DB}
+
+
+def test_packet_counts_are_the_sum_of_both_directions() -> None:
+    assert read_packet_counts("Inter-|\n face |\nvethwe1:9000 30 0 0 0 0 0 0 8000 12 0 0 0 0 0 0\n") == {"vethwe1": 42}

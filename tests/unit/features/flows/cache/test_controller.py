@@ -1,0 +1,76 @@
+"""The shipped bytecode is current, and a host that cannot run it says why."""
+
+import errno
+import json
+import os
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+import trio
+
+from tests.unit.features.flows.cache.test_state import PORTS, WEB
+from tests.unit.threads import run_without_thread
+from weave.api.text.status import format_flow_cache_state
+from weave.features.flows.cache import controller
+from weave.features.flows.cache.controller import FlowCacheController
+from weave.features.flows.cache.kernel import BYTECODE
+from weave.system.reconciler import running_reconcilers
+
+
+def test_the_shipped_bytecode_was_compiled_from_the_current_source() -> None:
+    digest = sha256(BYTECODE.with_name("programs.c").read_bytes()).hexdigest()
+    assert json.loads(BYTECODE.read_text())["source_sha256"] == digest, "run `make bytecode`"
+
+
+def refuse(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    """Make every bpf system call fail."""
+
+    def call(*_: object) -> int:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr("weave.system.bpf._bpf_syscall", call)
+
+
+@pytest.mark.parametrize(
+    ("code", "reason"),
+    [(errno.EINVAL, "needs Linux 6.6"), (errno.EPERM, "needs CAP_SYS_ADMIN"), (errno.ENOSYS, "bpf system call")],
+)
+def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
+    monkeypatch: pytest.MonkeyPatch, code: int, reason: str
+) -> None:
+    refuse(monkeypatch, code)
+    cache = FlowCacheController(pytest.fail, 6784, enabled=True)
+    assert cache.component.tasks == ()
+    assert format_flow_cache_state(cache.report()).startswith("off (")
+    assert reason in cache.report()["Reason"]
+    assert cache.take_byte_counts() == {}
+
+
+async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_turns_the_cache_off(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: trio.abc.Clock, tmp_path: Path
+) -> None:
+    def count(packets: int) -> None:
+        (tmp_path / "dev").write_text(
+            f"\n\n{PORTS.veths_by_ifindex[WEB].attachment.host_interface}:" + f" {packets}" * 16
+        )
+
+    refuse(monkeypatch, errno.ENOMEM)
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_without_thread)
+    monkeypatch.setattr(controller, "reason_unsupported", str)
+    monkeypatch.setattr(controller, "DEVICE_COUNTERS", tmp_path / "dev")
+    count(0)
+    cache = FlowCacheController(lambda: PORTS, 6784, enabled=True)
+    await nursery.start(*cache.component.tasks)
+    await trio.sleep(10)
+    assert cache.report()["Enabled"]
+    count(1000)
+    await trio.sleep(10)
+    assert "cannot load the eBPF programs" in cache.report()["Reason"]
+    assert [reconciler.error for reconciler in running_reconcilers()] == [None]
+
+
+def test_a_disabled_cache_has_no_task_and_names_its_option() -> None:
+    cache = FlowCacheController(pytest.fail, 6784, enabled=False)
+    assert cache.component.tasks == ()
+    assert "flow-cache" in cache.report()["Reason"]

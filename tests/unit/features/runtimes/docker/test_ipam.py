@@ -1,0 +1,259 @@
+"""Which address a Docker container gets: its previous address, its static IP, or a free address."""
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
+
+from tests.unit.controllers.host import FakeHost, fake_host
+from tests.unit.features.runtimes.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, join, made
+from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.features.runtimes.docker.driver import sandboxes
+from weave.features.runtimes.docker.driver.ipam import DEFERRED, UNUSED_S
+from weave.features.runtimes.docker.driver.network import DockerDriver
+from weave.features.runtimes.docker.driver.sandboxes import PROVISIONAL
+from weave.features.runtimes.docker.events import ContainerEvent
+from weave.model.addresses import parse_address, parse_ip_interface, parse_network
+from weave.system.reconciler import running_reconcilers
+
+OTHER = "f" * 64
+
+
+def listed(
+    name: str, *, endpoint: str = "", fixed: str = "", state: str = "exited", networks: int = 1
+) -> dict[str, object]:
+    """Return a container as Docker lists it."""
+    attached = {"EndpointID": endpoint, "IPAMConfig": {"IPv4Address": fixed} if fixed else None}
+    return {
+        "Id": f"id-of-{name}",
+        "Names": [f"/{name}", f"/x/{name}"],
+        "State": state,
+        "Labels": {"app": name},
+        "NetworkSettings": {"Networks": {f"net{number}": attached for number in range(networks)}},
+    }
+
+
+@asynccontextmanager
+async def running_driver() -> AsyncIterator[tuple[FakeHost, FakeEngine, DockerDriver]]:
+    """Run a driver with a fake Docker engine while the block runs."""
+    async with fake_host() as home, trio.open_nursery() as nursery:
+        engine = FakeEngine()
+        driver = made(home, engine)
+        await nursery.start(driver.run)
+        await wait_all_tasks_blocked()  # otherwise the first resync races with the test
+        yield home, engine, driver
+        nursery.cancel_scope.cancel()
+
+
+async def leave(driver: DockerDriver, endpoint: str = ENDPOINT) -> None:
+    for method in ("Leave", "DeleteEndpoint"):
+        assert "Err" not in await call(driver, f"NetworkDriver.{method}", EndpointID=endpoint)
+
+
+async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one_does_not(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_driver() as (home, engine, driver):
+        engine.containers = [listed("web"), listed("new", state="created")]
+        await driver._ipam_driver.save_addresses_for_restart(
+            "web", [[next(iter(home.address_manager.ipam.owned().values()))[0] + 4]]
+        )
+        assert (await join(driver))[0] != "10.32.0.5/24"
+        engine.locked = {"web"}
+        assert (await join(driver, OTHER))[0] == "10.32.0.5/24"
+
+
+async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_network(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    previous = {"10.32.0.64/26": "10.32.0.100/26", "10.32.0.128/26": "10.32.0.150/26"}
+    start_delays_s = [2, 1]
+
+    async def skip_netns_job(*_args: object) -> None:
+        await trio.lowlevel.checkpoint()
+
+    async def inspect_once_started(*_segments: str, **_options: object) -> dict[str, object]:
+        await trio.sleep(start_delays_s.pop())
+        return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": os.getpid()}, "NetworkSettings": {}}
+
+    async with running_driver() as (home, engine, driver):
+        engine.containers = [listed("web", networks=2)]
+        engine.networks[""] = {}
+        monkeypatch.setattr(sandboxes, "_run_in_netns", skip_netns_job)
+        monkeypatch.setattr(engine, "inspect", inspect_once_started)
+        monkeypatch.setattr(
+            driver._network_controller.registry, "isolated_subnets", lambda: [*map(parse_network, previous)]
+        )
+        await driver._ipam_driver.save_addresses_for_restart(
+            "web", [[parse_ip_interface(address)] for address in previous.values()]
+        )
+        await join(driver, ENDPOINT, "10.32.0.64/26", Address="10.32.0.70")
+        await join(driver, ENDPOINT[:9] + OTHER[9:], "10.32.0.128/26", Address="10.32.0.130")  # the same sandbox
+        await trio.sleep(3)
+        assigned = {str(address) for row in home.containers.attachments() for address in row.addresses}
+        assert assigned == {"10.32.0.70/26", "10.32.0.130/26", *previous.values()}
+        reserved = driver._network_controller.previous_addresses.reserved_ips_by_name["web"]
+        assert {f"{address}/26" for address in reserved} == {*previous.values()}
+        home.runtime_inventory.set_unhealthy_containers("docker", frozenset())
+        resolved = home.record_store.resolve_in_networks((b"web", *home.record_store.apex), [""])
+        assert {answer.address for answer in resolved} == {*reserved}, "DNS returns an IP that the next restart removes"
+
+
+@pytest.mark.parametrize(("previous", "reserved"), [((), "10.32.0.7"), (("10.32.0.5",), "10.32.0.5")])
+async def test_a_restarted_router_reserves_the_ip_of_a_container_that_was_starting(
+    previous: tuple[str, ...], reserved: str, autojump_clock: MockClock
+) -> None:
+    async with fake_host() as home, trio.open_nursery() as nursery:
+        engine = FakeEngine()
+        engine.containers = [listed("web", endpoint=ENDPOINT, state="created")]
+        async with trio.open_nursery() as first_router:
+            driver = made(home, engine)
+            await first_router.start(driver.run)
+            await driver._network_controller.previous_addresses.reserve_ips("web", tuple(map(parse_address, previous)))
+            await join(driver, Address="10.32.0.7")
+            first_router.cancel_scope.cancel()
+        engine.containers = [listed("web", endpoint=ENDPOINT, state="running")]
+        driver = made(home, engine)
+        store = driver._network_controller.previous_addresses
+        await store.load_stored_addresses()
+        await nursery.start(driver.run)
+        await trio.sleep(1)
+        await store.load_stored_addresses()
+        assert store.reserved_ips_by_name == {"web": (parse_address(reserved),)}
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_renamed_container_keeps_its_reserved_ip(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        await join(driver, Address="10.32.0.7")
+        for action, name in (("start", "web"), ("rename", "shop")):
+            engine.containers = [listed(name, endpoint=ENDPOINT, state="running")]
+            await driver.handle_event(ContainerEvent(action, "c0ffee"))
+            await trio.sleep(3)
+            reserved = driver._network_controller.previous_addresses.reserved_ips_by_name
+            assert reserved == {name: (parse_address("10.32.0.7"),)}
+
+
+async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_name(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        await driver._ipam_driver.save_addresses_for_restart("web", [[parse_ip_interface("10.32.0.5/24")]])
+        await trio.sleep(UNUSED_S)
+        assert not driver._network_controller.previous_addresses.reserved_ips_by_name
+        engine.containers, engine.locked = [listed("web", state="created")], {"web"}
+        assert (await join(driver))[0] == "10.32.0.5/24"
+
+
+async def test_a_dual_stack_container_outside_all_networks_can_be_recorded(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        engine.containers = [listed("web")]
+        await driver._ipam_driver.save_addresses_for_restart(
+            "web", [[parse_ip_interface("fd00:99::2/64"), parse_ip_interface("10.99.0.2/24")]]
+        )
+        assert "web" in driver._network_controller.previous_addresses.reserved_ips_by_name
+
+
+async def test_a_static_ip_stays_reserved_for_its_container(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        engine.containers = [listed("proxy", fixed="10.32.0.2", state="created")]
+        assert (await join(driver))[0] == "10.32.0.3/24"
+        assert (await join(driver, OTHER, Address="10.32.0.2"))[0] == "10.32.0.2/24"
+
+
+async def test_what_the_creator_of_a_network_keeps_goes_to_no_container_and_is_kept_on_each_host(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_driver() as (home, engine, driver):
+        config = {"Subnet": "10.32.0.128/29", "AuxiliaryAddresses": {"printer": "10.32.0.134"}}
+        engine.networks["n"] = {"Id": "n", "Name": "kept", "IPAM": {"Driver": "weave", "Config": [config]}}
+        pool = (await call(driver, "IpamDriver.RequestPool", Pool="10.32.0.128/29"))["PoolID"]
+        for address in ("10.32.0.134", "10.32.0.133"):
+            response = await call(driver, "IpamDriver.RequestAddress", PoolID=pool, Address=address)
+            assert response == {"Address": f"{address}/29"}
+        assert set(home.service.owned()) == {"weave:expose"}
+        await call(
+            driver,
+            "NetworkDriver.CreateNetwork",
+            NetworkID="n",
+            IPv4Data=[{"AddressSpace": "weave", "Pool": "10.32.0.128/29"}],
+        )
+        assert (await join(driver, pool=str(pool)))[0] == "10.32.0.132/29"
+        assert (await join(driver, OTHER, pool=str(pool), Address="10.32.0.129"))[0] == "10.32.0.129/29"
+        assert len(home.service.owned()) == 3
+
+
+async def test_a_resync_keeps_the_reserved_addresses_of_a_network_that_docker_is_creating(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_driver() as (_, _, driver):
+        pool = (await call(driver, "IpamDriver.RequestPool", Pool="10.32.0.128/29"))["PoolID"]
+        await call(driver, "IpamDriver.RequestAddress", PoolID=pool, Address="10.32.0.134")
+        await trio.sleep(UNUSED_S)
+        assert [str(address) for address in driver._ipam_driver.auxiliary_addresses] == ["10.32.0.134"]
+
+
+async def test_addresses_come_from_the_part_of_the_subnet_that_docker_was_given(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, _, driver):
+        pool = await call(driver, "IpamDriver.RequestPool", Pool=POOL, SubPool="10.32.0.128/25")
+        assert (await join(driver, pool=str(pool["PoolID"])))[0] == "10.32.0.129/24"
+
+
+async def test_a_container_in_several_networks_gets_an_address_without_the_common_subnet(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_driver() as (home, engine, driver):
+        engine.containers = [listed("app", networks=2, state="created")]
+        engine.locked = {"app"}
+        assert (await join(driver))[0] == "10.32.0.2/32"
+        [attachment] = home.containers.attachments()
+        assert [str(address) for address in attachment.addresses] == ["10.32.0.2/24"]
+
+
+async def test_a_container_that_starts_before_docker_answers_gets_its_id_and_last_address_later(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_driver() as (home, engine, driver):
+        engine.is_silent = True
+        address, joined = await join(driver)
+        assert "Err" not in joined  # type: ignore[operator]
+        assert home.containers.attachments()[0].container.startswith(PROVISIONAL)
+        engine.containers = [listed("web", endpoint=ENDPOINT, state="running")]
+        engine.is_silent = False
+        await trio.sleep(30)
+        [attachment] = home.containers.attachments()
+        assert attachment.container == "id-of-web"
+        assert [str(item) for item in attachment.addresses] == [address]
+        assert home.service.owned()["id-of-web/ethwe0"] == list(attachment.addresses)
+        await leave(driver)
+        assert home.containers.attachments() == []
+
+
+async def test_a_router_without_an_ipam_range_keeps_resyncing(autojump_clock: MockClock) -> None:
+    async with fake_host() as home, trio.open_nursery() as nursery:
+        without_range = AddressManager(None, home.kernel, [], RemoteConflictChecker(list))  # type: ignore[arg-type]
+        await nursery.start(made(replace(home, address_manager=without_range), FakeEngine(), ranges=()).run)
+        await trio.sleep(2 * UNUSED_S)
+        [reconciler] = [item for item in running_reconcilers() if item.name == "docker"]
+        assert (reconciler.reconcile_count > 1, reconciler.failure_count) == (True, 0)
+        nursery.cancel_scope.cancel()
+
+
+async def test_containers_that_start_at_boot_are_deferred_and_then_get_their_previous_addresses(
+    autojump_clock: MockClock,
+) -> None:
+    async with running_driver() as (_, engine, driver):
+        addresses = driver._ipam_driver
+        for name, address in (("web", "10.32.0.5/24"), ("db", "10.32.0.6/24")):
+            await addresses.save_addresses_for_restart(name, [[parse_ip_interface(address)]])
+        engine.containers, engine.is_silent = [listed("web"), listed("db")], True
+        driver._daemon.is_serving_api = lambda: not engine.is_silent
+        assert DEFERRED in str((await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Err"])
+        assert "Err" not in await call(driver, "IpamDriver.RequestAddress", PoolID=POOL, Address="10.32.0.9")
+        engine.is_silent = False
+        await trio.sleep(5)
+        addresses.set_starting_container_name("db")
+        assert (await join(driver))[0] == "10.32.0.6/24"

@@ -1,0 +1,85 @@
+"""A label of a Docker container defines a service in the container's own networks."""
+
+import json
+import logging
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pytest
+
+from weave.api.address_request import AddressRequest, DynamicIpRequest
+from weave.api.control import ContainerAttachment
+from weave.api.services import LABEL, ServiceSpec, parse_service_label
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.service_labels import ServiceLabelController
+from weave.model.addresses import parse_ip_interface, parse_network
+
+CONTAINER = "c0ffee" * 10
+
+
+class FakeEngine:
+    """A daemon with one container."""
+
+    def __init__(self, label: str) -> None:
+        self.label = label
+
+    async def inspect(self, *_segments: str) -> Mapping[str, Any]:
+        return {"Config": {"Labels": {LABEL: self.label}}}
+
+    async def call(self, *_segments: str, query: Mapping[str, str]) -> object:
+        assert json.loads(query["filters"]) == {"label": [LABEL]}
+        return [{"Id": CONTAINER}, {"Id": "another network's"}]
+
+
+class FakeContainers:
+    def attachments(self) -> list[ContainerAttachment]:
+        return [
+            ContainerAttachment(CONTAINER, name, "", (parse_ip_interface(address),), 1450)
+            for name, address in (("ethwe0", "10.40.1.5/24"), ("ethwea0", "10.40.2.5/24"))
+        ]
+
+
+async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:
+    """Start the container, then have the daemon answer again; return what was defined."""
+    defined: list[tuple[ServiceSpec, list[AddressRequest]]] = []
+
+    async def define(spec: ServiceSpec, requests: Sequence[AddressRequest]) -> None:
+        defined.append((spec, list(requests)))
+
+    services: Any = ServiceLabelController(FakeEngine(label), FakeContainers(), define)  # type: ignore[arg-type]
+
+    await services.handle_event(ContainerEvent("rename", CONTAINER))
+    assert not defined
+    await services.handle_event(ContainerEvent("start", CONTAINER))
+    await services.define_labelled_services()
+    return defined
+
+
+async def test_a_label_defines_a_service_in_each_network_of_the_container() -> None:
+    label, networks = "shop 80:8080 http:/health", map(parse_network, ("10.40.1.0/24", "10.40.2.0/24"))
+    desired = (parse_service_label(label), list(map(DynamicIpRequest, networks)))
+    assert await start(label) == [desired, desired]
+    assert desired[0].selects_container((), labels_for_policy_selectors({LABEL: label}))
+    assert not desired[0].selects_container((), labels_for_policy_selectors({LABEL: "shop2 80"}))
+
+
+async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level(logging.WARNING):
+        assert await start("shop") == []
+    assert "1 to 16 ports" in str(caplog.records[0].__dict__)
+
+
+async def test_a_label_without_effect_is_a_warning_until_the_container_is_removed() -> None:
+    labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), None)  # type: ignore[arg-type]
+    await labels.handle_event(ContainerEvent("start", CONTAINER))
+    assert "weave.service='shop' of container c0ffeec0ffee has no effect" in labels.warnings()[0]
+    await labels.handle_event(ContainerEvent("destroy", CONTAINER))
+    assert not labels.warnings()
+
+
+@pytest.mark.parametrize(("one_off", "is_backend"), [("True", False), ("False", True)])
+def test_a_container_of_compose_run_is_no_backend(one_off: str, is_backend: bool) -> None:
+    labels = labels_for_policy_selectors({LABEL: "shop 80", "com.docker.compose.oneoff": one_off})
+    assert labels[LABEL] == "shop", "policies still select the container"
+    assert parse_service_label("shop 80").selects_container((), labels) is is_backend

@@ -1,0 +1,214 @@
+"""The controller with a real replica, a runtime whose containers the test sets, and no kernel."""
+
+import json
+from dataclasses import replace
+from ipaddress import ip_address, ip_interface
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+
+from store import MemoryStore
+from tests.unit.mesh.loopback import make_service
+from weave.api.control import ContainerAttachment
+from weave.controllers.component import start_component_tasks
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.controllers.presence.view import Presence
+from weave.controllers.replicated import COMPACT_INTERVAL_S
+from weave.dns import RecordStore
+from weave.errors import LocalError
+from weave.features.traffic.sites.controller import SiteController
+from weave.features.traffic.sites.gossip import SettingKind
+from weave.features.traffic.sites.publisher import ContainerPublisher
+from weave.features.traffic.sites.replica import SiteReplica
+from weave.hooks import Hook
+from weave.mesh import channels
+from weave.mesh.peers import MeshConfig
+from weave.model.networks import NetworkMap
+from weave.model.runtime_containers import ContainerDetails, Health
+from weave.net import Endpoint
+
+SITE = {"weave.site": "a.example.com 80"}
+HOST = "Host(`a.example.com`)"
+ADMIN = "PathPrefix(`/admin`)"
+LONG_PATH = f"Path(`/{'x' * 600}`)"
+
+
+def login(rule: str) -> dict[str, str]:
+    return {
+        "traefik.enable": "true",
+        "traefik.http.routers.login.rule": rule,
+        "traefik.http.services.login.loadbalancer.server.port": "4180",
+    }
+
+
+class Host:
+    def __init__(self, runtime_directory: Path) -> None:
+        self.running: dict[str, ContainerDetails] = {}
+        self.endpoints: dict[str, Endpoint] = {}
+        self.query_count = 0
+        mesh = make_service("me", seed=bytes(32), config=MeshConfig(negotiated_channels=channels.ALL_NEGOTIATED))
+        (me,) = mesh.core.reachable_peers()
+        self.records = RecordStore(me=me)
+        self.inventory = RuntimeInventory()
+        self.inventory.detail_sources.subscribe(self._describe)
+        self.replica = replica = SiteReplica(mesh, me, MemoryStore())
+        external_ip: Any = {
+            "Addresses": [],
+            "Backends": [{"Address": "10.32.0.1"}],
+            "Outside": [{"Address": "192.0.2.50"}],
+        }
+        self.sites = SiteController(
+            SimpleNamespace(socket=runtime_directory / "weave.sock", container_ranges=()),
+            replica,
+            lambda settings: ContainerPublisher(
+                replica,
+                settings,
+                local_peer=me,
+                runtime_inventory=self.inventory,
+                attachments=self._list_attachments,
+                local_endpoints=self.endpoints.values,
+                find_secondary_ips=lambda _interfaces: (),
+                list_drained=tuple,
+                wait_until_synced=trio.lowlevel.checkpoint,
+            ),
+            lambda: [external_ip],
+            mesh=mesh,
+            presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
+            networks=SimpleNamespace(network_map=NetworkMap(), on_changed=Hook()),
+            datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list),
+            name_registrar=SimpleNamespace(record_store=self.records, is_enabled=True),
+            attachments=self._list_attachments,
+            expects_peers=False,
+        )
+
+    async def _describe(self) -> list[ContainerDetails]:
+        self.query_count += 1
+        return list(self.running.values())
+
+    def _list_attachments(self) -> list[ContainerAttachment]:
+        return [
+            ContainerAttachment(row.container, "eth0", row.mac, row.addresses, 1450) for row in self.endpoints.values()
+        ]
+
+    async def start(self, number: int, name: str, labels: dict[str, str]) -> None:
+        self.running[name] = ContainerDetails(container_id=name, name=name, labels=labels, created_at=number)
+        self.endpoints[name] = Endpoint(f"mac{number}", (ip_interface(f"10.32.0.{number}/12"),), name, "eth0", None)
+        await self.settle()
+
+    async def stop(self, name: str) -> None:
+        del self.running[name], self.endpoints[name]
+        await self.settle()
+
+    async def settle(self) -> None:
+        self.sites.publisher.read_containers()
+        await trio.sleep(1)
+
+    def site(self, kind: str) -> Any:
+        document = self.sites.view().traefik_document("proxy")
+        assert document is not None
+        return json.loads(document.body).get("http", {}).get(kind, {}).get("site:a.example.com", {})
+
+    def servers(self) -> list[str]:
+        service = self.site("services")
+        return [server["url"] for server in service.get("loadbalancer", {}).get("servers", ())]
+
+
+@pytest.fixture
+async def host(tmp_path: Path, nursery: trio.Nursery) -> Host:
+    host = Host(tmp_path)
+    await start_component_tasks(nursery, host.sites.components)
+    await host.start(1, "proxy", {})
+    await host.start(2, "shop1", SITE)
+    assert (host.query_count, list(host.replica.containers.all_keys())) == (0, [])
+    await host.sites.add_proxy("proxy", "traefik")
+    await trio.sleep(1)
+    return host
+
+
+async def test_a_project_keeps_its_host_name_until_it_is_released(host: Host, autojump_clock) -> None:
+    await host.start(3, "blog", SITE)
+    assert await host.sites.release("shop") == []
+    await host.stop("shop1")
+    assert host.servers() == []
+    assert [row["Finding"]["Code"] for row in host.sites.report()["Findings"]] == ["site-name-taken"]
+    assert "a.example.com" in await host.sites.release("shop")
+    await host.settle()
+    await host.start(2, "shop1", SITE)
+    assert host.servers() == ["http://10.32.0.3:80"]
+
+
+@pytest.mark.parametrize(
+    ("rule", "remainder"),
+    [
+        (HOST, None),
+        (f"{HOST} && {ADMIN}", f"{HOST} && !{ADMIN}"),
+        (f"{HOST} && {LONG_PATH}", f"{HOST} && !{LONG_PATH}"),
+        (f"{HOST} && Path(`/{'x' * 4000}`)", None),
+    ],
+    ids=["name", "path", "long", "too long"],
+)
+async def test_a_stopped_login_keeps_its_paths_until_they_are_released(
+    host: Host, rule: str, remainder: str | None, autojump_clock
+) -> None:
+    await host.start(3, "shop2", login(rule))
+    assert await host.sites.release("shop") == []
+    await host.stop("shop1")
+    await host.stop("shop2")
+    await host.start(2, "shop1", SITE)
+    assert host.site("routers").get("rule") == remainder
+    assert "the paths of shop2 in a.example.com" in await host.sites.release("shop")
+    assert host.site("routers")["rule"] == HOST
+
+
+@pytest.mark.parametrize(
+    ("rule", "remainder"),
+    [(f"{HOST} && {ADMIN}", f"{HOST} && !{ADMIN}"), ("Host(`b.example.com`)", HOST), ("invalid(", None)],
+)
+async def test_a_reservation_follows_valid_labels(host: Host, rule: str, remainder: str | None, autojump_clock) -> None:
+    for labels in (login(HOST), login(rule)):
+        await host.start(3, "shop2", labels)
+        await host.stop("shop2")
+    assert host.site("routers").get("rule") == remainder
+
+
+async def test_drained_and_unhealthy_containers_are_no_servers(host: Host, autojump_clock) -> None:
+    await host.start(3, "shop2", SITE)
+    await host.sites.set_drained("shop1", is_drained=True)
+    await host.settle()
+    assert host.servers() == ["http://10.32.0.3:80"]
+    host.running["shop2"] = replace(host.running["shop2"], health=Health.UNHEALTHY)
+    await host.sites.set_drained("shop1", is_drained=False)
+    await host.settle()
+    assert host.servers() == ["http://10.32.0.2:80"]
+
+
+async def test_a_runtime_that_restarts_changes_nothing(host: Host, autojump_clock) -> None:
+    host.running.clear()
+    await host.settle()
+    assert host.servers() == ["http://10.32.0.2:80"]
+
+
+async def test_only_a_proxy_gets_the_configuration(host: Host, autojump_clock) -> None:
+    assert host.sites.view().traefik_document("shop1") is None
+    for workload, proxy_type in (("../etc", "caddy"), ("a/../b", "caddy"), ("proxy", "nginx")):
+        with pytest.raises(LocalError):
+            await host.sites.add_proxy(workload, proxy_type)
+
+
+async def test_sites_resolve_to_the_external_ip_while_their_domain_is_named(host: Host, autojump_clock) -> None:
+    await host.sites.put(SettingKind.DOMAIN, "example.com")
+    await host.settle()
+    assert host.records.addresses("a.example.com") == [ip_address("192.0.2.50")]
+    await host.sites.remove(SettingKind.DOMAIN, "example.com")
+    await host.settle()
+    assert host.records.addresses("a.example.com") == []
+
+
+async def test_removing_the_last_proxy_leaves_no_entry(host: Host, autojump_clock) -> None:
+    await host.start(3, "shop2", login(HOST))
+    await host.sites.remove(SettingKind.PROXY, "proxy")
+    await trio.sleep(3 * COMPACT_INTERVAL_S)
+    assert [*host.replica.settings.all_keys(), *host.replica.containers.all_keys()] == []

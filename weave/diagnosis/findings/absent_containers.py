@@ -1,0 +1,31 @@
+"""Explain why the container that a user has named is not on the weave network. No I/O."""
+
+from collections.abc import Collection, Iterator, Sequence
+
+from weave.api import codes
+from weave.api.findings import Finding
+from weave.diagnosis.findings.policy_coverage import list_containers_outside_weave
+from weave.model.labels import compose_service_of
+from weave.model.runtime_containers import RuntimeContainer
+
+
+def absent_container_findings(
+    host: str, name: str, containers: Sequence[RuntimeContainer], attached_ids: Collection[str]
+) -> Iterator[Finding]:
+    """Yield a finding for each stopped or unattached container with a name, a Compose service or a PROJECT/SERVICE."""
+    outside = {
+        container.container_id: networks
+        for container, networks in list_containers_outside_weave(containers, attached_ids)
+    }
+    for container in (container for container in containers if _has_name(container, name)):
+        networks = outside.get(container.container_id)
+        # In a restart loop, Docker may list a container as running while it has no interface.
+        if not container.is_running or (networks is not None and container.networking.uses_weave_driver):
+            yield codes.CONTAINER_NOT_RUNNING.finding(host, container=container.name, status=container.status)
+        elif networks is not None:
+            yield codes.CONTAINER_OUTSIDE_WEAVE.finding(host, container=container.name, networks=networks)
+
+
+def _has_name(container: RuntimeContainer, name: str) -> bool:
+    compose = compose_service_of(container.labels)
+    return name == container.name or (compose is not None and name in (compose[1], "/".join(compose)))

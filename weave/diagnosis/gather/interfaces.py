@@ -1,0 +1,33 @@
+"""Read all interfaces of the attached containers, and the addresses of the host."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from weave.api.control import ContainerAttachment
+from weave.errors import WeaveError
+from weave.model.addresses import IPInterface
+from weave.net.host import inspection
+from weave.net.host.namespace import namespace, run_in_netns
+from weave.netlink.connection import Netlink
+from weave.netlink.replies import NetworkDevice
+
+
+def read_links_by_container(attachments: Iterable[ContainerAttachment]) -> dict[str, list[NetworkDevice]]:
+    """Return all interfaces of each container. Skip containers that exit during the scan."""
+    links = {}
+    for attachment in attachments:
+        if attachment.netns is not None and attachment.container not in links:
+            with suppress(WeaveError), namespace(attachment.netns) as descriptor:
+                links[attachment.container] = run_in_netns(descriptor, _list_links)
+    return links
+
+
+def _list_links() -> list[NetworkDevice]:
+    with Netlink() as netlink:
+        return inspection.list_links(netlink)
+
+
+def read_host_addresses() -> list[IPInterface]:
+    """Return the addresses of all interfaces of the host."""
+    with Netlink() as netlink:
+        return [address.cidr for address in inspection.list_addresses(netlink)]

@@ -1,0 +1,498 @@
+"""Read routes, firewall rules, sockets and settings in the network namespace of the calling thread. Blocking."""
+
+import errno
+import json
+import os
+import socket
+import time
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from weave.diagnosis.facts import (
+    ICMP_RATE_MASK,
+    TCP_IDLE_TIMEOUT,
+    BridgePort,
+    HostNetnsFacts,
+    InterfaceState,
+    ListeningSocket,
+    NetnsFactsForDestination,
+    PermanentNeighbour,
+    RouteLookup,
+    interface_forwarding_sysctl,
+)
+from weave.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL
+from weave.diagnosis.firewall.ruleset import (
+    WEAVE_PREFIX,
+    FirewallRuleset,
+    Json,
+    iptables_nft_families,
+    parse_iptables_save,
+    parse_nft_ruleset,
+)
+from weave.diagnosis.gather.process import read_text, run_command
+from weave.errors import EnvironmentFailure
+from weave.model.addresses import IPAddress
+from weave.net.host import inspection
+from weave.netlink import conntrack, messages, policy_routing
+from weave.netlink.codec import Message
+from weave.netlink.connection import Netlink, NetlinkFailure
+from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
+from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
+from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET
+from weave.nft.kernel import Nftables
+from weave.nft.marks import VIA_EGRESS_IP
+from weave.nft.presence import list_tables
+from weave.nft.runner import strip_warnings
+from weave.system.proc_net import parse_counters, parse_socket_address
+
+QUEUE_POLLS, QUEUE_POLL_S = 8, 0.25
+"""The number and interval of the polls of a long receive queue. A socket is stuck only if no poll shows progress."""
+UNREAD_POLLS = 2
+"""The number of polls of unread requests. It is lower, because all replicas of a server may leak sockets for ever."""
+THREAD_NET = Path("/proc/thread-self/net")
+_SETTINGS = Path("/proc/sys/net")
+HOST_SETTINGS = (
+    "ipv4.ip_forward",
+    "ipv6.conf.all.forwarding",
+    "bridge.bridge-nf-call-iptables",
+    "bridge.bridge-nf-call-ip6tables",
+    "netfilter.nf_conntrack_count",
+    "netfilter.nf_conntrack_max",
+    TCP_IDLE_TIMEOUT,
+    ICMP_RATE_MASK,
+)
+PROTOCOLS = {"tcp": 6, "udp": 17}
+_IP_MTU = 14
+_IPV6_MTU = 24
+"""The socket options of linux/in.h and linux/in6.h."""
+_DISCARD_PORT = 9
+_FORWARDING = b"\3"
+"""BR_STATE_FORWARDING of linux/if_bridge.h."""
+_TCP_LISTEN, _UDP_UNCONNECTED = "0A", "07"
+_TCP_ESTABLISHED, _TCP_CLOSE_WAIT = "01", "08"
+"""In these states, only a connection in an accept queue has no inode."""
+_LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_tables_names", "ip6tables-legacy-save")}
+_NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
+
+
+def read_netns_facts_for_destination(
+    destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
+) -> NetnsFactsForDestination:
+    """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
+    with Netlink() as netlink:
+        lookup = _build_flow_lookup(destination, protocol, port)
+        if _is_rerouted(netlink, lookup, destination):
+            lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP.value)
+        return NetnsFactsForDestination(
+            _look_up_route(netlink, lookup),
+            read_ruleset() if reads_rules else FirewallRuleset(),
+            read_listeners() if reads_sockets else (),
+            permanent_neighbours(netlink),
+            int(read_text(_SETTINGS / "ipv4/ip_default_ttl") or 0),
+            int(read_sysctls([TCP_IDLE_TIMEOUT]).get(TCP_IDLE_TIMEOUT, 0)),
+            _read_routes_by_uid(netlink, lookup, destination.version),
+        )
+
+
+def find_route_of_flow(destination: IPAddress, protocol: str, port: int) -> RouteLookup | None:
+    """Return the route to an address and port (0: any port); None if weave reroutes the flow to an egress IP."""
+    with Netlink() as netlink:
+        lookup = _build_flow_lookup(destination, protocol, port)
+        return None if _is_rerouted(netlink, lookup, destination) else _look_up_route(netlink, lookup)
+
+
+def _build_flow_lookup(destination: IPAddress, protocol: str, port: int) -> Message:
+    return messages.get_route(destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None)
+
+
+def _is_rerouted(netlink: Netlink, lookup: Message, destination: IPAddress) -> bool:
+    """Return whether this container marks its connections to an address, so that they use its egress IP."""
+    if destination.version != 4 or _look_up_route(netlink, lookup).gateway is None:
+        return False
+    bounds = Nftables().element_keys(EGRESS_REROUTE, REROUTE_EXEMPT_SET)  # the starts and ends of the intervals
+    return bool(bounds) and sum(bound <= destination.packed for bound in bounds) % 2 == 0
+
+
+def _read_routes_by_uid(netlink: Netlink, lookup: Message, version: int) -> dict[int, RouteLookup]:
+    try:
+        rules = list(netlink.dump(policy_routing.dump_rules(version), "list ip rules"))
+    except NetlinkFailure:  # the kernel has no policy routing
+        return {}
+    uids = filter(None, map(policy_routing.read_uid_unlike_root, rules))
+    return {uid: _look_up_route(netlink, policy_routing.with_uid(lookup, uid)) for uid in uids}
+
+
+def read_counters() -> Counter[str]:
+    """Return the kernel's IP, TCP and UDP counters, by the names that nstat(8) uses."""
+    tables = (parse_counters(read_text(THREAD_NET / name)) for name in ("snmp", "netstat", "snmp6"))
+    return Counter({name: count for table in tables for name, count in table.items()})
+
+
+def read_reverse_path_drop_count() -> int:
+    """Return the number of IPv4 packets that the reverse path filter has dropped."""
+    return read_counters()["TcpExtIPReversePathFilter"]
+
+
+def find_route(destination: IPAddress) -> RouteLookup:
+    """Return the route to an address."""
+    with Netlink() as netlink:
+        return query_route(netlink, destination)
+
+
+def find_egress_route(destination: IPAddress, egress_ip: IPAddress) -> RouteLookup:
+    """Return the route to an address from this host's own address in the subnet of an egress IP."""
+    with Netlink() as netlink:
+        on_link = (
+            local.cidr.ip
+            for local in inspection.list_addresses(netlink)
+            if egress_ip in local.cidr.network and not local.is_vip
+        )
+        # With DHCPv6, the host's address is a /128. Only IPv6 looks up a route from an address that is not local.
+        return query_route(netlink, destination, next(on_link, egress_ip if egress_ip.version == 6 else None))
+
+
+def find_routes(addresses: Iterable[IPAddress]) -> Mapping[IPAddress, RouteLookup]:
+    """Return the route to each address, together with the interface on which the address is on-link."""
+    with Netlink() as netlink:
+        links = inspection.list_links(netlink)
+        return {address: _query_route_to_host(netlink, address, links) for address in addresses}
+
+
+def path_mtu(destination: IPAddress) -> int:
+    """Return the path MTU that the kernel has learned from ICMP errors, or else the MTU of the route."""
+    is_v4 = destination.version == 4
+    with socket.socket(socket.AF_INET if is_v4 else socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+        sock.connect((str(destination), _DISCARD_PORT))
+        return sock.getsockopt(socket.IPPROTO_IP, _IP_MTU) if is_v4 else sock.getsockopt(socket.IPPROTO_IPV6, _IPV6_MTU)
+
+
+def find_conntrack_entry(connection: conntrack.FiveTuple) -> conntrack.NatEntry | None:
+    """Return the conntrack entry of a connection; None if it is not tracked, or if the kernel lacks ctnetlink."""
+    try:
+        with Netlink(NETLINK_NETFILTER) as netfilter:
+            return conntrack.read_entry(netfilter.query(conntrack.get_entry(connection), "look up a connection"))
+    except NetlinkFailure:
+        return None
+
+
+def dnat_target(connection: conntrack.FiveTuple) -> tuple[IPAddress, int] | None:
+    """Return the address and port to which conntrack has translated a connection; None if it has the same address."""
+    entry = find_conntrack_entry(connection)
+    _, destination, *_ = connection
+    return (
+        None
+        if entry is None or entry.server_address.packed == destination
+        else (entry.server_address, entry.server_port)
+    )
+
+
+def device_mtus() -> Mapping[str, int]:
+    """Return the MTU of each network device."""
+    with Netlink() as netlink:
+        return {link.name: link.mtu for link in inspection.list_links(netlink)}
+
+
+def read_host_netns_facts(
+    bridge: str,
+    source: IPAddress | None = None,
+    underlay: IPAddress | None = None,
+    external: IPAddress | None = None,
+    *,
+    vip: IPAddress | None = None,
+    reads_rules: bool = True,
+) -> HostNetnsFacts:
+    """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
+    with Netlink() as netlink:
+        links = inspection.list_links(netlink)
+        index = next((link.index for link in links if link.name == bridge), 0)
+        egress = None if external is None else query_route(netlink, external, source, index if source else 0)
+        lacks_ipv6_route = bool(external and external.version == 6 and egress and egress.errno == errno.ENETUNREACH)
+        devices = (bridge, *([egress.device] if egress and egress.device not in ("", "lo") else []))
+        names = (*HOST_SETTINGS, *map(interface_forwarding_sysctl, devices))
+        port_kinds = {
+            link.name: {port.kind for port in links if port.master == link.index}
+            for link in links
+            if link.kind == "bridge" and link.index != index
+        }
+        return HostNetnsFacts(
+            read_ruleset() if reads_rules else FirewallRuleset(),
+            _read_effective_sysctls(names, next((link for link in links if link.index == index), None)),
+            {link.name: _parse_bridge_port(link) for link in links if index and link.master == index},
+            None if underlay is None else _query_route_to_host(netlink, underlay, links),
+            egress,
+            frozenset(link.name for link in links if not link.has_carrier or port_kinds.get(link.name) == set()),
+            frozenset(name for name, kinds in port_kinds.items() if kinds == {"veth"}),
+            frozenset(() if vip is None else _connected_subnet_devices(netlink, vip, links)),
+            parse_conntrack_drop_count(read_text(THREAD_NET / "stat/nf_conntrack")),
+            _find_uplink_without_ipv6(netlink) if lacks_ipv6_route else "",
+        )
+
+
+def _read_effective_sysctls(names: Iterable[str], bridge: NetworkDevice | None) -> Mapping[str, str]:
+    """Return sysctls as they apply to a bridge, whose own `nf_call_iptables` overrides the host's setting."""
+    overridden = {name for version, name in BRIDGE_NF_CALL.items() if bridge and bridge.has_nf_call_option(version)}
+    return {name: "1" if name in overridden else value for name, value in read_sysctls(names).items()}
+
+
+def _find_uplink_without_ipv6(netlink: Netlink) -> str:
+    """Return the interface of the IPv4 default route if IPv6 is disabled on it, which also removes its IPv6 routes."""
+    device = query_route(netlink, EXTERNAL[4]).device
+    return device if device and read_text(_SETTINGS / "ipv6/conf" / device / "disable_ipv6") == "1" else ""
+
+
+def parse_conntrack_drop_count(statistics: str) -> int:
+    """Return the sum of the column `drop` of `/proc/net/stat/nf_conntrack`, which has a row for each CPU."""
+    header, *rows = [line.split() for line in statistics.splitlines()] or [[]]
+    return sum(int(row[header.index("drop")], 16) for row in rows)
+
+
+def _query_route_to_host(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
+    """Return the route to a host, with `connected_subnet_device`. Of several such devices, prefer the route's."""
+    route = query_route(netlink, host)
+    names = _connected_subnet_devices(netlink, host, links)
+    return replace(route, connected_subnet_device=min(names, key=route.device.__ne__, default=""))
+
+
+def is_on_lan(address: IPAddress) -> bool:
+    """Return whether an address is in the subnet of an interface that resolves neighbours, unlike a VPN's tunnel."""
+    with Netlink() as netlink:
+        links = [link for link in inspection.list_links(netlink) if link.has_arp]
+        return bool(_connected_subnet_devices(netlink, address, links))
+
+
+def _connected_subnet_devices(netlink: Netlink, address: IPAddress, links: Iterable[NetworkDevice]) -> list[str]:
+    """Return the interfaces with a carrier that have another address in a subnet that contains `address`."""
+    on_link = {
+        local.ifindex
+        for local in inspection.list_addresses(netlink)
+        if address in local.cidr.network and address != local.cidr.ip
+    }
+    return [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
+
+
+def _parse_bridge_port(link: NetworkDevice) -> BridgePort:
+    state = link.bridge_port_options.get(IFLA_BRPORT_STATE, _FORWARDING)
+    is_forwarding = state == _FORWARDING or not link.has_carrier  # without a carrier, the kernel disables a port itself
+    return BridgePort(link.name, link.is_up, link.bridge_port_options.get(IFLA_BRPORT_ISOLATED) == b"\1", is_forwarding)
+
+
+def query_route(
+    netlink: Netlink,
+    destination: IPAddress,
+    source: IPAddress | None = None,
+    iif: int = 0,
+    port: tuple[int, int] | None = None,
+) -> RouteLookup:
+    """Return the route to an address. For a forwarded packet, pass its `source` and its input interface `iif`."""
+    return _look_up_route(netlink, messages.get_route(destination, source, iif, port))
+
+
+def _look_up_route(netlink: Netlink, lookup: Message) -> RouteLookup:
+    try:
+        route = read_route(netlink.query(lookup, "look up a route"))
+    except NetlinkFailure as exc:
+        return RouteLookup(error=os.strerror(exc.code) if exc.code else str(exc), errno=exc.code or 0)
+    if route is None:
+        return RouteLookup(error="the kernel returned no route")
+    return RouteLookup(device_name(netlink, route.ifindex), route.gateway, route.table, source=route.preferred_source)
+
+
+def find_device_name(index: int) -> str:
+    """Return the name of the device with an ifindex."""
+    with Netlink() as netlink:
+        return device_name(netlink, index)
+
+
+def device_name(netlink: Netlink, index: int) -> str:
+    """Return the name of a device, or its index if it has just been removed."""
+    try:
+        return inspection.link_by_index(netlink, index).name
+    except NetlinkFailure:
+        return str(index)
+
+
+def is_neighbour_unresolved(address: IPAddress) -> bool:
+    """Return whether the kernel has asked for the MAC of an address, and has received no reply."""
+    with Netlink() as netlink:
+        entries = map(read_neighbour, netlink.dump(messages.dump_neighbours(address.version), "list neighbours"))
+        return any(entry is not None and entry.address == address and not entry.mac for entry in entries)
+
+
+def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
+    """Return the permanent neighbour entries that the router did not add."""
+    bodies = [body for version in (4, 6) for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")]
+    entries = [
+        entry
+        for entry in map(read_neighbour, bodies)
+        if entry is not None and entry.state & NUD_PERMANENT and entry.origin_protocol != messages.PROTOCOL
+    ]
+    return tuple(PermanentNeighbour(device_name(netlink, entry.ifindex), entry.address, entry.mac) for entry in entries)
+
+
+def read_interface_state(interface: str, *, reads_sockets: bool = False) -> InterfaceState | None:
+    """Return an interface's state, with its namespace's stuck sockets if `reads_sockets`; None if it does not exist."""
+    with Netlink() as netlink:
+        links = inspection.list_links(netlink)
+        usable = [assigned for assigned in inspection.list_addresses(netlink) if not assigned.cidr.ip.is_link_local]
+    if (link := next((link for link in links if link.name == interface), None)) is None:
+        return None
+    local = {assigned.cidr for assigned in usable if assigned.ifindex == link.index}
+    attached = {link.index for link in links if link.kind == "veth"}  # other attachments, with their own addresses
+    on_link = {
+        assigned.cidr
+        for assigned in usable
+        if assigned.ifindex not in attached and any(assigned.cidr.ip in address.network for address in local)
+    }
+    stuck = tuple(listener for listener in read_listeners() if listener.is_stuck) if reads_sockets else ()
+    temporary, disabled = (
+        read_text(_SETTINGS / "ipv6/conf" / interface / name) for name in ("use_tempaddr", "disable_ipv6")
+    )
+    return InterfaceState(
+        link.mac,
+        link.mtu,
+        link.is_up,
+        frozenset(local | on_link),
+        temporary in ("1", "2"),
+        stuck,
+        link.has_arp,
+        disabled != "1",
+    )
+
+
+# -- firewalls --------------------------------------------------------------------------------------------------------
+
+
+def read_ruleset() -> FirewallRuleset:
+    """Return the rules of nftables, iptables-nft and iptables-legacy."""
+    try:
+        ruleset = parse_nft_ruleset(
+            {"nftables": _list_non_weave_nft_tables()}, partial(run_command, "nft", "-a", "-s", "list", "table")
+        )
+    except ValueError as exc:
+        raise EnvironmentFailure(
+            f"cannot parse the output of `nft -j list ruleset` ({exc}); install nftables 0.9.8 or newer"
+        ) from exc
+    for family in iptables_nft_families(ruleset):
+        version, command = _NFT_SAVE[family]
+        ruleset = ruleset.merge(parse_iptables_save(run_command(command, must_finish=True), version))
+    for version, (names, command) in _LEGACY_TABLES.items():
+        if read_text(THREAD_NET / names):
+            ruleset = ruleset.merge(parse_iptables_save(run_command(command, must_finish=True), version, legacy=True))
+    return replace(ruleset, bound_queues=_read_bound_queues())
+
+
+def _read_bound_queues() -> frozenset[int] | None:
+    """Return the NFQUEUE numbers on which a process listens; None if they cannot be read."""
+    try:
+        listing = (THREAD_NET / "netfilter/nfnetlink_queue").read_text()
+    except FileNotFoundError:  # the first listener loads the module
+        return frozenset()
+    except OSError:
+        return None
+    return frozenset(int(line.split()[0]) for line in listing.splitlines())
+
+
+def _list_non_weave_nft_tables() -> list[Json]:
+    """List the tables of other programs. weave's own tables are large, and are not evaluated."""
+    tables = [f"list table {table};" for table in list_tables() if not table.name.startswith(WEAVE_PREFIX)]
+    try:  # the first command fails if a table has just been removed, and in nft 1.0.6 for more than one table
+        return _list_nft_objects(*tables) or _list_nft_objects("list ruleset") if tables else []
+    except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the tables
+        commands = [
+            f"list {kind} {body['family']} {body['table']} {body['name']};"
+            for kind in ("chain", "set", "map")
+            for entry in _list_nft_objects(f"list {kind}s")
+            if (body := entry.get(kind))
+        ]
+        return _list_nft_objects(*commands) if commands else []
+
+
+def _list_nft_objects(*commands: str) -> list[Json]:
+    return [
+        entry
+        for line in run_command("nft", "-j", *commands, must_finish=True).splitlines(keepends=True)
+        if strip_warnings(line)
+        for entry in json.loads(line)["nftables"]
+    ]
+
+
+# -- sockets and settings ---------------------------------------------------------------------------------------------
+
+
+def read_listeners(*, polls_queues: bool = True) -> tuple[ListeningSocket, ...]:
+    """Return the listening TCP sockets and the unconnected UDP sockets.
+
+    With `polls_queues`, a long receive queue is polled, and counts as empty if the server makes progress.
+    """
+    listeners = _read_proc_sockets()
+    if any(listener.address.is_unspecified and listener.address.version == 6 for listener in listeners):
+        only = parse_v6_only_ports(run_command("ss", "-Hltune6"))
+        listeners = tuple(
+            replace(listener, is_v6_only=listener.address.version == 6 and (listener.protocol, listener.port) in only)
+            for listener in listeners
+        )
+    for poll in range(QUEUE_POLLS if polls_queues else 0):
+        if not any(
+            listener.is_stuck if poll < UNREAD_POLLS else listener.is_recv_queue_stuck for listener in listeners
+        ):
+            break
+        time.sleep(QUEUE_POLL_S)
+        later = {listener.inode: listener for listener in _read_proc_sockets()}
+        listeners = tuple(listener.with_later_sample(later.get(listener.inode)) for listener in listeners)
+    return listeners
+
+
+def _read_proc_sockets() -> tuple[ListeningSocket, ...]:
+    return tuple(
+        listener
+        for name, state in (("tcp", _TCP_LISTEN), ("udp", _UDP_UNCONNECTED))
+        for suffix in ("", "6")
+        for listener in parse_socket_table(read_text(THREAD_NET / f"{name}{suffix}"), name, state)
+    )
+
+
+def parse_socket_table(table: str, protocol: str, state: str) -> Iterable[ListeningSocket]:
+    """Return the sockets in a state, from a file such as `/proc/net/tcp` (proc(5))."""
+    listeners: list[ListeningSocket] = []
+    queued: dict[int, set[str]] = {}
+    abandoned_ports: set[int] = set()
+    unread: dict[int, set[tuple[str, int]]] = {}
+    for line in table.splitlines()[1:]:
+        _, local, remote, socket_state, queues, _, _, _, _, inode, *rest = line.split()
+        length = int(queues.partition(":")[2], 16)
+        if socket_state == state:
+            drops = int(rest[-1]) if protocol == "udp" else 0
+            listeners.append(
+                ListeningSocket(protocol, *parse_socket_address(local), length, inode=int(inode), drop_count=drops)
+            )
+        elif protocol == "tcp" and socket_state in (_TCP_ESTABLISHED, _TCP_CLOSE_WAIT) and inode == "0":
+            _, port = parse_socket_address(local)
+            queued.setdefault(port, set()).add(remote)
+            if socket_state == _TCP_CLOSE_WAIT and length > 1:  # the FIN counts as one byte
+                abandoned_ports.add(port)
+        elif protocol == "tcp" and socket_state == _TCP_CLOSE_WAIT and length > 1:  # a probe sends only its FIN
+            unread.setdefault(parse_socket_address(local)[1], set()).add((remote, length))
+    return [
+        replace(
+            listener,
+            queued_clients=frozenset(queued.get(listener.port, ())),
+            has_abandoned_request=listener.port in abandoned_ports,
+            unread_requests=frozenset(unread.get(listener.port, ())),
+        )
+        for listener in listeners
+    ]
+
+
+def parse_v6_only_ports(listed: str) -> Collection[tuple[str, int]]:
+    """Return the protocols and ports of the sockets that accept only IPv6, according to `ss`."""
+    rows = [line.split() for line in listed.splitlines() if "v6only:1" in line]
+    return {(row[0], int(port)) for row in rows if (port := row[4].rpartition(":")[2]).isdecimal()}
+
+
+def read_sysctls(names: Iterable[str]) -> Mapping[str, str]:
+    """Return the values of sysctls such as `ipv4.ip_forward`. Omit missing ones. `eth0/7` means `eth0.7`."""
+    values = {name: read_text(_SETTINGS / name.translate(str.maketrans("./", "/."))) for name in names}
+    return {name: value for name, value in values.items() if value}

@@ -1,0 +1,91 @@
+"""Read files, the output of commands, and the state of processes and of the disk. Blocking."""
+
+import os
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from weave.diagnosis.facts import DiskFacts, ProcessFacts
+from weave.errors import EnvironmentFailure
+from weave.system.procfs import list_pids, read_process_file
+
+COMMAND_TIMEOUT_S = 3.0
+"""The timeout for commands such as `nft list ruleset`. Listing 10,000 rules takes half a second."""
+POLLS, INTERVAL_S = 10, 0.05
+"""The number and interval of process state polls. A process counts as stuck only if every poll shows state D."""
+
+
+class CommandTimeout(EnvironmentFailure):
+    """A command whose output the check needs did not finish in time."""
+
+
+def run_command(*command: str, timeout_s: float = COMMAND_TIMEOUT_S, must_finish: bool = False) -> str:
+    """Return the output of a command; empty if the command is not installed or fails.
+
+    With `must_finish`, a timeout raises `CommandTimeout`, so that missing output cannot pass for a clean result.
+    """
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=timeout_s, check=False)
+    except subprocess.TimeoutExpired as exc:
+        if must_finish:
+            raise CommandTimeout(f"`{command[0]}` did not finish in {timeout_s:g} s") from exc
+        return ""
+    except OSError:
+        return ""
+    return done.stdout if done.returncode == 0 else ""
+
+
+def read_text(path: Path) -> str:
+    """Return the text of a file without surrounding whitespace; empty if the file cannot be read."""
+    try:
+        return path.read_text(errors="replace").strip()
+    except OSError:
+        return ""
+
+
+def read_process_facts(pid: int) -> ProcessFacts:
+    """Return a process's state. Report uninterruptible sleep (state D) only if several polls observe it."""
+    try:
+        state = _read_process_state(pid)
+        for _ in range(POLLS):
+            if state != "D":
+                break
+            time.sleep(INTERVAL_S)
+            state = _read_process_state(pid)
+        limits = Path(f"/proc/{pid}/limits").read_text().splitlines()
+        limit = next(line.split()[3] for line in limits if line.startswith("Max open files"))
+        return ProcessFacts(pid, state, len(os.listdir(f"/proc/{pid}/fd")), int(limit) if limit.isdecimal() else 0)
+    except (OSError, StopIteration, IndexError):
+        return ProcessFacts(pid, "")
+
+
+def _read_process_state(pid: int) -> str:
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+
+
+def read_cpu_times(pid: int) -> tuple[float, float]:
+    """Return the run time and run queue delay of a process, in seconds; zeros if the kernel has no schedstat."""
+    ran, waited, *_ = read_text(Path(f"/proc/{pid}/schedstat")).split() or ("0", "0")
+    return int(ran) / 1e9, int(waited) / 1e9
+
+
+def find_process(*arguments: str) -> ProcessFacts | None:
+    """Return the first process whose command line contains all these arguments."""
+    for pid in list_pids():
+        with suppress(OSError):
+            command = read_process_file(pid, "cmdline").split(b"\0")
+            if all(argument.encode() in command for argument in arguments):
+                return read_process_facts(pid)
+    return None
+
+
+def read_disk_facts(path: Path) -> DiskFacts | None:
+    """Return the free space of a file system; None if the path does not exist, or if it has no size, as ramfs."""
+    try:
+        usage = os.statvfs(path)
+    except OSError:
+        return None
+    if not usage.f_blocks:
+        return None
+    return DiskFacts(str(path), usage.f_bavail * usage.f_frsize, bool(usage.f_flag & os.ST_RDONLY))

@@ -1,0 +1,292 @@
+"""Check this host: gather its state and pass it to `weave.diagnosis.findings`."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from os import getpid
+
+import trio
+
+from weave.api import codes
+from weave.api.findings import Finding
+from weave.config.settings import Settings
+from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, ContainerFacts, HostFacts, SpoofedSource
+from weave.diagnosis.findings.containers import (
+    container_findings,
+    containers_by_ip,
+    downgrade_unprobed_errors,
+    is_spoofed_source_configured,
+    spoofing_findings,
+)
+from weave.diagnosis.findings.host import EXTERNAL, host_findings, local_underlay_ips, peer_nicknames_by_underlay_ip
+from weave.diagnosis.findings.mesh import mesh_findings
+from weave.diagnosis.findings.names import (
+    DnsResponse,
+    are_all_unresponsive,
+    explain_upstream_failure,
+    upstream_dns_findings,
+)
+from weave.diagnosis.findings.quality import link_quality_findings
+from weave.diagnosis.findings.underlay import add_gateway_fault, tc_and_xfrm_findings
+from weave.diagnosis.gather import frames, kernel
+from weave.diagnosis.gather.names import is_query_ignored, probe_upstream, query_type_name
+from weave.diagnosis.gather.process import CommandTimeout, find_process, read_disk_facts, read_process_facts
+from weave.diagnosis.gather.underlay import (
+    arp_scan,
+    local_underlay_macs,
+    nic_macs,
+    read_tc_and_xfrm_state,
+    resolve_gateway_macs,
+)
+from weave.diagnosis.judge.evidence import hosts_with_failed_links
+from weave.diagnosis.link_quality import LinkQualityMeter
+from weave.diagnosis.status import DnsStatus, RouterStatus
+from weave.diagnosis.trace.kernel_reader import KernelStateReader
+from weave.diagnosis.trace.policy import NpcClient
+from weave.dns.rtypes import A
+from weave.errors import WeaveError
+from weave.model.addresses import IPAddress, ip_address, is_address
+from weave.nft.hooks import PORTS
+from weave.nft.kernel import host_nftables
+from weave.system.concurrency import gather
+
+SLEEP_S = 0.1
+"""The sleep interval for measuring the scheduling latency of this process."""
+REPAIRABLE = "forwarding"
+"""The category (`Subject`) of findings that the router can repair."""
+LOCAL_SUBJECTS = frozenset({"addresses", "container", "link", "names", "policy", "router"})
+"""The categories of mesh findings that only the affected host can report."""
+PUBLIC_NAME = "example.com."
+"""A name that every public name server resolves (RFC 2606)."""
+UNANSWERED_QUERY_AGE_S = 300.0
+"""How long after its timeout a client's query is repeated by a check."""
+MAX_CONTAINERS = 16
+"""The number of containers whose routes are checked."""
+
+
+class HostChecker:
+    """Finds the problems of this host and its links."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        reader: KernelStateReader,
+        policy: NpcClient,
+        status: Callable[[], RouterStatus],
+        is_gateway: Callable[[], bool],
+        last_answered_name: Callable[[], str],
+        last_unanswered_query: Callable[[float], tuple[str, int] | None],
+    ) -> None:
+        self._settings = settings
+        self._kernel_reader = reader
+        self._npc_client = policy
+        self._is_gateway = is_gateway
+        self._last_answered_name = last_answered_name
+        self._last_unanswered_query = last_unanswered_query
+        self._link_quality_meter = LinkQualityMeter(status)
+        self._last_spoofed_drop_count = 0
+        """The drop counter of the source guard at the last check."""
+
+    async def check_host(self, status: RouterStatus, *, is_initiator: bool) -> list[Finding]:
+        """Return the findings about this host and its links.
+
+        If the user ran `weave check` on this host (`is_initiator`), this host measures all its links. Otherwise it
+        measures only its share of them, so that no link is measured from both ends.
+        """
+        host = status.nickname
+        findings: list[Finding] = []
+        facts: list[HostFacts] = []
+        spoofed: list[SpoofedSource] = []
+        containers: list[ContainerFacts] = []
+
+        async def check_host() -> None:
+            try:
+                facts.append(await self._gather_facts_and_repair_drift(status))
+                findings.extend(
+                    replace(warning, host=host) for warning in await self._npc_client.list_policy_findings()
+                )
+                containers.extend(await self._kernel_reader.read_all_container_facts())
+            except CommandTimeout as exc:
+                findings.append(codes.HOST_CHECK_TIMED_OUT.finding(host, error=exc))
+            except WeaveError as exc:
+                findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
+            unanswered = self._last_unanswered_query(trio.current_time() - UNANSWERED_QUERY_AGE_S)
+            findings.extend(
+                await check_upstream_servers(host, status.dns, self._last_answered_name())
+                or await check_unanswered_query(host, status.dns, unanswered)
+            )
+
+        async def find_spoofing() -> None:
+            spoofed.extend(await self._find_spoofed_sources())
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(check_host)
+            nursery.start_soon(find_spoofing)
+            status, measured = await self._link_quality_meter.measure(status, is_initiator=is_initiator)
+        findings[:0] = self._evaluate_facts(status, facts[0]) if facts else ()  # with the links' state after the probes
+        is_guarded = not self._settings.no_source_guard
+        findings += downgrade_unprobed_errors(
+            container_findings(host, containers, containers_by_ip(status), mtu=status.bridge.mtu, is_guarded=is_guarded)
+        )
+        new = [
+            source
+            for source in spoofed
+            if not any(is_spoofed_source_configured(source, container) for container in containers)
+        ]
+        findings += spoofing_findings(
+            host, new, self._kernel_reader.container_names_by_veth(), containers_by_ip(status)
+        )
+        link_findings = list(link_quality_findings(host, measured))
+        # The router's own finding about a lossy link confirms the loss, so that link does not count as alive.
+        lossy = hosts_with_failed_links(link_findings)
+        alive = [name for name, quality in measured.items() if quality.has_replies and name not in lossy]
+        reported = [
+            finding for finding in mesh_findings(status, alive) if is_initiator or finding.subject in LOCAL_SUBJECTS
+        ]
+        findings += tc_and_xfrm_findings(
+            host, await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_nicknames_by_underlay_ip(status)))
+        )
+        return [*findings, *link_findings, *reported]
+
+    async def check_settings(self, status: RouterStatus) -> list[Finding]:
+        """Return the findings about this host's sysctls, firewall and routes. Send no probes, and repair nothing."""
+        return self._evaluate_facts(status, await self._gather_facts(status))
+
+    async def _find_spoofed_sources(self) -> list[SpoofedSource]:
+        """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
+        before = self._last_spoofed_drop_count
+        with suppress(WeaveError):
+            self._last_spoofed_drop_count = (
+                0 if self._settings.no_source_guard else host_nftables().sum_rule_packet_counters(PORTS)
+            )
+        if self._last_spoofed_drop_count <= before:
+            return []
+        return await trio.to_thread.run_sync(
+            frames.capture_spoofed_sources, self._kernel_reader.mac_and_ips_by_bridge_port()
+        )
+
+    async def arp_scan_hosts(self, status: RouterStatus) -> Mapping[str, ArpReplies]:
+        """Return the MACs that answer ARP for the address of each host, including this host, by host name."""
+        hosts = {name: address for address, name in peer_nicknames_by_underlay_ip(status).items() if name}
+        return await trio.to_thread.run_sync(arp_scan, hosts, status.nickname, EXTERNAL[4])
+
+    async def read_compared_settings(self, status: RouterStatus) -> ComparedHostSettings:
+        """Return the settings that must match those of other hosts."""
+        settings = self._settings
+        macs = await trio.to_thread.run_sync(local_underlay_macs, list(peer_nicknames_by_underlay_ip(status)))
+        spare_macs = await trio.to_thread.run_sync(nic_macs)
+        defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
+        domain = "" if settings.no_dns else settings.dns_domain
+        return ComparedHostSettings(settings.vxlan_port, domain, macs, spare_macs, defaults)
+
+    async def _gather_facts_and_repair_drift(self, status: RouterStatus) -> HostFacts:
+        """Read this host's state. If it shows drift that the router can repair, repair it and read the state again."""
+        facts = await self._gather_facts(status)
+        if not any(finding.subject == REPAIRABLE for finding in self._evaluate_facts(status, facts)):
+            return facts
+        await self._kernel_reader.repair_datapath()
+        return await self._gather_facts(status)
+
+    async def _gather_facts(self, status: RouterStatus) -> HostFacts:
+        facts = await trio.to_thread.run_sync(
+            _read_host_facts, self._settings, status.bridge.name, [*_underlay_and_sample_container_ips(status)]
+        )
+        started = trio.current_time()
+        await trio.sleep(SLEEP_S)
+        return replace(
+            facts,
+            router_scheduling_delay_s=trio.current_time() - started - SLEEP_S,
+            is_npc_stopped=await self._npc_client.has_rules_but_is_stopped(),
+            containers_by_bridge_port=self._kernel_reader.container_names_by_veth(),
+        )
+
+    def _evaluate_facts(self, status: RouterStatus, facts: HostFacts) -> list[Finding]:
+        return list(host_findings(status, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
+
+
+async def check_upstream_servers(host: str, dns: DnsStatus | None, last_answered_name: str) -> list[Finding]:
+    """Probe this host's upstream DNS servers. Skip the probes if no client has looked up an external name.
+
+    A server with an allow list drops the query for the public name. So the servers count as down only if they also
+    ignore a name for which they have responded, or if they have never responded to a client.
+    """
+    if dns is None or not dns.is_upstream_in_use:
+        return []
+    servers = dns.upstream_servers
+
+    async def probe(name: str) -> list[DnsResponse]:
+        responses = await gather(lambda server: trio.to_thread.run_sync(probe_upstream, server, name), servers)
+        return [response for response in responses if response is not None]
+
+    responses = await probe(PUBLIC_NAME)
+    are_clients_failing = dns.has_only_upstream_failures
+    if last_answered_name and are_all_unresponsive(responses):
+        are_clients_failing = are_all_unresponsive(await probe(last_answered_name))
+    dead = [response.server for response in responses if response.is_unresponsive]
+    return await add_upstream_firewall_cause(
+        upstream_dns_findings(host, responses, are_clients_failing=are_clients_failing), dead
+    )
+
+
+async def check_unanswered_query(host: str, dns: DnsStatus | None, query: tuple[str, int] | None) -> list[Finding]:
+    """Repeat a client's query that timed out. Return a warning if the upstream servers still ignore only that query."""
+    if dns is None or query is None or not dns.upstream_servers:
+        return []
+    (name, qtype), servers = query, dns.upstream_servers
+
+    async def is_ignored(name: str, qtype: int) -> bool:
+        return all(await gather(lambda server: trio.to_thread.run_sync(is_query_ignored, server, name, qtype), servers))
+
+    if await gather(lambda sample: is_ignored(*sample), [query, (PUBLIC_NAME, A)]) != [True, False]:
+        return []
+    listed, kind = ", ".join(servers), query_type_name(qtype)
+    return [codes.DNS_UPSTREAM_DROPS_QUERY.finding(host, host=host, servers=listed, kind=kind, name=name)]
+
+
+async def add_upstream_firewall_cause(findings: Iterable[Finding], servers: Sequence[str]) -> list[Finding]:
+    """Return DNS findings, with this host's firewall or gateway as the cause if it cuts off the failing `servers`."""
+
+    async def explain(failure: Finding) -> Finding:
+        try:
+            rules = await trio.to_thread.run_sync(kernel.read_ruleset)
+            routes = await trio.to_thread.run_sync(kernel.find_routes, [*map(ip_address, filter(is_address, servers))])
+            if (blocked := explain_upstream_failure(failure, rules, routes)) is not failure:
+                return blocked
+            return add_gateway_fault(failure, await trio.to_thread.run_sync(resolve_gateway_macs, list(routes)))
+        except WeaveError:  # the failure is still reported
+            return failure
+
+    return [
+        await explain(finding) if finding.has_code(codes.DNS_UPSTREAM_DOWN, codes.DNS_UPSTREAM_FAILED) else finding
+        for finding in findings
+    ]
+
+
+def _read_host_facts(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:
+    return HostFacts(
+        kernel.read_host_netns_facts(bridge, external=EXTERNAL[4]),
+        read_process_facts(getpid()),
+        find_process(str(settings.sleeve_socket)),
+        read_disk_facts(settings.state_dir),
+        routes_by_destination=kernel.find_routes(addresses),
+        mtu_by_device=kernel.device_mtus(),
+    )
+
+
+def _underlay_and_sample_container_ips(status: RouterStatus) -> Iterator[IPAddress]:
+    """Yield the IPs whose routes are checked: the hosts' underlay IPs, and a sample of container IPs."""
+    yield from {*peer_nicknames_by_underlay_ip(status), *local_underlay_ips(status).values()}
+    subnets = [address.network for address in status.bridge.addresses]
+    endpoints = sorted(status.endpoints, key=lambda endpoint: endpoint.is_local)
+    others = (
+        address.ip
+        for endpoint in endpoints
+        if not (endpoint.is_local and endpoint.is_host)
+        for address in endpoint.addresses
+    )
+    on_link = (
+        address
+        for address in others
+        if any(address in subnet for subnet in subnets if subnet.version == address.version)
+    )
+    yield from (address for address, _ in zip(on_link, range(MAX_CONTAINERS), strict=False))

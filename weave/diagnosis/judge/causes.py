@@ -1,0 +1,216 @@
+"""Merge the findings of all hosts: sort by severity, remove duplicates, and drop symptoms whose cause is known.
+
+No I/O.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from weave.api import codes
+from weave.api.check import LABELS, PACKETS
+from weave.api.findings import Basis, Finding, Qualifier
+from weave.api.severity import NOTE, is_broken, severity_of
+from weave.diagnosis.findings.underlay import FILTER, MTU, QUEUE
+from weave.diagnosis.firewall.required_flows import LIMIT
+
+MAX_HOSTS = 3
+"""The maximum number of hosts that one finding lists."""
+LINK = "link"
+"""The category (`Subject`) of findings that report loss or latency between two hosts, but no cause."""
+_ORDER = tuple(LABELS)
+_RANKS = {LINK: 0, "mesh": 1, "router": 1, "sleeve": 1, "firewall": 2, "route": 2, "underlay": 2}
+"""The root-cause rank of each finding category for a host pair. A finding explains findings of a lower rank."""
+_MEASURED, _REPORTED = frozenset({Basis.MEASURED}), frozenset({Basis.REPORTED, Basis.NOT_TESTED, Basis.INFERRED})
+_EXPLAINS: Mapping[str, frozenset[Basis]] = {
+    codes.PING_LIMITED.subject: _MEASURED,
+    LIMIT: _MEASURED,
+    MTU: _MEASURED | _REPORTED,
+    QUEUE: _MEASURED,
+    FILTER: _REPORTED,
+}
+"""The finding categories that are shown only as a root cause, and the link problems that each can explain."""
+_EXPLAINING = (Qualifier.EXPLAINS_FAILURE, Qualifier.EXPLAINS_WARNING)
+
+
+def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
+    """Sort findings by severity, and merge identical findings of several hosts.
+
+    Findings about packet loss come after their possible causes.
+    """
+    return _merge_identical_findings(_drop_link_symptoms(findings))
+
+
+def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
+    """Merge the findings about whole hosts, and link each symptom to its root cause.
+
+    A possible cause of packet loss, such as a qdisc, is dropped if no loss was traced to it.
+    """
+    linked = _link_causes(_drop_link_symptoms(findings), _is_about_same_host)
+    return _merge_identical_findings(
+        finding for finding in linked if finding.subject not in _EXPLAINS or _explains_symptom(finding)
+    )
+
+
+def link_path_causes(
+    findings: Sequence[Finding], suspects: Sequence[Finding], hosts_by_loss: Mapping[str, Collection[str]]
+) -> list[Finding]:
+    """Link the symptoms of a path to their root causes on the same hosts. Add those `suspects` that are such a cause.
+
+    Any host on a path may have lost its probes, so `hosts_by_loss` has these hosts for the code of each such symptom.
+    """
+
+    def is_related(cause: Finding, symptom: Finding) -> bool:
+        if symptom.subject == "names":
+            return _is_about_same_host(cause, symptom)
+        hosts = hosts_by_loss.get(symptom.code, (symptom.host, symptom.other_host))
+        return (cause.other_host or cause.host) in hosts or cause.has_code(codes.LAN_UNREACHABLE, codes.MESH_ISOLATED)
+
+    known = {(finding.code, finding.host) for finding in findings}
+    relevant = [
+        suspect.qualified(Qualifier.UNCONFIRMED)  # a fault of a host is as severe as its effect on this path
+        for suspect in suspects
+        if (suspect.code, suspect.host) not in known
+        and any(finding.code in codes.symptoms_of(suspect) and is_related(suspect, finding) for finding in findings)
+    ]
+    roots = [suspect for suspect in _link_causes(relevant, is_related) if not suspect.explained_by]
+    linked = _link_causes([*roots, *findings], is_related)
+    return sorted(linked, key=lambda finding: (_ORDER.index(severity_of(finding)), bool(finding.explained_by)))
+
+
+def as_cause_of(cause: Finding, symptom: Finding) -> Finding:
+    """Return a root cause that is at least as severe as its symptom."""
+    if is_broken(symptom):
+        return cause.qualified(Qualifier.EXPLAINS_FAILURE)
+    return cause.qualified_if(not is_broken(cause), Qualifier.EXPLAINS_WARNING)
+
+
+def _explains_symptom(cause: Finding) -> bool:
+    return not cause.qualifiers.isdisjoint(_EXPLAINING)
+
+
+def _link_causes(findings: Sequence[Finding], is_related: Callable[[Finding, Finding], bool]) -> list[Finding]:
+    """Apply `FindingType.explains`: name the root cause in each symptom, and raise that cause to the symptom."""
+    linked = list(findings)
+    for cause_index, cause in enumerate(findings):
+        symptom_codes = codes.symptoms_of(cause)
+        for index, symptom in enumerate(linked) if symptom_codes else ():
+            if symptom.code in symptom_codes and is_related(cause, symptom):
+                linked[cause_index] = as_cause_of(linked[cause_index], symptom)
+                linked[index] = replace(symptom, explained_by=symptom.explained_by or cause.code)
+    return linked
+
+
+def _is_about_same_host(cause: Finding, symptom: Finding) -> bool:
+    if cause.other_host and symptom.other_host:
+        return cause.other_host in (symptom.host, symptom.other_host)
+    return bool(symptom.host) and symptom.host in (cause.host, cause.other_host)
+
+
+def _drop_link_symptoms(findings: Iterable[Finding]) -> list[Finding]:
+    """Keep one finding for each fault between two hosts: its cause if that is known, or else its worst symptom."""
+    merged = _merge_symptoms_into_causes(list(findings))
+    return list(
+        _deduplicate_link_findings([finding for finding in merged if not _is_symptom_of_other_finding(finding, merged)])
+    )
+
+
+def _merge_identical_findings(findings: Iterable[Finding]) -> list[Finding]:
+    groups: dict[tuple[str, ...], list[Finding]] = {}
+    for finding in findings:
+        key = severity_of(finding), finding.subject, finding.text, finding.other_host, finding.explained_by
+        groups.setdefault(key, []).append(finding)
+    return sort_by_severity(map(_merge_across_hosts, groups.values()))
+
+
+def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
+    """Sort findings: the most severe first, and root causes before symptoms."""
+    return sorted(
+        findings,
+        key=lambda finding: (
+            _ORDER.index(severity_of(finding)),
+            bool(finding.explained_by),
+            finding.subject == PACKETS,
+        ),
+    )
+
+
+def _is_symptom_of_other_finding(finding: Finding, findings: Sequence[Finding]) -> bool:
+    """Return whether a finding about two hosts is a symptom of another finding."""
+    if finding.has_code(codes.LINK_NO_REPLY) and any(
+        cause.has_code(codes.ROUTER_UNRESPONSIVE) and cause.host == finding.other_host for cause in findings
+    ):
+        return True  # a hung router does not start its sleeve
+    pair = {finding.host, finding.other_host}
+    return finding.other_host != "" and any(
+        _RANKS.get(finding.subject, 9) < _RANKS.get(cause.subject, -1)
+        and cause.host in pair
+        and (cause.other_host in pair or (cause.other_host and cause.subject == "firewall"))  # reported only once
+        and (
+            is_broken(cause)
+            or (severity_of(cause) == severity_of(finding) and codes.basis_of(finding) is not Basis.MEASURED)
+        )
+        for cause in findings
+    )
+
+
+def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
+    """Merge each link symptom (such as packet loss) into the finding that explains it, as evidence.
+
+    A limit on pings goes first, and stays a warning: the measurement says nothing about other traffic.
+    """
+    for cause in sorted(findings, key=lambda finding: not finding.has_code(codes.PING_LIMITED)):
+        symptoms = [
+            finding
+            for finding in findings
+            if finding.subject in _RANKS
+            and finding.other_host
+            and finding is not cause
+            and severity_of(finding) != NOTE
+            and codes.basis_of(finding) in _explainable_link_problems(cause)
+            and cause.host in (finding.host, finding.other_host)
+        ]
+        if not symptoms:
+            continue
+        explained = replace(cause, evidence=symptoms[0].cause)
+        if cause.has_code(codes.PING_LIMITED):
+            explained = explained.qualified(Qualifier.EXPLAINS_WARNING)
+        else:
+            explained = as_cause_of(explained, symptoms[0])
+        links = [symptom for symptom in symptoms if symptom.subject == LINK]  # others may have another cause
+        findings = [explained if finding is cause else finding for finding in findings if finding not in links]
+    return findings
+
+
+def _explainable_link_problems(cause: Finding) -> frozenset[Basis]:
+    """Return the bases of the link problems that `cause` can explain."""
+    if cause.subject == "sleeve" and is_broken(cause):
+        return _MEASURED | _REPORTED
+    if cause.has_code(codes.FIREWALL_MAY_DROP):
+        return _MEASURED
+    return _EXPLAINS.get(cause.subject, frozenset())
+
+
+def _deduplicate_link_findings(findings: Sequence[Finding]) -> Iterable[Finding]:
+    """If both directions of a link have a finding, keep only the more severe finding."""
+    worst: dict[frozenset[str], Finding] = {}
+    for finding in findings:
+        if finding.subject == LINK and finding.other_host:
+            pair = frozenset((finding.host, finding.other_host))
+            if pair not in worst or _ORDER.index(severity_of(finding)) < _ORDER.index(severity_of(worst[pair])):
+                worst[pair] = finding
+    yield from (
+        finding
+        for finding in findings
+        if finding.subject != LINK
+        or not finding.other_host
+        or worst[frozenset((finding.host, finding.other_host))] is finding
+    )
+
+
+def _merge_across_hosts(identical: Sequence[Finding]) -> Finding:
+    """Merge identical findings of several hosts into one finding, which `weave check --fix` does not repair."""
+    hosts = list(dict.fromkeys(finding.host for finding in identical))
+    if len(hosts) == 1:
+        return identical[0]
+    more = f" and {len(hosts) - MAX_HOSTS} others" if len(hosts) > MAX_HOSTS else ""
+    return replace(identical[0], host=", ".join(hosts[:MAX_HOSTS]) + more, is_safe_to_fix=False)

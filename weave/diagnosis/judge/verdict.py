@@ -1,0 +1,109 @@
+"""Turn the observations of a check into its result. No I/O."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from weave.api import codes
+from weave.api.check import CheckReport
+from weave.api.findings import Finding, Qualifier
+from weave.api.severity import is_broken
+from weave.diagnosis.judge.addresses import address_findings, untested_address_notes
+from weave.diagnosis.judge.causes import link_path_causes, merge_host_findings, sort_by_severity
+from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
+from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
+from weave.diagnosis.judge.path_findings import hosts_by_loss
+from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
+from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
+from weave.diagnosis.recording import observations_to_json
+from weave.diagnosis.results import CheckResult, check_result_to_json
+
+
+def build_report(observations: Observations, *, record: bool = False) -> CheckReport:
+    """Judge the observations, and render the result for the API. With `record`, include the observations."""
+    report = check_result_to_json(judge(observations))
+    return {**report, "Observations": observations_to_json(observations)} if record else report
+
+
+def judge(observations: Observations) -> CheckResult:
+    """Return the findings of a check, with root causes before their symptoms."""
+    if isinstance(observations, NetworkObservations):
+        return _judge_network(observations)
+    if isinstance(observations, SiteObservations):
+        return _judge_site(observations)
+    result = _judge_paths(observations) if observations.probed.paths else _judge_without_probes(observations)
+    overrides = [
+        override.qualified_if(bool(result.errors), Qualifier.EXPLAINS_FAILURE)
+        for override in observations.name_overrides
+    ]
+    findings = link_path_causes(
+        [*overrides, *result.findings], observations.suspects, hosts_by_loss(result.path_results)
+    )
+    return replace(result, findings=findings)
+
+
+def _judge_network(observed: NetworkObservations) -> CheckResult:
+    findings = [
+        *observed.findings,
+        *(finding for address in observed.addresses for finding in address_findings(address)),
+        *untested_address_notes(observed.usage.external_addresses, observed.addresses),
+        *(finding for site in observed.sites for finding in _list_site_warnings(site)),
+    ]
+    if any(finding.has_code(codes.SITE_PROXY_MISSING) for finding in findings):  # one cause, and a symptom per site
+        findings = [finding for finding in findings if not finding.has_code(codes.SITE_WITHOUT_PROXY)]
+    findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
+    return CheckResult(
+        merge_host_findings(findings), observed.checked_hosts, observed.summary, observed.unresponsive_hosts
+    )
+
+
+def _judge_site(observed: SiteObservations) -> CheckResult:
+    results = [*map(judge, observed.connections)]
+    findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
+    return CheckResult(
+        sort_by_severity(dict.fromkeys(findings)),
+        sorted({host for result in results for host in result.checked_hosts}),
+        observed.summary,
+        path_results=[path for result in results for path in result.path_results],
+    )
+
+
+def _list_site_warnings(site: SiteObservations) -> list[Finding]:
+    """Return the faults of a site for plain `weave check`, as warnings.
+
+    A server that is still starting fails like a wrong port, and a proxy may also have routes from another provider.
+    If one proxy reaches the site, a policy that denies another proxy is intended.
+    """
+    results = [*map(judge, site.connections)]
+    errors = [result.errors[0] for result in results if result.errors]
+    if len(errors) < len(results):
+        errors = [error for error in errors if not error.has_code(codes.POLICY_DENIES)]
+    return [
+        *(finding.qualified_if(is_broken(finding), Qualifier.UNCONFIRMED) for finding in site.findings),
+        *(codes.SITE_PROBE_FAILED.finding(error.host, name=site.name).with_root_cause(error) for error in errors),
+    ]
+
+
+def _judge_paths(observed: ConnectionObservations) -> CheckResult:
+    probed = observed.probed
+    result = build_check_result(probed.paths)
+    if probed.first_attempt:
+        first_attempt = build_check_result(probed.first_attempt)
+        result = report_first_attempt(result, first_attempt, has_link_changed=probed.has_link_changed)
+    if observed.ipv6_paths:
+        result = combine_ip_versions(result, build_check_result(observed.ipv6_paths))
+    result = reassess_loss_beyond_gateway(result, observed.router_warnings, is_partitioned=observed.is_partitioned)
+    result = add_bgp_outage(result, observed.router_warnings, observed.host)
+    result = replace(result, findings=[*result.findings, *observed.findings])
+    return result if observed.is_explicit_port else reassess_check_without_port(result)
+
+
+def _judge_without_probes(observed: ConnectionObservations) -> CheckResult:
+    has_failed = any(is_broken(finding) for finding in observed.findings)
+    summary = f"{observed.source} {'does not' if has_failed else 'may'} reach {observed.destination}"
+    return CheckResult(observed.findings, [observed.host], summary, has_failed_path=has_failed)
+
+
+def may_have_cause_on_host(findings: Sequence[Finding]) -> bool:
+    """Return whether some type of finding explains one of these findings, so that the hosts are worth reading."""
+    symptoms = {code for finding_type in codes.finding_types_by_code().values() for code in finding_type.explains}
+    return any(finding.code in symptoms for finding in findings)

@@ -1,0 +1,297 @@
+"""Collect the observations of plain `weave check`, in which each router checks its own host.
+
+operation  message   keys
+host       request   "v": 2 to ask for structured findings; "s": true to ask only for the findings about settings,
+                     without probes. An older router ignores "s".
+           response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings (see `trace.messages`)
+container  request   "n": the name of a container that is not on the weave network
+           response  "g": the findings that say why
+alive      response  none; the response proves that the router is responsive
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from weave.api import codes
+from weave.api.findings import Finding
+from weave.api.flows import FlowQuery
+from weave.controllers.component import ComponentRegistry
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.controllers.rpc import CHECKS_FEATURE, Body, PeerMustRestartError, RpcChannel, call_all_hosts
+from weave.diagnosis.address_check import FLOWS_S, AddressChecker, Flows
+from weave.diagnosis.facts import ArpReplies, ComparedHostSettings
+from weave.diagnosis.findings.absent_containers import absent_container_findings
+from weave.diagnosis.findings.mesh import hosts_possibly_off_on_purpose, mesh_findings, unreachable_hosts
+from weave.diagnosis.findings.names import stale_record_findings
+from weave.diagnosis.findings.network import (
+    observe_usage,
+    policy_denial_findings,
+    summarise_mesh_size,
+    unique_peer_display_names,
+)
+from weave.diagnosis.findings.underlay import (
+    default_route_findings,
+    duplicate_address_findings,
+    proxy_arp_findings,
+    setting_mismatch_findings,
+)
+from weave.diagnosis.host_check import HostChecker
+from weave.diagnosis.judge.addresses import address_findings
+from weave.diagnosis.judge.causes import LINK, merge_host_findings, sort_by_severity
+from weave.diagnosis.observations import AddressObservations, NetworkObservations
+from weave.diagnosis.results import PathCheckResult
+from weave.diagnosis.status import Peer, RouterStatus
+from weave.diagnosis.trace.endpoints import TraceEndpoint
+from weave.diagnosis.trace.messages import (
+    MAX_TEXT,
+    decode_findings,
+    decode_host_settings,
+    encode_findings,
+    encode_host_settings,
+)
+from weave.diagnosis.trace.path import TracedFlow
+from weave.diagnosis.vip_check import probe_vips_and_egress_ips
+from weave.errors import WeaveError
+from weave.mesh.service import MeshService
+from weave.model.names import PeerName
+from weave.system.concurrency import gather
+from weave.wire import Plain, expect_str
+
+TIMEOUT_S = 6.0
+"""The timeout for other hosts. Most hosts respond within two seconds, but an overloaded host needs longer."""
+EXTRA_TIMEOUT_S = 12.0
+"""The timeout extension for a router that answered the liveness request and may have many containers to check."""
+SUSPECTS_S = 5.0
+"""The timeout for the hosts on a failing path to report their settings."""
+STRUCTURED = 2
+"""The format version in which a finding has separate fields for cause, fix and evidence."""
+
+
+HostCheck = Callable[[RouterStatus], Awaitable[list[Finding]]]
+"""A check that each host runs for its own containers."""
+
+
+class HostCheckResponse(NamedTuple):
+    """The findings and settings of another host."""
+
+    findings: Sequence[Finding]
+    settings: ComparedHostSettings | None
+
+
+class NetworkChecker:
+    """Checks this host, and asks the other routers to check their hosts."""
+
+    def __init__(
+        self,
+        *,
+        mesh: MeshService,
+        calls: RpcChannel,
+        status: Callable[[], RouterStatus],
+        host_checker: HostChecker,
+        host_checks: Sequence[HostCheck],
+        addresses: AddressChecker,
+        flows: Flows,
+        components: ComponentRegistry,
+        inventory: RuntimeInventory,
+    ) -> None:
+        self._mesh = mesh
+        self._rpc = calls
+        self._cached_status = status
+        self._host_checker = host_checker
+        self._host_checks = host_checks
+        self._address_checker = addresses
+        self._query_flow_reports = flows
+        self._components = components
+        self._inventory = inventory
+
+    async def read_suspects(self, hosts: Collection[str]) -> list[Finding]:
+        """Return the findings about the settings of some hosts, and about those hosts that are unreachable."""
+        status = self._cached_status()
+        suspects = [
+            finding
+            for finding in mesh_findings(status)
+            if (finding.other_host or finding.host) in hosts or finding.has_code(codes.LAN_UNREACHABLE)
+        ]
+
+        async def read(peer: Peer) -> list[Finding]:
+            with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the symptoms are reported without a cause
+                if peer.name == status.peer_name:
+                    return await self._host_checker.check_settings(status)
+                body = await self._rpc.call(PeerName(peer.name), {"o": "host", "v": STRUCTURED, "s": True})
+                return decode_findings(body, peer.nickname)
+            return []
+
+        peers = [peer for peer in status.peers if peer.is_reachable and peer.nickname in hosts]
+        return [*suspects, *(finding for findings in await gather(read, peers) for finding in findings)]
+
+    async def find_absent_containers(self, name: str) -> list[Finding]:
+        """Ask each host whether its runtime has a stopped or unattached container with a name."""
+        status = self._cached_status()
+        request: Mapping[str, Plain] = {"o": "container", "n": name}
+
+        async def ask(peer: Peer) -> list[Finding]:
+            with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the caller reports the name as unknown
+                is_local = peer.name == status.peer_name
+                body = await (
+                    self.handle_container_request(request) if is_local else self._rpc.call(PeerName(peer.name), request)
+                )
+                return decode_findings(body, peer.nickname)
+            return []
+
+        peers = [peer for peer in status.peers if peer.is_reachable]
+        return [finding for findings in await gather(ask, peers) for finding in findings]
+
+    async def handle_container_request(self, request: Body) -> Mapping[str, Plain]:
+        """Respond to a router with the reasons why the local containers with a name are not on the weave network."""
+        name, status = expect_str(request.get("n"), "a name", max_len=MAX_TEXT), self._cached_status()
+        containers = await self._inventory.list_containers(includes_stopped=True)
+        attached = {endpoint.container_id for endpoint in status.endpoints if endpoint.is_local}
+        return encode_findings(
+            [*absent_container_findings(status.nickname, name, containers, attached)], structured=True
+        )
+
+    async def _find_local_problems(
+        self, status: RouterStatus, *, is_initiator: bool
+    ) -> tuple[list[Finding], list[AddressObservations]]:
+        """Return this host's findings, and its probes of egress IPs. The initiator also probes service IPs and VIPs."""
+        servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
+        addresses: list[AddressObservations] = []
+
+        async def probe_path(src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> Sequence[PathCheckResult]:
+            return (await self._address_checker.check_with_retry([(src, dst)], flow, is_thorough=False)).paths
+
+        async def probe_addresses() -> list[Finding]:
+            probed, untested = await probe_vips_and_egress_ips(status, servers, probe_path)
+            addresses.extend(probed)
+            return untested
+
+        jobs: list[Callable[[], Awaitable[list[Finding]]]] = [
+            partial(self._host_checker.check_host, status, is_initiator=is_initiator),
+            *(partial(check, status) for check in self._host_checks),
+            probe_addresses,
+        ]
+        checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
+        checked += [
+            replace(finding, host=finding.host and host)
+            for finding in self._components.check_only_findings()
+            if finding.host or is_initiator
+        ]
+        service_ips = {str(server.address) for server in self._components.virtual_servers()}
+        return [*checked, *stale_record_findings(status, service_ips)], addresses
+
+    async def observe_network(self) -> NetworkObservations:
+        """Collect the observations of all hosts."""
+        status = self._cached_status()
+        local: list[Finding] = []
+        addresses: list[AddressObservations] = []
+        settings: dict[str, ComparedHostSettings] = {}
+        arp_replies: dict[str, ArpReplies] = {}
+        host = status.nickname
+
+        async def check_host() -> None:
+            findings, probed = await self._find_local_problems(status, is_initiator=True)
+            local.extend(findings)
+            addresses.extend(probed)
+
+        async def check_network() -> None:
+            settings[host] = await self._host_checker.read_compared_settings(status)
+            arp_replies.update(await self._host_checker.arp_scan_hosts(status))
+            with trio.move_on_after(FLOWS_S):
+                local.extend(policy_denial_findings(await self._query_flow_reports(FlowQuery(only_denied=True))))
+
+        targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
+        display_names = unique_peer_display_names({peer.name: peer.nickname for peer in targets})
+        old = sorted(display_names[peer.name] for peer in targets if CHECKS_FEATURE not in peer.features)
+        must_restart: list[str] = []
+
+        async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:
+            try:
+                response = await self._query_host(peer, name)
+            except* PeerMustRestartError:
+                must_restart.append(name)
+                response = None
+            return response
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(check_host)
+            nursery.start_soon(check_network)
+            replies, missing = await call_all_hosts(
+                {display_names[peer.name]: peer.name for peer in targets if CHECKS_FEATURE in peer.features},
+                query_host,
+                TIMEOUT_S + EXTRA_TIMEOUT_S,
+            )
+        unresponsive = sorted(missing)
+        responses = {name: reply for name, reply in sorted(replies.items()) if reply is not None}
+        remote_settings = {name: response.settings for name, response in responses.items()}
+        all_settings = {**settings, **remote_settings}
+        remote = [finding for response in responses.values() for finding in response.findings]
+        reported = [*local, *remote]
+        failing = {*unresponsive, *unreachable_hosts(status), *_hosts_with_link_faults(reported)}
+        findings = [
+            *reported,
+            *setting_mismatch_findings(host, settings[host], remote_settings),
+            *duplicate_address_findings(host, arp_replies, all_settings, failing, reported),
+            *proxy_arp_findings(host, arp_replies, all_settings, failing),
+            *default_route_findings(status.vip_owners, all_settings),
+            *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in unresponsive),
+            *(codes.ROUTER_MUST_RESTART.finding(name, host=name) for name in sorted(must_restart)),
+            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in old),
+        ]
+        checked, unused = [host, *responses], hosts_possibly_off_on_purpose(status)
+        return NetworkObservations(
+            findings,
+            checked_hosts=checked,
+            unresponsive_hosts=[
+                *unresponsive,
+                *sorted(must_restart),
+                *(name for name in unreachable_hosts(status) if name not in unused),
+            ],
+            summary=summarise_mesh_size(status, 1 + len(responses)),
+            addresses=addresses,
+            usage=observe_usage(status, self._components.virtual_servers()),
+        )
+
+    async def _query_host(self, peer: PeerName, host: str) -> HostCheckResponse:
+        """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""
+
+        async def extend_deadline() -> None:
+            await self._rpc.call(peer, {"o": "alive"})
+            scope.deadline += EXTRA_TIMEOUT_S
+
+        async with trio.open_nursery() as nursery:
+            with trio.fail_after(TIMEOUT_S) as scope:
+                nursery.start_soon(extend_deadline)
+                body = await self._rpc.call(peer, {"o": "host", "v": STRUCTURED})
+            nursery.cancel_scope.cancel()
+        return HostCheckResponse(decode_findings(body, host), decode_host_settings(body))
+
+    async def handle_host_request(self, request: Body) -> Mapping[str, Plain]:
+        """Respond to another router with the findings of this host."""
+        status = self._cached_status()
+        if request.get("s") is True:
+            return encode_findings(
+                [*await self._host_checker.check_settings(status), *status.warnings], structured=True
+            )
+        findings, addresses = await self._find_local_problems(status, is_initiator=False)
+        findings += [finding for address in addresses for finding in address_findings(address)]
+        structured = request.get("v") == STRUCTURED  # that router merges the findings, and needs the symptoms
+        return {
+            **encode_findings(
+                sort_by_severity(findings) if structured else merge_host_findings(findings), structured=structured
+            ),
+            **encode_host_settings(await self._host_checker.read_compared_settings(status)),
+        }
+
+
+def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[str]:
+    faults = [
+        finding
+        for finding in findings
+        if finding.subject == LINK and not finding.has_code(codes.LINK_BEHIND_NAT, codes.LINK_NOT_DIRECT)
+    ]
+    return {host for fault in faults for host in (fault.host, fault.other_host)}

@@ -1,0 +1,96 @@
+"""What one run of `weave check` has observed: the input of the judge. No I/O.
+
+Observations are immutable, and complete: the judge reads nothing else. So a support bundle that holds them can be
+judged again on any machine, and the project's tests replay them (`weave.diagnosis.recording`).
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from weave.api.findings import Finding
+from weave.diagnosis.results import PathCheckResult
+
+
+@dataclass(frozen=True, slots=True)
+class ProbedPaths:
+    """The probes and traces to all addresses of a destination, and to the backends behind these addresses."""
+
+    paths: Sequence[PathCheckResult] = ()
+    first_attempt: Sequence[PathCheckResult] = ()
+    """The paths before the check repeated them because of an unexplained loss."""
+    has_link_changed: bool = False
+    """A link between hosts changed its mode during the attempts."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionObservations:
+    """The observations of `weave check FROM TO`. Without paths, `findings` say why no probe was sent."""
+
+    source: str
+    destination: str
+    host: str
+    """The host that ran the check."""
+    probed: ProbedPaths = ProbedPaths()
+    ipv6_paths: Sequence[PathCheckResult] = ()
+    """The paths to the IPv6 addresses of an external name."""
+    findings: Sequence[Finding] = ()
+    """The findings that belong to no single path."""
+    is_explicit_port: bool = True
+    is_partitioned: bool = False
+    """The router of some host is unreachable."""
+    router_warnings: Sequence[Finding] = ()
+    name_overrides: Sequence[Finding] = ()
+    """Why the client resolves the destination to the probed address, and not to the address in weave DNS."""
+    suspects: Sequence[Finding] = ()
+    """The findings about the hosts on the path. The result has only those that explain a symptom."""
+
+
+@dataclass(frozen=True, slots=True)
+class AddressObservations:
+    """The probes that plain `weave check` has sent to a service IP or a VIP, or from an egress IP."""
+
+    target: str
+    """The description of the address, for messages."""
+    paths: Sequence[PathCheckResult]
+
+
+@dataclass(frozen=True, slots=True)
+class SiteObservations:
+    """The observations of one site."""
+
+    name: str
+    """The host name of the site."""
+    findings: Sequence[Finding]
+    connections: Sequence[ConnectionObservations] = ()
+    """The paths from the site's proxies to its backends."""
+    summary: str = ""
+    """The last line of `weave check HOSTNAME`."""
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkUsage:
+    """What the traffic of the network depends on."""
+
+    idle_hosts: frozenset[str] = frozenset()
+    """The hosts that have no container and own no VIP."""
+    is_ownerless_vip_in_use: bool = False
+    """An egress IP with clients has no owner, or an external IP with backends."""
+    external_addresses: Sequence[str] = ()
+    """The external IPs with backends, and the prefixes that this host advertises by BGP."""
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkObservations:
+    """The observations of plain `weave check`."""
+
+    findings: Sequence[Finding]
+    """The findings of each host about itself, and the differences between hosts."""
+    checked_hosts: Sequence[str]
+    unresponsive_hosts: Sequence[str] = ()
+    summary: str = ""
+    addresses: Sequence[AddressObservations] = ()
+    usage: NetworkUsage = NetworkUsage()
+    sites: Sequence[SiteObservations] = ()
+
+
+Observations = ConnectionObservations | NetworkObservations | SiteObservations

@@ -1,0 +1,100 @@
+"""Convert the observations of a check to JSON and back, for support bundles and replays. No I/O.
+
+The JSON mirrors the dataclasses. Fields that have their default are omitted and unknown keys are ignored, so a
+recording stays readable when a field is added or removed.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import fields, is_dataclass
+from enum import Enum
+from functools import cache
+from ipaddress import IPv4Address, IPv6Address
+from types import NoneType, UnionType
+from typing import Any, get_args, get_origin, get_type_hints
+
+from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
+from weave.errors import LocalError
+from weave.model.addresses import IPAddress, ip_address
+
+_KINDS: Mapping[str, type[Observations]] = {
+    "connection": ConnectionObservations,
+    "network": NetworkObservations,
+    "site": SiteObservations,
+}
+
+
+def observations_to_json(observations: Observations) -> dict[str, object]:
+    """Return the recording of a check."""
+    return {name: _encode(observations) for name, kind in _KINDS.items() if isinstance(observations, kind)}
+
+
+def parse_observations(recording: Any) -> Observations:
+    """Return the observations in a recording; raise `LocalError` if the recording is invalid."""
+    try:
+        [(name, document)] = recording.items()
+        observations: Observations = _decode(_KINDS[name], document)
+    except (AttributeError, KeyError, TypeError, ValueError) as exc:
+        raise LocalError(f"the observations are damaged, or a newer version of weave wrote them: {exc!r}") from exc
+    return observations
+
+
+def _encode(value: Any) -> Any:
+    match value:
+        case Enum():
+            return value.name
+        case IPv4Address() | IPv6Address() | str():
+            return str(value)
+        case range():
+            return [value.start, value.stop]
+        case Mapping():
+            return [[_encode(key), _encode(entry)] for key, entry in value.items()]
+        case frozenset():
+            return sorted(map(_encode, value))
+        case Sequence():
+            return [*map(_encode, value)]
+    return _encode_dataclass(value) if is_dataclass(value) else value
+
+
+def _encode_dataclass(value: Any) -> dict[str, Any]:
+    return {
+        field.name: _encode(getattr(value, field.name))
+        for field in fields(value)
+        if getattr(value, field.name) != field.default
+    }
+
+
+def _decode(hint: Any, value: Any) -> Any:
+    origin, arguments = get_origin(hint), get_args(hint)
+    if hint == IPAddress:
+        return ip_address(_decode(str, value))
+    if origin is UnionType and NoneType in arguments:
+        return None if value is None else _decode(arguments[0], value)
+    if origin is not None:
+        return _decode_collection(origin, arguments, _decode(list, value))
+    if is_dataclass(hint):
+        return _decode_dataclass(hint, value)
+    if issubclass(hint, Enum):
+        return hint[value]
+    if hint is range:
+        return range(*value)
+    if not isinstance(value, (int, float) if hint is float else hint):
+        raise TypeError(f"expected {hint.__name__}, got {type(value).__name__}")
+    return value
+
+
+def _decode_collection(origin: type, arguments: tuple[Any, ...], entries: list[Any]) -> Any:
+    if origin is Mapping:
+        return {_decode(arguments[0], key): _decode(arguments[1], entry) for key, entry in entries}
+    if origin is tuple and Ellipsis not in arguments:
+        return tuple(_decode(hint, entry) for hint, entry in zip(arguments, entries, strict=True))
+    return (frozenset if origin is frozenset else tuple)(_decode(arguments[0], entry) for entry in entries)
+
+
+def _decode_dataclass(kind: Any, document: Mapping[str, Any]) -> Any:
+    hints = _field_types(kind)
+    return kind(**{name: _decode(hints[name], value) for name, value in document.items() if name in hints})
+
+
+@cache
+def _field_types(kind: type) -> Mapping[str, Any]:
+    return get_type_hints(kind)

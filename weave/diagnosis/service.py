@@ -1,0 +1,241 @@
+"""Create the checkers and the tracer, and pass them the requests of API clients and other routers.
+
+A request of another router names its operation in the key "o". The module that serves an operation lists its keys.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+import trio
+
+from weave.api import codes
+from weave.api.check import CheckReport
+from weave.api.control import SecondaryInterfaceAttachment
+from weave.api.findings import UNCLASSIFIED
+from weave.api.report import Report
+from weave.api.samples import Sample, SampleKind
+from weave.api.text.completion import reject_secondary_ips
+from weave.api.trace import TraceReport
+from weave.config.settings import Settings
+from weave.controllers.component import Component, ComponentRegistry
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.controllers.links.linked_peers import MultiClusterMeshView
+from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, RpcChannel
+from weave.defaults import NPC_SOCKET_NAME
+from weave.diagnosis.address_check import AddressChecker, Flows
+from weave.diagnosis.bundles import BundleCollector
+from weave.diagnosis.capture import CaptureServer
+from weave.diagnosis.connection_check import ConnectionChecker
+from weave.diagnosis.guest_bridge_check import check_guest_bridges
+from weave.diagnosis.host_check import HostChecker
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.lan_check import LanPathChecker
+from weave.diagnosis.name_check import NameChecker
+from weave.diagnosis.network_check import NetworkChecker
+from weave.diagnosis.observations import NetworkObservations, Observations, SiteObservations
+from weave.diagnosis.path_check import MAX_PROBES, PathChecker
+from weave.diagnosis.policy_check import PolicyCoverageChecker
+from weave.diagnosis.prober import ContainerProber
+from weave.diagnosis.results import trace_to_json
+from weave.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
+from weave.diagnosis.site_probes import observe_sites
+from weave.diagnosis.status import parse_status
+from weave.diagnosis.trace.endpoints import find_endpoints
+from weave.diagnosis.trace.kernel_reader import KernelStateReader
+from weave.diagnosis.trace.path import flow_with_target_port, parse_flow
+from weave.diagnosis.trace.policy import NpcClient
+from weave.diagnosis.trace.published import PublishedPortTracer, observe_without_probes
+from weave.diagnosis.trace.tracer import Tracer
+from weave.errors import LocalError
+from weave.mesh.service import MeshService
+from weave.model.addresses import split_destination
+from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.names import PeerName
+from weave.net import Datapath, DatapathConfig
+from weave.net.model import DIRECT_DEVICE
+from weave.system.recent import CachedResult
+from weave.wire import Plain
+
+
+class DiagnosisService:
+    """Owns the checkers and the tracer, which query the kernel, weave-npc and other routers."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        mesh: MeshService,
+        linked: MultiClusterMeshView,
+        datapath: Datapath,
+        containers: AttachmentManager,
+        report: Callable[[], Report],
+        is_gateway: Callable[[], bool],
+        last_answered_name: Callable[[], str],
+        last_unanswered_query: Callable[[float], tuple[str, int] | None],
+        flows: Flows,
+        secondary_interfaces: Callable[[], Iterable[SecondaryInterfaceAttachment]],
+        components: ComponentRegistry,
+        inventory: RuntimeInventory,
+        foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
+    ) -> None:
+        self._secondary_interfaces = secondary_interfaces
+        self._cached_status = status = CachedResult(lambda: parse_status(report()))
+        reader = KernelStateReader(settings, datapath, containers, status, foreign_interfaces)
+        self._npc_client = policy = NpcClient(
+            settings.socket.with_name(NPC_SOCKET_NAME), is_expected=settings.expect_npc
+        )
+        self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
+        self._published_tracer = PublishedPortTracer(self.tracer, inventory, containers.attachments, foreign_interfaces)
+        tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
+        calls = RpcChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
+        self._capture_server = CaptureServer(linked, reader, status, tunnels)
+        prober = ContainerProber(linked, calls, reader, self._capture_server, components)
+        self._name_checker = names = NameChecker(reader, policy, calls)
+        self._path_checker = paths = PathChecker(self.tracer, prober, reader, calls, status, components, names)
+        self._lan_checker = LanPathChecker(mesh, calls, paths, prober, self.tracer, status)
+        addresses = AddressChecker(paths, self._lan_checker, components, status, flows)
+        coverage = PolicyCoverageChecker(
+            policy, components, inventory, containers.attachments, foreign_interfaces, lambda: containers.selector_keys
+        )
+        self._network_checker = NetworkChecker(
+            mesh=mesh,
+            calls=calls,
+            status=status,
+            host_checker=HostChecker(
+                settings, reader, policy, status, is_gateway, last_answered_name, last_unanswered_query
+            ),
+            host_checks=(
+                coverage.check,
+                names.check_local_resolvers,
+                paths.traffic_checker.check_local_containers,
+                RuntimeBridgeChecker(reader, inventory).check,
+                check_guest_bridges,
+            ),
+            addresses=addresses,
+            flows=flows,
+            components=components,
+            inventory=inventory,
+        )
+        self._connection_checker = ConnectionChecker(addresses, names, self._network_checker, components, status)
+        self.support_bundles = BundleCollector(settings, calls, report)
+        self._finding_counts = Counter[tuple[str, str]]()
+        self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: calls, CAPTURE: self._capture_server.rpc}
+        self.components = (
+            Component(
+                name="checks",
+                tasks=(self.run,),
+                metrics=self.metrics,
+                rejected_message_counts=self.rpc_rejection_counts,
+            ),
+        )
+
+    def rpc_rejection_counts(self) -> Counter[str]:
+        """Return the number of dropped RPC messages, by reason."""
+        return sum((calls.dropped_message_counts for calls in self.rpc_channels.values()), Counter[str]())
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Handle the requests of other routers until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for calls in self.rpc_channels.values():
+                nursery.start_soon(calls.run)
+            nursery.start_soon(self._capture_server.expire_captures)
+            task_status.started()
+
+    async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
+        """Compare the desired and the actual state on the path between two endpoints."""
+        self._cached_status.invalidate()
+        destination, port = split_destination(destination, port)
+        reject_secondary_ips(self._secondary_interfaces(), (source, destination))
+        status = self._cached_status()
+        flow = flow_with_target_port(status, destination, parse_flow(port))
+        if (published := await self._published_tracer.trace(status, source, destination, flow)) is not None:
+            return published.to_json()
+        return trace_to_json(
+            await self.tracer.trace_both_directions(status, *find_endpoints(status, source, destination), flow)
+        )
+
+    async def check(
+        self,
+        source: str | None,
+        destination: str | None,
+        port: str | None,
+        *,
+        repair: bool = True,
+        record: bool = False,
+    ) -> CheckReport:
+        """Check all hosts, or the path between two endpoints. With `record`, include the observations."""
+        report = build_report(await self._observe(source, destination, port, repair=repair), record=record)
+        # The codes of newer routers must not add labels without a limit.
+        known = {*codes.finding_types_by_code(), *codes.RETIRED_CODES}
+        self._finding_counts.update(
+            (row["Code"] if row["Code"] in known else UNCLASSIFIED, row["State"]) for row in report["Findings"]
+        )
+        return report
+
+    def metrics(self) -> list[Sample]:
+        """Return the number of findings that checks on this host have reported, by code and severity."""
+        return [
+            Sample(
+                "weave_check_findings_total",
+                "Findings of `weave check` on this host.",
+                SampleKind.COUNTER,
+                count,
+                (("code", code), ("severity", severity)),
+            )
+            for (code, severity), count in sorted(self._finding_counts.items())
+        ]
+
+    async def _observe(
+        self, source: str | None, destination: str | None, port: str | None, *, repair: bool
+    ) -> Observations:
+        self._cached_status.invalidate()
+        if source is None and destination is None:
+            return await self._observe_network_and_sites()
+        if source is None or destination is None:
+            raise LocalError("specify both a source and a destination, or neither to check all hosts")
+        destination, port = split_destination(destination, port)
+        reject_secondary_ips(self._secondary_interfaces(), (source, destination))
+        flow = replace(parse_flow(port), should_repair_datapath=repair)
+        published = await self._published_tracer.trace(self._cached_status(), source, destination, flow)
+        if published is not None and (observed := observe_without_probes(published)) is not None:
+            return observed
+        return await self._connection_checker.observe_connection(source, destination, flow)
+
+    async def _observe_network_and_sites(self) -> NetworkObservations:
+        sites: list[SiteObservations] = []
+
+        async def probe_sites() -> None:
+            sites.extend(await observe_sites(self._cached_status(), self._path_checker))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(probe_sites)
+            network = await self._network_checker.observe_network()
+        return replace(network, sites=sites)
+
+    async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
+        if request.get("o") in ("host", "ports") and not request.get("w"):  # the first request of a check
+            self._cached_status.invalidate()
+        match request.get("o"):
+            case "host":
+                return await self._network_checker.handle_host_request(request)
+            case "container":
+                return await self._network_checker.handle_container_request(request)
+            case "alive":
+                return {}
+            case "path":
+                return await self._path_checker.handle_probe_request(request)
+            case "lan":
+                return await self._lan_checker.handle_probe_request(request)
+            case "ports":
+                return await self._path_checker.handle_listening_ports_request(request)
+            case "resolve":
+                return await self._name_checker.handle_resolve_request(self._cached_status(), request)
+            case "bundle":
+                return await self.support_bundles.serve_chunk(request)
+            case _:
+                return await self._capture_server.handle_capture_request(request)
+
+    async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
+        """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
+        return await self._npc_client.list_policies_selecting_ip(address)

@@ -1,0 +1,160 @@
+"""The wire format of the policy set. No I/O.
+
+set       zlib of [[[writer, serial]...], [[name, writer, host, serial, version, time, manifest or nil]...]]
+channel   key: the index of a chunk, 2 bytes; value: [digest of the set, number of chunks, chunk of the set]
+feature   [version, digest, is complete, is wiped, is enforced], in the peer record; false on a Kubernetes node
+"""
+
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from weave.api.policy_set import MAX_MANIFEST_BYTES
+from weave.controllers.lww import ChannelCodec
+from weave.features.policy.policy_set.state import DIGEST_BYTES, Author, Edit, PolicySet, rank_edit
+from weave.mesh import channels
+from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, expect_str, pack, unpack
+
+FEATURE = "policy"
+CHUNK_BYTES = 30 * 1024
+"""The size of a chunk, which must fit into one gossip entry."""
+MAX_CHUNKS = 32
+MAX_ENCODED_BYTES = MAX_CHUNKS * CHUNK_BYTES
+"""The limit on a compressed set, which must fit into one row of the state file."""
+MAX_EDITED_BYTES = MAX_ENCODED_BYTES // 2
+"""The limit on a compressed set after an edit. It leaves space for the edits of the other side of a partition."""
+MAX_DECODED_BYTES = 4 * MAX_MANIFEST_BYTES
+MAX_ROWS = 1 << 16
+MAX_NAME_CHARACTERS = 600
+"""The limit on the name of an object: its kind, its namespace and its own name."""
+MAX_COUNT = 1 << 40
+"""The limit on a serial number and on a time. The sum of all serial numbers then fits into 64 bits."""
+_INDEX_BYTES = 2
+
+
+def encode_set(policies: PolicySet) -> bytes:
+    """Encode a policy set."""
+    rows: list[Plain] = [
+        [name, edit.author.writer, edit.author.host, edit.serial, edit.version, edit.time, edit.manifest]
+        for name, edits in sorted(policies.edits.items())
+        for edit in edits
+    ]
+    return zlib.compress(pack([sorted(policies.serials.items()), rows]))
+
+
+def decode_set(data: bytes) -> PolicySet:
+    """Decode a policy set; raise `WireError` if it is invalid."""
+    value = unpack_compressed(data)
+    vector, rows = expect_list(value, "a policy set", size=2)
+    serials = dict(map(_decode_serial, expect_list(vector, "the writers", max_len=MAX_ROWS)))
+    edits: dict[str, set[Edit]] = {}
+    for name, edit in map(_decode_edit, expect_list(rows, "the edits", max_len=MAX_ROWS)):
+        if edit.serial > serials.get(edit.author.writer, 0):
+            raise WireError(f"the version vector lacks an edit of {name}")
+        edits.setdefault(name, set()).add(edit)
+    return PolicySet(serials, {name: tuple(sorted(edits[name], key=rank_edit)) for name in sorted(edits)})
+
+
+def unpack_compressed(data: bytes) -> object:
+    """Decode a compressed value within the limits of a set; raise `WireError` if it is invalid."""
+    decompressor = zlib.decompressobj()
+    try:
+        plain = decompressor.decompress(data, MAX_DECODED_BYTES)
+    except zlib.error as exc:
+        raise WireError(f"cannot decompress the policy set: {exc}") from exc
+    if not decompressor.eof:
+        raise WireError(f"the policy set is truncated, or has more than {MAX_DECODED_BYTES} bytes")
+    return unpack(plain, max_bytes=MAX_DECODED_BYTES, max_items=MAX_ROWS)
+
+
+def _decode_serial(row: object) -> tuple[int, int]:
+    writer, serial = expect_list(row, "a writer", size=2)
+    return expect_int(writer, "a writer"), expect_int(serial, "a serial number", 1, MAX_COUNT)
+
+
+def _decode_edit(row: object) -> tuple[str, Edit]:
+    name, writer, host, serial, version, time, manifest = expect_list(row, "an edit", size=7)
+    return expect_str(name, "the name of an object", max_len=MAX_NAME_CHARACTERS), Edit(
+        Author(expect_int(writer, "a writer"), expect_str(host, "a nickname")),
+        expect_int(serial, "a serial number", 1),
+        expect_int(version, "a version", 1),
+        expect_int(time, "a time", 0, MAX_COUNT),
+        None if manifest is None else expect_str(manifest, "a manifest", max_len=MAX_MANIFEST_BYTES),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Chunk:
+    """A part of an encoded set."""
+
+    digest: bytes
+    chunk_count: int
+    data: bytes
+
+
+def split_into_chunks(digest: bytes, encoded: bytes) -> dict[int, Chunk]:
+    """Return the chunks of an encoded set, by index."""
+    starts = range(0, len(encoded), CHUNK_BYTES)
+    return {
+        index: Chunk(digest, len(starts), encoded[start : start + CHUNK_BYTES]) for index, start in enumerate(starts)
+    }
+
+
+def join_chunks(chunks: Mapping[int, Chunk]) -> bytes | None:
+    """Return the encoded set in one peer's chunks; None while a chunk is missing, or belongs to another set."""
+    if (first := chunks.get(0)) is None:
+        return None
+    indexes = range(first.chunk_count)
+    if not all(index in chunks and chunks[index].digest == first.digest for index in indexes):
+        return None
+    return b"".join(chunks[index].data for index in indexes)
+
+
+def _decode_index(key: bytes) -> int:
+    index = int.from_bytes(expect_bytes(key, "the index of a chunk", size=_INDEX_BYTES))
+    return expect_int(index, "the index of a chunk", 0, MAX_CHUNKS - 1)
+
+
+def _decode_chunk(index: int, value: bytes) -> Chunk:
+    digest, count, data = expect_list(unpack(value), "a chunk of the policy set", size=3)
+    return Chunk(
+        expect_bytes(digest, "a digest", size=DIGEST_BYTES),
+        expect_int(count, "the number of chunks", index + 1, MAX_CHUNKS),
+        expect_bytes(data, "a chunk", max_len=CHUNK_BYTES),
+    )
+
+
+CHUNKS: ChannelCodec[int, Chunk] = ChannelCodec(
+    channels.POLICY,
+    lambda index: index.to_bytes(_INDEX_BYTES),
+    _decode_index,
+    lambda chunk: pack([chunk.digest, chunk.chunk_count, chunk.data]),
+    _decode_chunk,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaSummary:
+    """What a host advertises about its replica of the set."""
+
+    version: int
+    digest: bytes
+    is_complete: bool
+    is_wiped: bool = False
+    """The host has policies, but does not enforce them since `weave-npc --wipe`."""
+    is_enforced: bool | None = None
+    """The kernel has the rules of this version; None from an older router."""
+
+    def encode(self) -> Plain:
+        """Return the value of the feature in the peer record."""
+        return [self.version, self.digest, self.is_complete, self.is_wiped, self.is_enforced]
+
+
+def decode_summary(feature: object) -> ReplicaSummary | None:
+    """Decode the feature in a peer record; None for a peer without a replica: an older router or a Kubernetes node."""
+    match feature:
+        case [int(version), bytes(digest), bool(is_complete), *rest]:
+            is_enforced = rest[1] if len(rest) > 1 and isinstance(rest[1], bool) else None
+            return ReplicaSummary(version, digest, is_complete, is_wiped=rest[:1] == [True], is_enforced=is_enforced)
+        case _:
+            return None

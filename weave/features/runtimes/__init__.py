@@ -1,0 +1,1 @@
+"""The integration with Docker and Podman, and secondary networks."""

@@ -1,0 +1,232 @@
+"""Build the Docker driver, and serve it on its plugin socket as soon as Docker runs on this host."""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from store import Store
+from weave.api import codes
+from weave.api.server.app import ApiStatistics
+from weave.api.server.serve import serve_app
+from weave.clock import sleep_aligned_to_second
+from weave.config.settings import Settings
+from weave.controllers.component import Component
+from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.controllers.containers.runtime_labels import DefineService
+from weave.controllers.networks.controller import NetworkController
+from weave.errors import WeaveError
+from weave.features.runtimes.docker.bridge_names import BridgeNameTracker
+from weave.features.runtimes.docker.daemon import DockerDaemon
+from weave.features.runtimes.docker.driver.aliases import DRIVER, socket_path, symlink_driver_aliases
+from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
+from weave.features.runtimes.docker.driver.ipam import DockerIpamDriver
+from weave.features.runtimes.docker.driver.network import DockerDriver
+from weave.features.runtimes.docker.driver.policy_labels import PolicyLabelRecord
+from weave.features.runtimes.docker.driver.protocol import build_plugin_app
+from weave.features.runtimes.docker.engine import DockerApiClient
+from weave.features.runtimes.docker.events import DockerEventWatcher
+from weave.features.runtimes.docker.extra_networks import DockerSecondaryNetworks
+from weave.features.runtimes.docker.forward_policy import ForwardPolicyManager
+from weave.features.runtimes.docker.hairpin import HairpinRule
+from weave.features.runtimes.docker.inventory import DockerInventory
+from weave.features.runtimes.docker.late_start import start_failed_containers
+from weave.features.runtimes.docker.names import DockerDnsController
+from weave.features.runtimes.docker.reattach import ContainerReattacher
+from weave.features.runtimes.docker.removal import remove_gateway_network, remove_networks
+from weave.features.runtimes.docker.service_labels import ServiceLabelController
+from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
+from weave.logs import fields
+from weave.model.addresses import IPInterface
+from weave.model.names import PeerName
+from weave.net import Datapath
+from weave.system.reconciler import Reconciler
+
+log = logging.getLogger("weave.docker")
+
+PLUGINS = Path("/run/docker/plugins")
+"""The directory in which Docker finds drivers."""
+API_SOCKETS = (Path("/var/run/docker.sock"), Path("/run/docker.sock"))
+POLL_INTERVAL_S = 2.0
+"""The poll interval until Docker runs. A starting Docker daemon waits about 15 s for a missing driver."""
+
+
+@dataclass(frozen=True, slots=True)
+class DockerIntegration:
+    """Owns the driver and the controllers that react to Docker's events."""
+
+    api_socket: Path
+    daemon: DockerDaemon
+    driver: DockerDriver
+    dns_controller: DockerDnsController
+    reattacher: ContainerReattacher
+    secondary_networks: DockerSecondaryNetworks
+    service_labels: ServiceLabelController
+    event_watcher: DockerEventWatcher
+    ipam_driver: DockerIpamDriver
+    network_controller: NetworkController
+    hairpin_rule: HairpinRule
+    forward_policy: ForwardPolicyManager
+    bridge_names: BridgeNameTracker
+    wait_until_forwarding_enabled: Callable[[], Awaitable[None]]
+
+    @property
+    def component(self) -> Component:
+        """Return the tasks that the router runs for Docker."""
+        return Component(
+            name="Docker",
+            tasks=(self.run, self.guard_forwarding),
+            warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings),
+        )
+
+    async def remove_networks(self, *, force: bool, including_gateway: bool = False) -> list[str]:
+        """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
+        lines = await remove_networks(self.daemon, self.network_controller.registry, force=force)
+        if self.event_watcher.is_connected:
+            await self.hairpin_rule.remove()
+            if including_gateway:
+                lines += await remove_gateway_network(self.daemon)
+        return lines
+
+    async def _start_failed_containers(self) -> None:
+        if self.event_watcher.is_connected:
+            await start_failed_containers(self.daemon, self.ipam_driver.set_starting_container_name)
+
+    async def guard_forwarding(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Set Docker's FORWARD policy if a VIP enables IP forwarding while Docker is still starting."""
+        task_status.started()
+        await self.wait_until_forwarding_enabled()
+        if self.api_socket.exists() and not self.event_watcher.is_connected:
+            await self.forward_policy.set_drop_before_docker_starts()
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Wait until Docker runs on this host, then serve its plugin requests until cancelled."""
+        plugins = PLUGINS if self.api_socket in API_SOCKETS else self.api_socket.parent / "plugins"
+        await self.reattacher.load_stored_specs()
+        await self.secondary_networks.load_stored_interfaces()
+        if self.api_socket.exists() and not plugins.parent.is_dir():  # systemd has opened the socket for Docker
+            await self.forward_policy.set_drop_before_docker_starts()
+        task_status.started()
+        while not plugins.parent.is_dir():
+            await sleep_aligned_to_second(POLL_INTERVAL_S)
+        late_start = Reconciler(
+            "docker-start",
+            self._start_failed_containers,
+            impact="containers that Docker could not start at boot are not running",
+        )
+
+        async def trigger_late_start() -> None:
+            late_start.trigger()
+
+        self.event_watcher.on_connected.subscribe(
+            trigger_late_start,
+            self.dns_controller.refresh_all_names,
+            self.reattacher.reattach_all,
+            self.secondary_networks.connect_labelled_containers,
+            self.service_labels.define_labelled_services,
+            self.hairpin_rule.recheck_after_docker_restart,
+        )
+        self.event_watcher.on_event.subscribe(
+            self.driver.handle_event,
+            self.dns_controller.handle_event,
+            self.reattacher.handle_event,
+            self.secondary_networks.handle_event,
+            self.service_labels.handle_event,
+        )
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self.bridge_names.reconciler.run)
+            for task in (self.dns_controller.run, self.driver.run, late_start.run, self.event_watcher.run):
+                await nursery.start(task)
+            path = socket_path(plugins, DRIVER)
+            try:
+                await nursery.start(
+                    serve_app, build_plugin_app(self.driver.handlers_by_plugin_method), path, ApiStatistics()
+                )
+            except WeaveError as exc:
+                log.warning(
+                    "cannot serve the Docker plugin socket, so Docker cannot use the weave driver",
+                    extra=fields(reason=exc),
+                )
+            else:
+                log.info("serving Docker's network driver", extra=fields(socket=path))
+                with symlink_driver_aliases(plugins):
+                    await trio.sleep_forever()
+            nursery.cancel_scope.cancel()
+
+
+def build_docker_integration(
+    api_socket: Path,
+    settings: Settings,
+    *,
+    local_peer: PeerName,
+    store: Store,
+    datapath: Datapath,
+    address_manager: AddressManager,
+    containers: AttachmentManager,
+    name_registrar: NameRegistrar,
+    networks: NetworkController,
+    runtime_inventory: RuntimeInventory,
+    secondary_interfaces: SecondaryInterfaceController,
+    gateways: Callable[[], Sequence[IPInterface]],
+    define_service: DefineService,
+) -> DockerIntegration:
+    """Build the driver and the controllers for the Docker daemon at `api_socket`."""
+    engine = DockerApiClient(api_socket)
+    watcher = DockerEventWatcher(engine)
+    hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
+    daemon = DockerDaemon(engine, lambda: watcher.is_connected)
+    names = DockerDnsController(engine, containers, name_registrar, networks.dns_interceptor)
+    addresses = DockerIpamDriver(
+        address_manager=address_manager,
+        networks=networks,
+        daemon=daemon,
+        in_use=lambda: [address.ip for attachment in containers.attachments() for address in attachment.addresses],
+    )
+    policy = ForwardPolicyManager(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
+    watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.ensure_rules_loaded)
+    bridge_names = BridgeNameTracker(daemon, networks)
+    watcher.on_connected.subscribe(bridge_names.resync)
+    watcher.on_event.subscribe(bridge_names.handle_event)
+    inventory = DockerInventory(
+        engine, runtime_inventory, lambda: watcher.is_connected, networks.registry.docker_network_names
+    )
+    watcher.on_changed.subscribe(runtime_inventory.on_changed)
+    watcher.on_connected.subscribe(inventory.resync_health)
+    watcher.on_event.subscribe(inventory.handle_event)
+    driver = DockerDriver(
+        local_peer=local_peer,
+        daemon=daemon,
+        address_manager=address_manager,
+        containers=containers,
+        datapath=datapath,
+        names=names,
+        networks=networks,
+        addresses=addresses,
+        provisioner=NetworkProvisioner(daemon, networks),
+        hairpin=hairpin,
+        policy_labels=PolicyLabelRecord(store),
+        gateways=gateways,
+    )
+    secondary_networks = DockerSecondaryNetworks(store, engine, secondary_interfaces)
+    secondary_interfaces.on_attached.subscribe(secondary_networks.handle_attach)
+    return DockerIntegration(
+        api_socket,
+        daemon,
+        driver,
+        names,
+        ContainerReattacher(store, engine, containers, datapath),
+        secondary_networks,
+        ServiceLabelController(engine, containers, define_service),
+        watcher,
+        addresses,
+        networks,
+        hairpin,
+        policy,
+        bridge_names,
+        datapath.wait_until_forwarding_enabled,
+    )

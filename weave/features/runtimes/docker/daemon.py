@@ -1,0 +1,305 @@
+"""Query Docker's networks and containers, and track whether the daemon is responsive.
+
+A starting Docker daemon starts containers with `restart: always` before it serves its API, and it waits for the weave
+driver while it does so. The timeout is therefore short until the daemon serves its API. After a timeout, a circuit
+breaker blocks further queries until the daemon responds again.
+"""
+
+import json
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+
+from weave.controllers.networks.compose import ComposeServiceDigests, digest_compose_service
+from weave.errors import EnvironmentFailure, LocalError
+from weave.features.runtimes.docker.driver.aliases import NAMES
+from weave.features.runtimes.docker.engine import (
+    DockerApiClient,
+    JoiningContainer,
+    read_container_labels,
+    translate_parse_errors,
+)
+from weave.hooks import Hook
+from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
+
+TIMEOUT_S = 1.0
+"""The query timeout for a daemon that may be starting. Queries normally take milliseconds."""
+SERVING_TIMEOUT_S = 5.0
+"""The query timeout for a daemon that serves its API. After a timeout, a container starts without its labels and its
+gateway, which a busy host must not cause."""
+LOCKED_S = 0.05
+"""The extra latency of an inspect request that indicates a starting container, which Docker keeps locked."""
+MAX_INSPECTED = 64
+"""The maximum number of containers that are inspected to find the starting container."""
+UNRESPONSIVE_INTERVAL_S = 0.5
+"""The poll interval for a daemon that has stopped responding."""
+ABSENCE_INTERVAL_S = 2.0
+"""The poll interval for a daemon that has never responded. Many hosts have Docker installed but not running."""
+
+
+@dataclass(frozen=True, slots=True)
+class DockerNetworkInfo:
+    """A network as Docker lists it."""
+
+    network_id: str
+    name: str
+    is_internal: bool
+    is_from_compose: bool
+    ipam_driver: str
+    options: Mapping[str, str]
+    """The options of the network driver."""
+    ipam_pools: Sequence[Mapping[str, Any]]
+    """The subnets with their options (`Subnet`, `IPRange`, `AuxiliaryAddresses`, `Gateway`)."""
+    ip_versions: frozenset[int]
+    """The enabled address families."""
+    raw_json: Mapping[str, Any]
+
+    @property
+    def uses_weave_ipam(self) -> bool:
+        """Return whether the network uses the weave IPAM driver."""
+        return self.ipam_driver in NAMES
+
+    @property
+    def subnets(self) -> tuple[IPNetwork, ...]:
+        """Return the network's own subnets, omitting weave's shared default subnet, which Docker shows as 0.0.0.0/0."""
+        shown = [parse_network(str(pool["Subnet"])) for pool in self.ipam_pools if pool.get("Subnet")]
+        return tuple(subnet for subnet in shown if subnet.prefixlen)
+
+    @property
+    def gateway_and_aux_addresses(self) -> tuple[IPAddress, ...]:
+        """Return the gateway and auxiliary addresses, which are never allocated to a container."""
+        return tuple(
+            parse_address(str(text).partition("/")[0])
+            for pool in self.ipam_pools
+            for text in (pool.get("Gateway"), *(pool.get("AuxiliaryAddresses") or {}).values())
+            if text
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class DockerContainerInfo:
+    """A container as Docker lists it."""
+
+    container_id: str
+    name: str
+    is_running: bool
+    labels: Mapping[str, str]
+    network_names: frozenset[str]
+    """The names of the networks that the container is connected to."""
+    endpoint_ids: frozenset[str]
+    static_ips: tuple[IPAddress, ...]
+    """The static IPs in the container's configuration."""
+    image: str = ""
+    """The image's name, or its id if the name now belongs to another image."""
+    image_id: str = ""
+    command: str = ""
+
+    @property
+    def compose_service_digests(self) -> ComposeServiceDigests | None:
+        """Return the Compose service of a running container, with the digests of its configuration."""
+        name, config_hash, is_one_off = (
+            self.labels.get(f"com.docker.compose.{key}", "") for key in ("service", "config-hash", "oneoff")
+        )
+        if not name or not self.is_running or is_one_off == "True":
+            return None
+        return digest_compose_service(name, config_hash, self.image, self.image_id, self.command)
+
+
+@dataclass(frozen=True, slots=True)
+class DefaultAddressPool:
+    """An address pool from which Docker allocates a subnet to each network that has no configured subnet."""
+
+    base: IPNetwork
+    subnet_prefix_length: int
+    """The prefix length of the subnets."""
+
+    def can_allocate(self, subnet: IPNetwork) -> bool:
+        """Return whether Docker could have allocated this subnet from the pool."""
+        return subnet.prefixlen == self.subnet_prefix_length and is_subnet_of(subnet, self.base)
+
+
+DEFAULT_POOLS = (
+    DefaultAddressPool(parse_network("172.16.0.0/12"), 16),
+    DefaultAddressPool(parse_network("192.168.0.0/16"), 20),
+)
+"""The pools of a daemon without `default-address-pools`."""
+UNIQUE_LOCAL = DefaultAddressPool(parse_network("fd00::/8"), 64)
+"""The pool for IPv6 subnets in newer versions of Docker."""
+
+
+class DockerDaemon:
+    """Queries one Docker daemon."""
+
+    def __init__(self, engine: DockerApiClient, is_serving: Callable[[], bool] = lambda: True) -> None:
+        self.engine = engine
+        self.is_serving_api = is_serving
+        """Returns whether Docker has finished starting, and serves its API."""
+        self.on_connected = Hook[[]]()
+        """Called when Docker responds for the first time, and when it responds again after a timeout."""
+        self._is_unresponsive = False
+        self._became_unresponsive = trio.Event()
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Ping the Docker daemon until it responds, at startup and after each request timeout."""
+        task_status.started()
+        interval_s = ABSENCE_INTERVAL_S
+        while True:
+            while not await self._ping():  # noqa: ASYNC110 - there is no event for the start of Docker
+                await trio.sleep(interval_s)
+            self._is_unresponsive = False
+            self._became_unresponsive = trio.Event()
+            interval_s = UNRESPONSIVE_INTERVAL_S
+            self.on_connected()
+            await self._became_unresponsive.wait()
+
+    @property
+    def _request_timeout_s(self) -> float:
+        return SERVING_TIMEOUT_S if self.is_serving_api() else TIMEOUT_S
+
+    async def _ping(self) -> bool:
+        with suppress(EnvironmentFailure):
+            await self.engine.call("GET", "version", deadline_s=self._request_timeout_s)
+            return True
+        return False
+
+    async def ping_if_unresponsive(self) -> None:
+        """Close the circuit breaker if Docker responds now. The next poll can be two seconds away."""
+        if self._is_unresponsive and await self._ping():
+            self._is_unresponsive = False
+
+    async def wait_until_responsive(self) -> None:
+        """Wait until Docker responds."""
+        while self._is_unresponsive:  # noqa: ASYNC110 - there is no event for the start of Docker
+            await trio.sleep(UNRESPONSIVE_INTERVAL_S)
+
+    async def request_if_responsive(
+        self, method: str, *segments: str, query: Mapping[str, str | list[str]] | None = None
+    ) -> object | None:
+        """Return Docker's response; None if Docker is unresponsive.
+
+        Raise `EnvironmentFailure` for an error response.
+        """
+        if self._is_unresponsive:
+            return None
+        with trio.move_on_after(self._request_timeout_s):
+            try:
+                return await self.engine.call(method, *segments, query=query)
+            except EnvironmentFailure as exc:
+                failure = exc
+            if await self._ping():
+                raise failure
+        self._is_unresponsive = True
+        self._became_unresponsive.set()
+        return None
+
+    async def list_networks(self) -> list[DockerNetworkInfo] | None:
+        """Return the networks that use the weave driver; None if Docker is unresponsive."""
+        listed = await self.request_if_responsive(
+            "GET", "networks", query={"filters": json.dumps({"driver": list(NAMES)})}
+        )
+        with translate_parse_errors("networks"):
+            return None if not isinstance(listed, list) else [parse_network_info(entry) for entry in listed]
+
+    async def inspect_network(self, network_id: str) -> DockerNetworkInfo | None:
+        """Return one network; None if Docker is unresponsive."""
+        await self.ping_if_unresponsive()
+        description = await self.request_if_responsive("GET", "networks", network_id)
+        with translate_parse_errors("networks"):
+            return parse_network_info(description) if isinstance(description, dict) else None
+
+    async def list_address_pools(self) -> Sequence[DefaultAddressPool]:
+        """Return Docker's default address pools; empty if Docker is unresponsive."""
+        info = await self.request_if_responsive("GET", "info")
+        with translate_parse_errors("its address pools"):
+            named = info.get("DefaultAddressPools") or () if isinstance(info, dict) else ()
+            configured = [DefaultAddressPool(parse_network(str(pool["Base"])), int(pool["Size"])) for pool in named]
+        return () if info is None else (*(configured or DEFAULT_POOLS), UNIQUE_LOCAL)
+
+    async def list_containers(self) -> list[DockerContainerInfo] | None:
+        """Return all containers, including stopped containers; None if Docker is unresponsive."""
+        listed = await self.request_if_responsive("GET", "containers", "json", query={"all": "1"})
+        with translate_parse_errors("containers"):
+            return None if not isinstance(listed, list) else [_parse_container_info(entry) for entry in listed]
+
+    async def find_joining_container(self, network: str, endpoint: str) -> JoiningContainer | None:
+        """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
+
+        Unlike other queries, this query pings Docker even while Docker is marked as unresponsive, because that mark can
+        be up to two seconds out of date.
+        """
+        if self.is_serving_api() or await self._ping():
+            with trio.move_on_after(SERVING_TIMEOUT_S), suppress(EnvironmentFailure):
+                return await self.engine.find_container_by_endpoint(network, endpoint)
+        return None
+
+    async def find_starting_containers(self, names: Collection[str]) -> frozenset[str]:
+        """Return the containers in `names` that Docker is starting right now.
+
+        Docker locks a container while starting it. So a container counts as starting if a request to inspect it blocks.
+        """
+        blocked = set(sorted(names)[:MAX_INSPECTED])
+
+        async def request(name: str) -> None:
+            with suppress(EnvironmentFailure):
+                await self.engine.call("GET", "containers", name, "json")
+            blocked.discard(name)
+
+        with trio.move_on_after(TIMEOUT_S):
+            async with trio.open_nursery() as nursery:
+                for name in sorted(blocked):
+                    nursery.start_soon(request, name)
+                await self.engine.call("GET", "version")
+                with trio.move_on_after(LOCKED_S):
+                    while blocked:  # noqa: ASYNC110 - the tasks above remove the names that Docker has returned
+                        await trio.sleep(LOCKED_S / 10)
+                nursery.cancel_scope.cancel()
+        return frozenset(blocked)
+
+
+def parse_network_info(description: Mapping[str, Any]) -> DockerNetworkInfo:
+    """Parse Docker's description of a network."""
+    addresses = description.get("IPAM") or {}
+    enabled = {4: description.get("EnableIPv4", True), 6: description.get("EnableIPv6", False)}
+    return DockerNetworkInfo(
+        network_id=str(description.get("Id", "")),
+        name=str(description.get("Name", "")),
+        is_internal=bool(description.get("Internal")),
+        is_from_compose="com.docker.compose.network" in (description.get("Labels") or {}),
+        ipam_driver=str(addresses.get("Driver", "")),
+        options=description.get("Options") or {},
+        ipam_pools=addresses.get("Config") or (),
+        ip_versions=frozenset(version for version, on in enabled.items() if on),
+        raw_json=description,
+    )
+
+
+def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo:
+    networks = (description.get("NetworkSettings") or {}).get("Networks") or {}
+    attached = list(networks.values())
+    static_ips = []
+    for config in [endpoint.get("IPAMConfig") or {} for endpoint in attached]:
+        for text in (config.get("IPv4Address"), config.get("IPv6Address")):
+            with suppress(LocalError):
+                static_ips += [parse_address(text)] if text else []
+    return DockerContainerInfo(
+        container_id=str(description.get("Id", "")),
+        name=min(
+            (str(name).removeprefix("/") for name in description.get("Names") or ("",)), key=_is_legacy_link_alias
+        ),
+        is_running=description.get("State") in ("running", "paused"),
+        labels=read_container_labels(description),
+        network_names=frozenset(networks),
+        endpoint_ids=frozenset(str(endpoint.get("EndpointID")) for endpoint in attached if endpoint.get("EndpointID")),
+        static_ips=tuple(static_ips),
+        image=str(description.get("Image") or ""),
+        image_id=str(description.get("ImageID") or ""),
+        command=str(description.get("Command") or ""),
+    )
+
+
+def _is_legacy_link_alias(name: str) -> bool:
+    """Return whether a name is a legacy link alias, such as `web/db`, rather than the container's name."""
+    return "/" in name

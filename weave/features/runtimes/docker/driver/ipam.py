@@ -1,0 +1,358 @@
+"""The IPAM driver for Docker.
+
+    network create   RequestPool      returns a subnet; the pool id contains the subnet, so nothing is stored
+                     RequestAddress   reserves a gateway or auxiliary address on each host, without allocating it
+    docker run       RequestAddress   allocates an address to a temporary owner until the container joins
+    docker stop      ReleaseAddress   releases the address if no container joined; otherwise `Leave` has released it
+
+A restarted container gets its previous address. Docker does not identify the container in `RequestAddress`, so the
+driver detects which container is starting (`Daemon.find_starting_containers`). The previous address and the static IPs
+of a container stay reserved for it on this host. After its removal, a new container of the same name gets the address
+if it is free.
+
+At boot, Docker starts its containers concurrently and serves no API, so the driver cannot identify them. If several
+containers have a previous address in a subnet, the driver refuses their requests, and `late_start` starts them.
+"""
+
+import logging
+import secrets
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from weave.api.address_request import DynamicIpRequest, StaticIpRequest
+from weave.api.errors import NotFound
+from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.networks.controller import NetworkController
+from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
+from weave.errors import LocalError
+from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
+from weave.features.runtimes.docker.driver.protocol import Request
+from weave.logs import fields
+from weave.model.addresses import (
+    IPAddress,
+    IPInterface,
+    IPNetwork,
+    ip_network,
+    is_subnet_of,
+    parse_address,
+    parse_ip_interface,
+    parse_network,
+)
+
+log = logging.getLogger("weave.docker")
+
+OWNER_PREFIX = "docker:"
+"""The prefix of the placeholder owner id that holds an allocation until the container joins the network."""
+ANY = {4: "0.0.0.0/0", 6: "::/0"}
+"""The subnet that is reported to Docker if the user chose none.
+
+Docker rejects any other subnet that overlaps a route of the host.
+"""
+GATEWAY = "com.docker.network.gateway"
+UNUSED_S = 120.0
+"""The time after which the address of a container that never joined is released."""
+DEFERRED = "Docker is still starting; weave starts this container with its previous address in a few seconds"
+
+
+@dataclass(frozen=True, slots=True)
+class StartingContainerIpConfig:
+    """Address settings for the container that Docker is starting, such as the container's previous address."""
+
+    previous_address: IPAddress | None
+    """The container's previous address in this subnet."""
+    uses_full_length_prefix: bool
+    """Report the address to Docker as a host address (/32 or /128).
+
+    Docker rejects interfaces with overlapping subnets, and the common subnet contains the subnets of the container's
+    other networks. The driver adds the subnet once the interface is in the container.
+    """
+
+
+class DockerIpamDriver:
+    """Handles the requests of Docker's IPAM plugin protocol."""
+
+    def __init__(
+        self,
+        *,
+        address_manager: AddressManager,
+        networks: NetworkController,
+        daemon: DockerDaemon,
+        in_use: Callable[[], Collection[IPAddress]] = tuple,
+    ) -> None:
+        """`in_use` returns the addresses of attached containers."""
+        self._get_container_ips = in_use
+        self._address_manager = address_manager
+        self._network_registry = networks.registry
+        self._subnet_allocator = networks.subnet_allocator
+        self._previous_address_store = networks.previous_addresses
+        self._allocation_timeouts = networks.allocation_timeouts
+        self._daemon = daemon
+        self._awaiting_join_since: dict[str, float] = {}
+        self._containers_with_static_ip: frozenset[str] = frozenset()
+        """The names of the containers that have a static IP."""
+        self._starting_container_name = ""
+        """The name of the container that the router itself is starting."""
+        self._pools_being_created: set[str] = set()
+        """The pools of networks that Docker is creating."""
+        self.auxiliary_addresses: frozenset[IPAddress] = frozenset()
+        """The gateway and auxiliary addresses of all networks, which are never allocated."""
+
+    def set_starting_container_name(self, name: str) -> None:
+        """Attribute Docker's address requests to the container `name`, until this is called with an empty name."""
+        self._starting_container_name = name
+
+    # -- pools --------------------------------------------------------------------------------------------------------
+
+    async def request_pool(self, request: Request) -> Mapping[str, object]:
+        """Handle Docker's `RequestPool`: validate the subnet and `--ip-range`, and return the pool."""
+        version = 6 if request.get("V6") else 4
+        default = next((subnet for subnet in self._address_manager.default_subnets if subnet.version == version), None)
+        if default is None:
+            raise LocalError(f"weave has no IPv{version} range; add one to `weave launch --ipalloc-range`")
+        chosen = str(request.get("Pool") or "")
+        part = str(request.get("SubPool") or "")
+        subnet = parse_network(chosen) if chosen else default
+        self._subnet_allocator.check_subnet_in_range(subnet)
+        if part and not is_subnet_of(parse_network(part), subnet):
+            raise LocalError(f"--ip-range {part} is not part of the subnet {subnet}")
+        pool = f"{subnet} {part}".strip()
+        if chosen:
+            self._pools_being_created.add(pool)
+        return {"PoolID": pool, "Pool": chosen or ANY[version], "Data": {GATEWAY: ANY[version]}}
+
+    async def release_pool(self, request: Request) -> Mapping[str, object]:
+        """Release the pool of a network that was removed or could not be created."""
+        self._pools_being_created.discard(str(request.get("PoolID") or ""))
+        return {}
+
+    @property
+    def is_creating_network(self) -> bool:
+        """Return whether Docker is creating a network."""
+        return bool(self._pools_being_created)
+
+    def mark_network_created(self, subnets: Collection[IPNetwork]) -> None:
+        """Record that Docker has finished creating the network with these subnets.
+
+        From now on, address requests in these subnets are for containers, not for gateways or auxiliary addresses.
+        """
+        self._pools_being_created = {
+            pool for pool in self._pools_being_created if _parse_pool_id(pool)[0] not in subnets
+        }
+
+    # -- addresses ----------------------------------------------------------------------------------------------------
+
+    async def request_address(self, request: Request) -> Mapping[str, object]:
+        """Allocate an address for a container that is about to start."""
+        pool = str(request.get("PoolID") or "")
+        subnet, part = _parse_pool_id(pool)
+        requested = str(request.get("Address") or "")
+        if requested and pool in self._pools_being_created:
+            return {
+                "Address": f"{self._reserve_auxiliary_address(parse_address(requested), subnet)}/{subnet.prefixlen}"
+            }
+        start = await self._infer_container_ip_config(subnet, is_static=bool(requested))
+        static_ip = parse_address(requested) if requested else None
+        with self._allocation_timeouts.explain(subnet, [part if static_ip is None else ip_network(static_ip)]):
+            allocated = (
+                await self._allocate_static(static_ip, subnet)
+                if static_ip is not None
+                else await self._claim_previous_address(start.previous_address, subnet)
+                or await self._address_manager.allocate(_new_provisional_owner_id(), DynamicIpRequest(part))
+            )
+        prefix_length = allocated.max_prefixlen if start.uses_full_length_prefix else subnet.prefixlen
+        return {"Address": f"{allocated.ip}/{prefix_length}"}
+
+    def _reserve_auxiliary_address(self, address: IPAddress, subnet: IPNetwork) -> IPAddress:
+        """Reserve a gateway or an `--aux-address`, so that it is not allocated to a container."""
+        if address.version != subnet.version or address not in subnet:
+            raise LocalError(f"{address} is not part of the subnet {subnet}")
+        self.auxiliary_addresses |= {address}
+        return address
+
+    async def _allocate_static(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
+        self._subnet_allocator.check_static_ip(address, subnet)
+        return await self._address_manager.allocate(
+            _new_provisional_owner_id(), StaticIpRequest(parse_ip_interface(f"{address}/{subnet.prefixlen}"))
+        )
+
+    async def _claim_previous_address(
+        self, previous_address: IPAddress | None, subnet: IPNetwork
+    ) -> IPInterface | None:
+        """Allocate a container's previous address again, unless that address is in use."""
+        if previous_address is None:
+            return None
+        return await self._previous_address_store.reallocate_previous_ip(
+            _new_provisional_owner_id(), previous_address, subnet
+        )
+
+    async def _infer_container_ip_config(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
+        """Identify the container for which Docker requests an address."""
+        used = {*self._get_container_ips(), *(held.ip for _, held in self.provisional_allocations())}
+        last = {
+            name: address
+            for name, addresses in self._previous_address_store.reserved_ips_by_name.items()
+            for address in reversed(addresses)
+            if self._subnet_allocator.find_subnet(address) == subnet and address not in used
+        }
+        is_common = subnet in self._address_manager.default_subnets
+        if is_common:  # a container in several networks fails to start unless the driver identifies it
+            await self._daemon.ping_if_unresponsive()
+        containers = await self._daemon.list_containers()
+        if containers is None:
+            if len(last) > 1 and not is_static and not self._daemon.is_serving_api():
+                raise LocalError(DEFERRED)
+            uses_host_prefix = is_common and any(
+                len(addresses) > 1 for addresses in self._previous_address_store.reserved_ips_by_name.values()
+            )
+            return StartingContainerIpConfig(
+                next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name),
+                uses_host_prefix,
+            )
+        await self.sync_ip_reservations(containers)
+        stopped = {container.name for container in containers if not container.is_running}
+        preferred = self._previous_address_store.find_preferred_ips(subnet, stopped)
+        last = {name: address for name, address in preferred.items() if address not in used} | last
+        several = {
+            container.name for container in containers if len(container.network_names) > 1 and is_common
+        } & stopped
+        candidates = last.keys() & stopped | several
+        starting = candidates & {self._starting_container_name} or (
+            await self._daemon.find_starting_containers(candidates) if candidates else set()
+        )
+        name = next(iter(starting)) if len(starting) == 1 else ""
+        return StartingContainerIpConfig(last.get(name), bool(starting & several))
+
+    async def release_address(self, request: Request) -> Mapping[str, object]:
+        """Release a container's IP if Docker never called `Join`. Otherwise `Leave` releases the IP."""
+        await self.release_provisional_addresses([parse_address(str(request.get("Address") or "").partition("/")[0])])
+        return {}
+
+    async def release_provisional_addresses(self, addresses: Collection[IPAddress]) -> None:
+        """Release the provisional IPAM allocations of these IPs, at Docker's `Join` or after a failed start."""
+        for owner, held in self.provisional_allocations():
+            if held.ip in addresses:
+                with suppress(NotFound):
+                    await self._address_manager.release(owner, held.ip)
+
+    async def release_ips_on_join_timeout(self, now: float) -> None:
+        """Release the IPs of containers for which Docker never called `Join`."""
+        held = self.provisional_allocations()
+        self._awaiting_join_since = {owner: self._awaiting_join_since.get(owner, now) for owner, _ in held}
+        for owner, interface in held:
+            if now - self._awaiting_join_since[owner] >= UNUSED_S:
+                log.info(
+                    "releasing an address whose container never joined the Docker network",
+                    extra=fields(address=interface),
+                )
+                with suppress(NotFound):
+                    await self._address_manager.release(owner, interface.ip)
+
+    def provisional_allocations(self) -> list[tuple[str, IPInterface]]:
+        """Return the provisional IPAM owner id and the IP of each container for which Docker has not called `Join`."""
+        owned = self._address_manager.ipam.owned() if self._address_manager.has_ipam_range else {}
+        return [
+            (owner, address)
+            for owner, addresses in sorted(owned.items())
+            if owner.startswith(OWNER_PREFIX)
+            for address in addresses
+        ]
+
+    # -- previous addresses and static IPs ----------------------------------------------------------------------------
+
+    def reusable_previous_addresses(self, name: str, interface: Collection[IPInterface]) -> list[IPInterface]:
+        """Return the container's previous IPs that are still unused and can be added to this interface.
+
+        If many containers start concurrently, the driver cannot tell which container an address request is for, and
+        allocates a new IP. The previous IP is then added as a second address, because clients may still use it. A
+        container with a static IP gets only that IP.
+        """
+        used = self._get_container_ips()
+        prefixes = {self._subnet_allocator.find_subnet(address.ip): address.network.prefixlen for address in interface}
+        return [
+            parse_ip_interface(f"{address}/{prefixes[self._subnet_allocator.find_subnet(address)]}")
+            for address in self._previous_address_store.reserved_ips_by_name.get(name, ())
+            if name not in self._containers_with_static_ip
+            and self._subnet_allocator.find_subnet(address) in prefixes
+            and address not in used
+        ]
+
+    async def save_addresses_for_restart(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
+        """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
+        known = self._previous_address_store.reserved_ips_by_name.get(name, ())
+        requested: list[IPAddress] = []
+        for addresses in interfaces:
+            for subnet in {self._subnet_allocator.find_subnet(address.ip) for address in addresses}:
+                candidates = sorted(
+                    (
+                        address.ip
+                        for address in addresses
+                        if self._subnet_allocator.find_subnet(address.ip) == subnet and address.ip not in requested
+                    ),
+                    key=lambda address: (address not in known, address.version, address),
+                )
+                requested += candidates[:1]
+        await self._previous_address_store.reserve_ips(name, tuple(requested))
+
+    async def reserve_missing_ips(self, name: str, addresses: Collection[IPAddress]) -> None:
+        """Reserve one of a running container's IPs in each subnet in which the container has no reserved IP.
+
+        An existing reservation is never replaced, because the container's current IP may be temporary. A renamed
+        container has its previous IP among the preferred IPs.
+        """
+        store, find_subnet = self._previous_address_store, self._subnet_allocator.find_subnet
+        reserved = store.reserved_ips_by_name.get(name, ())
+        subnets = {None, *map(find_subnet, reserved)}
+        missing = [address for address in addresses if find_subnet(address) not in subnets]
+        if not missing:
+            return
+        preferred = set[IPAddress]().union(*store.preferred_ips_by_name.values())
+        by_subnet: dict[IPNetwork | None, IPAddress] = {}
+        for address in sorted(missing, key=lambda address: address not in preferred):
+            by_subnet.setdefault(find_subnet(address), address)
+        await store.reserve_ips(name, (*reserved, *by_subnet.values()))
+
+    def with_subnet_prefix_length(self, interface: IPInterface) -> IPInterface:
+        """Return an address with its network's prefix length, even if Docker was given a /32 or /128."""
+        subnet = self._subnet_allocator.find_subnet(interface.ip)
+        uses_host_prefix = interface.network.prefixlen == interface.max_prefixlen
+        if subnet is None or not uses_host_prefix:
+            return interface
+        return parse_ip_interface(f"{interface.ip}/{subnet.prefixlen}")
+
+    def replace_auxiliary_addresses(
+        self, outdated: frozenset[IPAddress], current: Iterable[Iterable[IPAddress]]
+    ) -> None:
+        """Replace the `outdated` reserved addresses by those of the networks that Docker lists now."""
+        self.auxiliary_addresses = (self.auxiliary_addresses - outdated).union(*current)
+
+    async def sync_ip_reservations(self, containers: Collection[DockerContainerInfo]) -> None:
+        """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
+        names = {container.name for container in containers}
+        for name in sorted(self._previous_address_store.reserved_ips_by_name.keys() - names):
+            await self._previous_address_store.release_reserved_ips(name)
+        self._containers_with_static_ip = frozenset(container.name for container in containers if container.static_ips)
+        static_ips = {address for container in containers for address in container.static_ips}
+        in_range = tuple(
+            sorted(
+                (address for address in {*static_ips, *self.auxiliary_addresses} if self._is_in_ipam_range(address)),
+                key=lambda address: (address.version, address),
+            )
+        )
+        if in_range or STATIC_IPS in self._network_registry.local_docker_networks:
+            await self._network_registry.put(STATIC_IPS, NetworkEntry("", (), in_range))
+
+    def _is_in_ipam_range(self, address: IPAddress) -> bool:
+        return any(
+            address.version == range_.version and address in range_ for range_ in self._subnet_allocator.ipam_ranges
+        )
+
+
+def _new_provisional_owner_id() -> str:
+    return OWNER_PREFIX + secrets.token_hex(8)
+
+
+def _parse_pool_id(pool_id: str) -> tuple[IPNetwork, IPNetwork]:
+    """Parse a pool id into its subnet and its allocation range."""
+    subnet, _, part = pool_id.partition(" ")
+    return parse_network(subnet), parse_network(part or subnet)

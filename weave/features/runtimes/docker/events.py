@@ -1,0 +1,146 @@
+"""Watch the container events of the Docker daemon, and reconnect after the daemon restarts.
+
+The response body is one JSON object per line until the daemon exits. Docker does not replay missed events, so each
+subscriber resyncs all containers whenever the watch connects.
+"""
+
+import json
+import logging
+import os
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass
+from http import HTTPStatus
+from pathlib import Path
+from typing import TypeVar
+
+import h11
+import trio
+
+from weave.api.http1 import request_path
+from weave.clock import sleep_aligned_to_second
+from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.runtimes.docker.engine import DEADLINE_S, DockerApiClient, translate_parse_errors
+from weave.hooks import AsyncHook, Hook
+from weave.logs import fields
+
+log = logging.getLogger("weave.docker")
+
+HttpEvent = TypeVar("HttpEvent", h11.Response, h11.Data)
+
+HEALTH_STATUS = "health_status"
+KINDS = ("create", "start", "rename", "destroy", "die", "connect", "disconnect", HEALTH_STATUS)
+RETRY_S = 2.0
+STOPPING_S = 1.0
+"""The timeout for a response from a daemon that may be shutting down."""
+MAX_LINE = 1 << 20
+"""The size limit for one event, which contains all labels of its container."""
+CHUNK = 1 << 16
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerEvent:
+    """An event about one container."""
+
+    action: str
+    """Docker's action. The action of a network event has the prefix `network-`."""
+    container: str
+    """The container's id; empty for a network event without a container."""
+
+
+class DockerEventWatcher:
+    """Watches Docker's events and calls the subscribers for each event, sequentially."""
+
+    def __init__(self, engine: DockerApiClient) -> None:
+        self.on_connected = AsyncHook[[]]()
+        """Called whenever the watch connects: at startup, and after each restart of the daemon."""
+        self.on_event = AsyncHook[[ContainerEvent]]()
+        self.on_changed = Hook[[]]()
+        """Called when the watch connects, and for every event, including the exit of a container."""
+        self.is_connected = False
+        """Docker serves its API, and so has finished starting its containers."""
+        self._engine = engine
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Receive events until cancelled."""
+        task_status.started()
+        while True:
+            try:
+                await self._watch()
+            except EnvironmentFailure as exc:
+                log.debug("cannot watch Docker events; retrying", extra=fields(reason=exc))
+            self.is_connected = False
+            await sleep_aligned_to_second(RETRY_S)
+
+    async def _watch(self) -> None:
+        version = await self._engine.negotiate_api_version()
+        async with open_event_stream(self._engine.socket, version) as events:
+            self.is_connected = True
+            self.on_changed()
+            for resync in self.on_connected:
+                await _call_subscriber(resync)
+            async for event in events:
+                if event.action == "die":  # a stopping daemon kills its containers, then waits 5 s for open requests
+                    await self._engine.negotiate_api_version(STOPPING_S)
+                self.on_changed()
+                for call in self.on_event if event.action != "die" else ():
+                    await _call_subscriber(call, event)
+
+
+async def _call_subscriber(call: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    """Call one subscriber. Log its failure, which must not affect the other subscribers."""
+    try:
+        await call(*arguments)
+    except (WeaveError, trio.TooSlowError) as exc:
+        log.warning("cannot process a Docker container event", extra=fields(reason=exc))
+    except Exception:  # a supervisor: an unexpected response from Docker must not crash the router
+        log.exception("internal error while processing a Docker container event")
+
+
+@asynccontextmanager
+async def open_event_stream(socket: Path, version: str) -> AsyncIterator[AsyncIterator[ContainerEvent]]:
+    """Open the daemon's event stream. Raise `EnvironmentFailure` when the stream ends."""
+    filters = json.dumps({"type": ["container", "network"], "event": list(KINDS)})
+    target = request_path(f"v{version}", "events", query={"filters": filters})
+    http = h11.Connection(h11.CLIENT)
+    request = h11.Request(method="GET", target=target, headers=[("Host", "weave"), ("Connection", "close")])
+    try:
+        async with await trio.open_unix_socket(os.fspath(socket)) as stream:
+            await stream.send_all(http.send(request) + http.send(h11.EndOfMessage()))
+            with trio.fail_after(DEADLINE_S):
+                response = await _receive_http_event(stream, http, h11.Response)
+            if response.status_code != HTTPStatus.OK:
+                raise EnvironmentFailure(f"Docker rejected the request for events: HTTP status {response.status_code}")
+            async with aclosing(_read_events(stream, http)) as events:
+                yield events
+    except (OSError, trio.BrokenResourceError, trio.TooSlowError, h11.RemoteProtocolError) as exc:
+        raise EnvironmentFailure(f"cannot watch Docker events at {socket}: {str(exc) or 'timed out'}") from exc
+
+
+async def _read_events(stream: trio.SocketStream, http: h11.Connection) -> AsyncGenerator[ContainerEvent]:
+    buffer = b""
+    while len(buffer) < MAX_LINE:
+        buffer += (await _receive_http_event(stream, http, h11.Data)).data
+        *lines, buffer = buffer.split(b"\n")
+        for line in filter(bytes.strip, lines):
+            yield parse_event(line)
+    raise EnvironmentFailure(f"a Docker event is larger than {MAX_LINE} bytes, which is the limit")
+
+
+async def _receive_http_event(stream: trio.SocketStream, http: h11.Connection, expected: type[HttpEvent]) -> HttpEvent:
+    """Return the next part of the response; raise `EnvironmentFailure` if the response has ended."""
+    while (event := http.next_event()) is h11.NEED_DATA:
+        http.receive_data(await stream.receive_some(CHUNK))
+    if not isinstance(event, expected):
+        raise EnvironmentFailure("Docker's event stream ended")
+    return event
+
+
+def parse_event(line: bytes) -> ContainerEvent:
+    """Parse one event; raise `EnvironmentFailure` if it is invalid."""
+    with translate_parse_errors("an event"):
+        event = json.loads(line)
+        kind = str(event["Action"]).partition(":")[0]  # as in `health_status: unhealthy`
+        if event.get("Type") == "network":
+            return ContainerEvent(f"network-{kind}", str(event["Actor"]["Attributes"].get("container", "")))
+        return ContainerEvent(kind, str(event["Actor"]["ID"]))

@@ -1,0 +1,143 @@
+"""Connect Docker containers to the secondary networks listed in the label `weave.network/networks`.
+
+    docker run --label weave.network/networks=cameras@cam0 ...   # the CNI files are in /etc/weave/networks
+
+A container gets a new network namespace at each start, which Docker reports as an event. The container's process may
+already be running when the interface appears. An interface from `weave attach --plugin` is also recreated at each
+start, until it is detached or the container is removed.
+"""
+
+import json
+import logging
+from contextlib import suppress
+from pathlib import Path
+
+from store import Store
+from store.changes import Delete, Put
+from weave.cni.chain import read_plugin_chain
+from weave.cni.errors import CniError
+from weave.cni.extra import SecondaryInterfaceSpec, read_gateways, read_secondary_interface
+from weave.cni.network_files import find_cni_config
+from weave.cni.reading import decode_cni_config
+from weave.cni.selections import assign_interface_names, parse_network_selections
+from weave.errors import LocalError
+from weave.features.runtimes.docker.engine import (
+    DockerApiClient,
+    NoSuchObject,
+    container_display_name,
+    list_container_ids,
+    translate_parse_errors,
+)
+from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.reattach import DOCKER_ID, Key
+from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
+from weave.features.runtimes.secondary.records import ContainerCniContext, SecondaryInterfaceRecord
+from weave.logs import fields
+
+log = logging.getLogger("weave.docker")
+
+TABLE = "router.returning_extras"
+LABEL = "weave.network/networks"
+DIRECTORY = Path("/etc/weave/networks")
+
+
+class DockerSecondaryNetworks:
+    """Creates the secondary interfaces of Docker containers whenever they start."""
+
+    def __init__(
+        self,
+        store: Store,
+        engine: DockerApiClient,
+        secondary_interfaces: SecondaryInterfaceController,
+        directory: Path = DIRECTORY,
+    ) -> None:
+        """`directory` contains the CNI configurations of the networks."""
+        self._store = store
+        self._engine = engine
+        self._secondary_interfaces = secondary_interfaces
+        self._cni_config_directory = directory
+        self._stored_interfaces: dict[Key, SecondaryInterfaceSpec] = {}
+        """The interfaces that `weave attach --plugin` created."""
+
+    async def load_stored_interfaces(self) -> None:
+        """Load the containers' secondary interfaces from the state file after a restart of the router."""
+        for key, value in sorted((await self._store.read(TABLE)).items()):
+            with suppress(CniError):  # written by another version; the user has to attach it again
+                container, _, interface = key.decode().partition("\0")
+                self._stored_interfaces[container, interface] = read_secondary_interface(decode_cni_config(value))
+
+    async def handle_attach(self, record: SecondaryInterfaceRecord) -> None:
+        """Store an interface that `weave attach --plugin` created, if it belongs to a Docker container."""
+        if DOCKER_ID.fullmatch(record.cni_context.container):
+            value = json.dumps(record.spec.to_json).encode()
+            await self._store.commit([Put(TABLE, "\0".join(record.key).encode(), value)])
+            self._stored_interfaces[record.key] = record.spec
+
+    async def handle_detach(self, container: str) -> None:
+        """Remove from the state file the secondary interfaces that a container no longer has."""
+        present = {record.key for record in self._secondary_interfaces.records()}
+        for key in [key for key in self._stored_interfaces if key[0] == container and key not in present]:
+            await self._store.commit([Delete(TABLE, "\0".join(key).encode())])
+            del self._stored_interfaces[key]
+
+    async def handle_event(self, event: ContainerEvent) -> None:
+        """Create the secondary interfaces of a container that has started, or delete those of a removed container."""
+        if event.action == "start":
+            await self._connect_container(event.container)
+        elif event.action == "destroy":
+            await self._secondary_interfaces.remove(event.container, owner="")
+            await self.handle_detach(event.container)
+
+    async def connect_labelled_containers(self) -> None:
+        """Create the secondary interfaces of the containers whose start events were missed."""
+        labelled = set(await list_container_ids(self._engine, label=LABEL))
+        for container in sorted(labelled | {container for container, _ in self._stored_interfaces}):
+            await self._connect_container(container)
+
+    async def _connect_container(self, container: str) -> None:
+        stored = [extra for key, extra in self._stored_interfaces.items() if key[0] == container]
+        try:
+            description = await self._engine.inspect("containers", container, "json")
+        except NoSuchObject:  # it was removed while events were not being watched
+            await self._secondary_interfaces.remove(container, owner="")
+            return await self.handle_detach(container)
+        with translate_parse_errors(f"container {container[:12]}"):
+            label = (description["Config"].get("Labels") or {}).get(LABEL, "")
+            process = int(description["State"]["Pid"])
+        if not process or not (label or stored):
+            return None
+        place = ContainerCniContext(container, f"/proc/{process}/ns/net")
+        try:
+            desired = [*stored, *self._label_to_interfaces(str(label))]
+            present = {record.key for record in self._secondary_interfaces.records() if not record.is_netns_deleted}
+            await self._secondary_interfaces.add(
+                place, [extra for extra in desired if (container, extra.interface) not in present]
+            )
+        except LocalError as exc:
+            log.warning(
+                "cannot connect a container to its secondary networks",
+                extra=fields(container=container_display_name(description, container), label=LABEL, reason=exc),
+            )
+        return None
+
+    def _label_to_interfaces(self, label: str) -> list[SecondaryInterfaceSpec]:
+        selections = parse_network_selections(label, "")
+        desired = []
+        for selection, interface in zip(selections, assign_interface_names(selections), strict=True):
+            configuration = find_cni_config(self._cni_config_directory, selection.name)
+            if configuration is None or selection.namespace:
+                raise LocalError(
+                    f"the network {selection.attachment_definition_name} is not defined by any CNI configuration "
+                    f"in {self._cni_config_directory}"
+                )
+            desired.append(
+                SecondaryInterfaceSpec(
+                    interface,
+                    selection.name,
+                    read_plugin_chain(configuration),
+                    selection.capability_args,
+                    selection.args,
+                    read_gateways(selection.gateways),
+                )
+            )
+        return desired

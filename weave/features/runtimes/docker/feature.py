@@ -1,0 +1,38 @@
+"""Register Docker with the router. Only a router with a Docker socket imports the integration."""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from weave.controllers.component import Feature, Stage
+from weave.controllers.router_core import RouterCore
+from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
+from weave.features.traffic.services.controller import ServiceController
+
+if TYPE_CHECKING:
+    from weave.features.runtimes.docker.controller import DockerIntegration
+
+
+def build(
+    core: RouterCore, secondary_interfaces: SecondaryInterfaceController, services: ServiceController
+) -> Feature["DockerIntegration | None"]:
+    """Build Docker's driver and the controllers that follow its events."""
+    if core.settings.docker_socket is None:
+        return Feature(name="Docker", controller=None)
+    from weave.features.runtimes.docker.controller import build_docker_integration
+
+    docker = build_docker_integration(
+        core.settings.docker_socket,
+        core.settings,
+        local_peer=core.local_peer,
+        store=core.state_store,
+        datapath=core.datapath,
+        address_manager=core.address_manager,
+        containers=core.containers,
+        name_registrar=core.name_registrar,
+        networks=core.networks,
+        runtime_inventory=core.runtime_inventory,
+        secondary_interfaces=secondary_interfaces,
+        gateways=lambda: core.exposure.exposed_ips_with_masquerade,
+        define_service=partial(services.commands.add, from_label=True),
+    )
+    return Feature(name="Docker", stage=Stage.AFTER_LINKS, controller=docker, parts=(docker.component,))

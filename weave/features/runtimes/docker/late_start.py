@@ -1,0 +1,94 @@
+"""Start the containers that Docker could not start at boot.
+
+A container with a restart policy stays stopped if its first start fails. That happens in two cases:
+
+* The router was not running. Docker waits up to 45 s for a missing driver.
+* The IPAM driver deferred the container, because it could not identify the container that needed an address
+  (`DockerIpamDriver`). Such containers start one at a time, so that each container gets its previous address.
+"""
+
+import json
+import logging
+import re
+from collections.abc import Callable
+
+from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.daemon import DockerDaemon
+from weave.features.runtimes.docker.driver.aliases import NAMES
+from weave.features.runtimes.docker.driver.ipam import DEFERRED
+from weave.features.runtimes.docker.engine import (
+    START_DEADLINE_S,
+    DockerApiClient,
+    NoSuchObject,
+    translate_parse_errors,
+)
+from weave.logs import fields
+
+log = logging.getLogger("weave.docker")
+
+_DRIVER = "|".join(map(re.escape, sorted(NAMES, key=len, reverse=True)))
+DRIVER_FAILED = re.compile(rf'plugin "({_DRIVER})" not found|dial unix \S*/({_DRIVER})\.sock|{re.escape(DEFERRED)}')
+"""Matches the error that Docker records for a container when the driver was unavailable or deferred the container."""
+DEPENDENCY_FAILED = re.compile(r"non[ -]running container|container \w+ is not running")
+"""Matches the error of a container that links to a stopped container, or shares its namespaces."""
+
+
+async def start_failed_containers(daemon: DockerDaemon, expect: Callable[[str], None] = lambda _: None) -> None:
+    """Start the containers that failed at boot because of the weave driver, and then their dependents.
+
+    `expect` is called with the name of each container before it starts, and with an empty name afterwards. Raise
+    `EnvironmentFailure` if Docker does not respond, so that the caller retries.
+    """
+    await daemon.wait_until_responsive()
+    listed = await daemon.list_networks()
+    if listed is None:
+        raise EnvironmentFailure("cannot list the weave networks: Docker does not respond")
+    networks = {network.name for network in listed}
+    query = {"all": "1", "filters": json.dumps({"status": ["exited"]})}
+    response = await daemon.engine.call("GET", "containers", "json", query=query) if networks else None
+    with translate_parse_errors("containers"):
+        exited = {
+            str(entry["Id"]): set((entry.get("NetworkSettings") or {}).get("Networks") or ())
+            for entry in response or ()  # type: ignore[attr-defined]
+        }
+    started = [
+        container
+        for container, attached in exited.items()
+        if attached & networks and await _start_container(daemon.engine, container, DRIVER_FAILED, expect)
+    ]
+    while started:  # a dependent may have dependents itself
+        exited = {container: attached for container, attached in exited.items() if container not in started}
+        started = [
+            container
+            for container in exited
+            if await _start_container(daemon.engine, container, DEPENDENCY_FAILED, expect)
+        ]
+
+
+async def _start_container(
+    engine: DockerApiClient, container: str, error: re.Pattern[str], expect: Callable[[str], None]
+) -> bool:
+    """Start a container if it has a restart policy and its last error matches `error`. Return whether it started."""
+    try:
+        description = await engine.inspect("containers", container, "json")
+    except NoSuchObject:
+        return False
+    with translate_parse_errors(f"container {container[:12]}"):
+        policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
+        has_failed = error.search(str(description["State"].get("Error") or "")) is not None
+        name = str(description["Name"]).strip("/")
+    if policy == "no" or not has_failed:
+        return False
+    expect(name)
+    try:
+        await engine.call("POST", "containers", container, "start", deadline_s=START_DEADLINE_S)
+    except EnvironmentFailure as exc:
+        log.warning(
+            "a container failed to start at boot, and weave's retry failed too",
+            extra=fields(container=name, reason=exc),
+        )
+        return False
+    finally:
+        expect("")
+    log.info("started a container that Docker could not start at boot", extra=fields(container=name))
+    return True

@@ -1,0 +1,217 @@
+"""Reattach a restarted Docker container that was attached with `weave attach`.
+
+A container gets a new network namespace at each start, and its interface is deleted with the old namespace. The state
+file therefore keeps the attach request until the container is detached or removed. Docker's events report each start,
+and all containers are resynced after Docker was unavailable. Docker itself reconnects containers that use the weave
+driver.
+"""
+
+import logging
+import re
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import trio
+
+from store import Store
+from store.changes import Delete, Put
+from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
+from weave.api.control import AttachSpec, ContainerAttachment
+from weave.api.errors import Conflict
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.records import attachment_key
+from weave.errors import LocalError, WeaveError
+from weave.features.runtimes.docker.engine import (
+    DockerApiClient,
+    NoSuchObject,
+    container_display_name,
+    translate_parse_errors,
+)
+from weave.features.runtimes.docker.events import ContainerEvent
+from weave.logs import fields
+from weave.model.addresses import parse_ip_interface, strip_zone_id
+from weave.net import Datapath
+from weave.wire import Plain, expect_list, expect_map, expect_str, pack, unpack
+
+log = logging.getLogger("weave.docker")
+
+TABLE = "router.returning"
+RETRY_S = 0.2
+"""The retry interval while the kernel removes the previous interface."""
+ADDRESS_TIMEOUT_S = 5.0
+"""The timeout for reclaiming a container's previous address. After the timeout, a new address is allocated."""
+DEADLINE_S = 30.0
+DOCKER_ID = re.compile(r"[0-9a-f]{64}")
+
+Key = tuple[str, str]
+"""The key of a stored attach request: container id and interface name."""
+
+
+class ContainerReattacher:
+    """Stores attach requests, and replays them whenever their containers start."""
+
+    def __init__(
+        self, store: Store, engine: DockerApiClient, containers: AttachmentManager, datapath: Datapath
+    ) -> None:
+        self._store = store
+        self._engine = engine
+        self._attachment_manager = containers
+        self._datapath = datapath
+        self._stored_specs: dict[Key, AttachSpec] = {}
+
+    async def load_stored_specs(self) -> None:
+        """Load the stored attach requests after a restart of the router."""
+        for value in (await self._store.read(TABLE)).values():
+            with suppress(WeaveError):  # written by another version; the user has to attach the container again
+                spec = decode_spec(value)
+                self._stored_specs[spec.container, spec.interface] = spec
+
+    async def handle_attach(self, spec: AttachSpec, attachment: ContainerAttachment) -> None:
+        """Store an attach request, with the IP addresses and DNS names that were assigned to the container."""
+        if DOCKER_ID.fullmatch(spec.container) and attachment.network is None:
+            present = next(
+                row
+                for row in self._attachment_manager.attachments()
+                if attachment_key(row) == attachment_key(attachment)
+            )
+            await self._store_spec(
+                replace(
+                    spec,
+                    address_requests=tuple(map(StaticIpRequest, present.addresses)),
+                    mac=present.mac,
+                    fqdns=present.fqdns,
+                    labels=present.all_labels,
+                )
+            )
+
+    async def handle_detach(self, container: str) -> None:
+        """Update a container's stored attach requests after some of its interfaces or addresses were removed."""
+        present = {attachment_key(row): row for row in self._attachment_manager.attachments()}
+        for key, spec in self._list_attach_specs(container):
+            if key not in present:
+                await self._delete_spec(key)
+            elif len(present[key].addresses) != len(spec.address_requests):
+                await self._store_spec(
+                    replace(spec, address_requests=tuple(map(StaticIpRequest, present[key].addresses)))
+                )
+
+    async def handle_event(self, event: ContainerEvent) -> None:
+        """Reattach a container that has started, or delete the stored attach requests of a removed container."""
+        if event.action == "start":
+            await self._reattach_container(event.container)
+        elif event.action == "destroy":
+            for key, _ in self._list_attach_specs(event.container):
+                await self._delete_spec(key)
+
+    async def reattach_all(self) -> None:
+        """Reattach the containers whose start events were missed. A failure does not affect other containers."""
+        for present in self._attachment_manager.attachments():  # a restored state file may have outdated requests
+            if (spec := self._stored_specs.get(attachment_key(present))) is not None:
+                await self.handle_attach(spec, present)
+        for container in sorted({container for container, _ in self._stored_specs}):
+            try:
+                await self._reattach_container(container)
+            except (WeaveError, trio.TooSlowError) as exc:
+                log.warning(
+                    "cannot reattach a restarted container",
+                    extra=fields(container=container[:12], reason=str(exc) or "timed out"),
+                )
+
+    async def _reattach_container(self, container: str) -> None:
+        for key, spec in self._list_attach_specs(container):
+            try:
+                description = await self._engine.inspect("containers", container, "json")
+            except NoSuchObject:
+                await self._delete_spec(key)
+                continue
+            with translate_parse_errors(f"container {container[:12]}"):
+                process = int(description["State"]["Pid"])
+            if process:
+                current = self._attachment_manager.move_names_to_current_domain(spec)
+                await self._reattach_interface(
+                    replace(current, netns=Path(f"/proc/{process}/ns/net"), fail_if_exists=True),
+                    container_display_name(description, container),
+                )
+
+    async def _reattach_interface(self, spec: AttachSpec, name: str) -> None:
+        """Attach an interface unless it exists. Retry while it conflicts with the container's pre-restart interface."""
+        started_at = trio.current_time()
+        with trio.fail_after(DEADLINE_S):
+            while await self._datapath.inspect(spec.container, spec.interface, spec.netns) is None:
+                try:
+                    done = await self._attachment_manager.attach(spec)
+                except Conflict:
+                    await trio.sleep(RETRY_S)
+                    if trio.current_time() > started_at + ADDRESS_TIMEOUT_S:
+                        spec = replace(spec, address_requests=tuple(map(_to_dynamic_ip_request, spec.address_requests)))
+                    continue
+                log.info(
+                    "reattached a restarted container",
+                    extra=fields(
+                        container=name, interface=spec.interface, addresses=",".join(map(str, done.addresses))
+                    ),
+                )
+                await self.handle_attach(spec, done)
+                return
+
+    def _list_attach_specs(self, container: str) -> list[tuple[Key, AttachSpec]]:
+        return [(key, self._stored_specs[key]) for key in sorted(self._stored_specs) if key[0] == container]
+
+    async def _store_spec(self, spec: AttachSpec) -> None:
+        key = spec.container, spec.interface
+        if self._stored_specs.get(key) != spec:
+            await self._store.commit([Put(TABLE, "\0".join(key).encode(), encode_spec(spec))])
+            self._stored_specs[key] = spec
+
+    async def _delete_spec(self, key: Key) -> None:
+        await self._store.commit([Delete(TABLE, "\0".join(key).encode())])
+        self._stored_specs.pop(key, None)
+
+
+def _to_dynamic_ip_request(request: AddressRequest) -> AddressRequest:
+    return DynamicIpRequest(request.cidr.network) if isinstance(request, StaticIpRequest) else request
+
+
+def encode_spec(spec: AttachSpec) -> bytes:
+    """Encode an attach request for the state file. Only explicitly specified IP addresses are stored."""
+    body: dict[str, Plain] = {
+        "container": spec.container,
+        "interface": spec.interface,
+        "fqdns": list(spec.fqdns),
+        "labels": dict(spec.labels),
+        "default_route": spec.default_route,
+        "multicast_route": spec.multicast_route,
+        "addresses": [str(request.cidr) for request in spec.address_requests if isinstance(request, StaticIpRequest)],
+    }
+    body |= {} if spec.mac is None else {"mac": spec.mac}
+    body |= {} if spec.mtu is None else {"mtu": spec.mtu}
+    return pack(body)
+
+
+def decode_spec(row: bytes) -> AttachSpec:
+    """Decode an attach request from the state file; raise `WeaveError` if it is invalid."""
+    body = expect_map(unpack(row), "an attachment")
+    mac = body.get("mac")
+    mtu = body.get("mtu")
+    addresses = [
+        parse_ip_interface(strip_zone_id(expect_str(address, "address")))
+        for address in expect_list(body.get("addresses"), "addresses")
+    ]
+    if not addresses:
+        raise LocalError("invalid attachment in the state file: no addresses")
+    return AttachSpec(
+        container=expect_str(body.get("container"), "container"),
+        netns=Path(),
+        interface=expect_str(body.get("interface"), "interface"),
+        address_requests=tuple(map(StaticIpRequest, addresses)),
+        fqdns=tuple(expect_str(fqdn, "name") for fqdn in expect_list(body.get("fqdns"), "names")),
+        mac=mac if isinstance(mac, str) else None,
+        mtu=mtu if isinstance(mtu, int) else None,
+        default_route=body.get("default_route") is True,
+        multicast_route=body.get("multicast_route") is True,
+        labels={
+            expect_str(key, "label"): expect_str(value, "label")
+            for key, value in expect_map(body.get("labels"), "labels").items()
+        },
+    )

@@ -1,0 +1,1 @@
+"""This host's backends of services: selection, health checks and drains."""

@@ -1,0 +1,1 @@
+"""The definitions of services: validation, storage, service IPs and networks."""

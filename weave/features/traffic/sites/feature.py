@@ -1,0 +1,73 @@
+"""Register sites with the router. Only the replica runs until the network has a setting of `weave sites`."""
+
+from functools import partial
+
+from weave.controllers.component import Component, Stage
+from weave.controllers.lazy import OnDemandFeature
+from weave.controllers.router_core import RouterCore
+from weave.features.traffic.services.controller import ServiceController
+from weave.features.traffic.sites import routes
+from weave.features.traffic.sites.controller import SiteController
+from weave.features.traffic.sites.publisher import ContainerPublisher
+from weave.features.traffic.sites.replica import SiteReplica
+from weave.features.traffic.sites.traefik.labels import load_schema
+from weave.features.traffic.vip.feature import VipFeature
+
+
+def build(core: RouterCore, services: ServiceController, vips: VipFeature) -> Component:
+    """Build the replica, and the loader of the site controller."""
+    load_schema()  # an upgrade may replace the file while this router runs
+    replica = SiteReplica(core.mesh, core.local_peer, core.state_store)
+    build_controller = partial(_build_controller, core, replica, services, vips)
+    sites = OnDemandFeature("sites", build_controller, core.component_registry)
+
+    def load() -> None:
+        sites.load()
+
+    replica.on_settings_changed.subscribe(load)
+    return Component(
+        name="sites",
+        stage=Stage.AFTER_LINKS,
+        parts=(replica.component, sites.component),
+        api_operations=routes.api_operations(sites.start, lambda: bool(replica.settings.all_keys())),
+    )
+
+
+def _build_controller(
+    core: RouterCore, replica: SiteReplica, services: ServiceController, vips: VipFeature
+) -> SiteController:
+    def list_drained() -> set[str]:
+        if vips.drain.is_drained:
+            return {attachment.container for attachment in core.containers.attachments()}
+        backends = [backend for service in services.status.reports() for backend in service["Backends"]]
+        return {backend["ContainerID"] for backend in backends if backend["State"] == "draining"}
+
+    build_publisher = partial(
+        ContainerPublisher,
+        replica,
+        local_peer=core.local_peer,
+        runtime_inventory=core.runtime_inventory,
+        attachments=core.containers.attachments,
+        local_endpoints=core.endpoint_publisher.local_endpoints,
+        find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,
+        list_drained=list_drained,
+        wait_until_synced=services.tables.wait_until_ready,  # the tables wait for the initial sync
+    )
+    controller = SiteController(
+        core.settings,
+        replica,
+        build_publisher,
+        services.status.reports,
+        mesh=core.mesh,
+        presence=core.presence,
+        networks=core.networks.registry,
+        datapath=core.datapath,
+        name_registrar=core.name_registrar,
+        attachments=core.containers.attachments,
+        expects_peers=core.expects_peers,
+    )
+    core.runtime_inventory.on_changed.subscribe(controller.runtime_containers_changed)
+    services.on_changed.subscribe(controller.services_changed)
+    vips.controller.subscribe(controller.services_changed)  # a service reports its external IP once it is requested
+    vips.drain.on_drain_changed.subscribe(lambda _is_drained: controller.services_changed())
+    return controller

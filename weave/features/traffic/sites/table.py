@@ -1,0 +1,321 @@
+"""Merge the objects of all containers into one table, identically on every host. No I/O.
+
+A claim records the first project that has used a name. Other projects cannot take the name over:
+
+    a host name                       their routers for that name are left out
+    any host name (`PathPrefix`)      their rules exclude the name
+    a router, service or middleware   their own definition becomes NAME.PROJECT, which no label can define
+
+A project also claims each NAME.PROJECT. So its references never fall back to the other project's object while the
+container with its own definition is down: that object may be a middleware without a login.
+
+Within a project, the oldest container that is up defines an object, and all containers are servers of its services.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from weave.api import codes
+from weave.api.findings import Finding, FindingType
+from weave.api.sites import BackendState, ProxyType, normalise_host_name
+from weave.features.traffic.sites.precedence import (
+    PrecedingRouter,
+    ReservationPlan,
+    can_outrank,
+    find_preceding_routers,
+    find_replica_with_extra_router,
+    plan_reservations,
+)
+from weave.features.traffic.sites.reservations import Reservation
+from weave.features.traffic.sites.state import Member, ServingHosts, SiteSettings
+from weave.features.traffic.sites.traefik.objects import (
+    MIDDLEWARES,
+    ROUTERS,
+    SERVICES,
+    SITE_PREFIX,
+    ObjectName,
+    ProxyObject,
+    Server,
+    guess_container_host_names,
+)
+from weave.features.traffic.sites.traefik.rules import exclude_host_names, intersect_paths, match_unrouted_paths
+from weave.model.networks import NetworkMap
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A finding about a container, with the host names that it affects."""
+
+    member: Member
+    host_names: frozenset[str]
+    finding: Finding
+    is_rejected: bool = False
+    """The container does not serve these host names."""
+
+    @classmethod
+    def of(cls, kind: FindingType, member: Member, host_names: Iterable[str], **fields: Any) -> "Problem":
+        """Build the problem with a finding that names the container."""
+        container = member.container
+        finding = kind.finding(container=container.name, workload=container.workload, **fields)
+        rejections = (codes.SITE_LABEL_INVALID, codes.SITE_NOT_ALLOWED, codes.SITE_NAME_TAKEN)
+        return cls(member, frozenset(host_names), finding, kind in rejections)
+
+
+@dataclass(slots=True)
+class Definition:
+    """An object as the proxies get it, with the containers that define it."""
+
+    proxy_object: ProxyObject
+    servers: dict[Member, Server | None]
+    """All containers that have the object. For a service, each has its server."""
+    is_suppressed: bool = False
+    """Traefik does not get this router of `weave.site`, because other routers have its whole host name."""
+
+    @property
+    def author(self) -> Member:
+        """Return the container whose labels are used."""
+        return next(iter(self.servers))
+
+    def applies_to(self, proxy_type: ProxyType) -> bool:
+        """Return whether the proxies of a type get the object."""
+        return not self.is_suppressed if proxy_type is ProxyType.TRAEFIK else self.proxy_object.is_from_site_label
+
+
+@dataclass(slots=True)
+class SiteTable:
+    """The objects of all projects."""
+
+    hosts: ServingHosts
+    networks: NetworkMap
+    definitions: dict[ObjectName, Definition] = field(default_factory=dict)
+    proxies: dict[Member, str] = field(default_factory=dict)
+    """The containers of the proxies, each with its workload."""
+    problems: list[Problem] = field(default_factory=list)
+    used_claims: dict[str, Member] = field(default_factory=dict)
+    """The names that are in use, each with a container of the project that owns it or is about to claim it."""
+    reservation_plans: dict[Member, ReservationPlan] = field(default_factory=dict)
+    """The reservations of each `weave.site`, by the container whose host stores them."""
+
+    def routers(self) -> list[Definition]:
+        """Return the routers of all protocols."""
+        return [definition for name, definition in self.definitions.items() if name.kind == ROUTERS]
+
+    def service_of(self, router: Definition) -> Definition | None:
+        """Return the service of a router; None if another provider has it, or no container."""
+        name = router.proxy_object.name
+        return self.definitions.get(ObjectName(name.protocol, SERVICES, router.proxy_object.options["service"]))
+
+
+def build_table(
+    members: Iterable[Member], settings: SiteSettings, hosts: ServingHosts, networks: NetworkMap
+) -> SiteTable:
+    """Return the table for the containers of all hosts."""
+    oldest_first = sorted(members, key=lambda m: (m.container.created_at, m.container.container_id, m.peer))
+    builder = _TableBuilder(settings, SiteTable(hosts, networks))
+    admitted = {member: builder.admit(member) for member in oldest_first}
+    private_names = builder.find_private_names(admitted)
+    for member in sorted(admitted, key=lambda member: hosts.state_of(member) is not BackendState.UP):
+        for proxy_object in admitted[member]:
+            builder.define(member, proxy_object, private_names.get(member.container.project, {}))
+    builder.restrict_site_labels(oldest_first)
+    builder.check_references()
+    return builder.table
+
+
+def _host_names_of(member: Member) -> frozenset[str]:
+    return frozenset[str]().union(*(proxy_object.rule.host_names for proxy_object in member.objects))
+
+
+def _private_name(name: ObjectName, project: str) -> ObjectName:
+    separator = ":" if name.name.startswith(SITE_PREFIX) else "."  # a dot would yield the host name of another site
+    return name._replace(name=f"{name.name}{separator}{project}")
+
+
+def _narrow_rule(router: ProxyObject, rule: str) -> ProxyObject:
+    """Return the router with another rule, and its present priority."""
+    options = {"rule": rule, "rulesyntax": "v3", "priority": str(router.priority)}
+    return replace(router, options=router.options | options)
+
+
+class _TableBuilder:
+    def __init__(self, settings: SiteSettings, table: SiteTable) -> None:
+        self.table = table
+        self._settings = settings
+        self._owners = dict(settings.claims)
+        self._reservations: dict[tuple[str, str], list[Reservation]] = {}
+        for reservation in settings.reservations:
+            self._reservations.setdefault((reservation.project, reservation.host_name), []).append(reservation)
+
+    def admit(self, member: Member) -> list[ProxyObject]:
+        """Return the objects that a container may define, and claim their names."""
+        if (workload := self._settings.proxy_workload_of(member.container)) is not None:
+            self.table.proxies[member] = workload
+        if member.error:
+            self._report(
+                codes.SITE_LABEL_INVALID, member, guess_container_host_names(member.container), error=member.error
+            )
+        admitted = [proxy_object for proxy_object in member.objects if self._is_admitted(member, proxy_object)]
+        for proxy_object in admitted:
+            for name in (*sorted(proxy_object.rule.host_names), str(proxy_object.name)):
+                if self._owners.setdefault(name, member.container.project) == member.container.project:
+                    self.table.used_claims.setdefault(name, member)
+        return admitted
+
+    def _is_admitted(self, member: Member, proxy_object: ProxyObject) -> bool:
+        project = member.container.project
+        host_names = proxy_object.rule.host_names
+        if not self._settings.is_allowed(member.container) and (reason := proxy_object.privilege()):
+            affected = host_names if proxy_object.name.kind == ROUTERS else _host_names_of(member)
+            names = affected or [str(proxy_object.name)]
+            self._report(codes.SITE_NOT_ALLOWED, member, names, name=proxy_object.name, reason=reason)
+            return False
+        taken = sorted(name for name in host_names if self._owners.get(name, project) != project)
+        if taken:
+            self._report(codes.SITE_NAME_TAKEN, member, host_names, name=taken[0], owner=self._owners[taken[0]])
+        return not taken
+
+    def find_private_names(self, admitted: Mapping[Member, Sequence[ProxyObject]]) -> dict[str, dict[ObjectName, str]]:
+        """Return the new name of each object that another project owns, by project.
+
+        Published Compose files repeat middlewares such as `https-redirect`. An identical copy needs no name.
+        """
+        private_names: dict[str, dict[ObjectName, str]] = {}
+        for member in admitted:
+            names = private_names.setdefault(member.container.project, {})
+            for proxy_object in member.objects:
+                names |= self._rename_if_taken(member, proxy_object, is_admitted=proxy_object in admitted[member])
+                for reference in proxy_object.references():
+                    names |= self._keep_claimed_private_name(member, reference)
+        return private_names
+
+    def _rename_if_taken(
+        self, member: Member, proxy_object: ProxyObject, *, is_admitted: bool
+    ) -> dict[ObjectName, str]:
+        name, project = proxy_object.name, member.container.project
+        owner = self._owners.get(str(name), project)
+        if owner == project or self._is_copy_of_owned_middleware(proxy_object):
+            return self._keep_claimed_private_name(member, name)
+        private_name = _private_name(name, project)
+        if is_admitted and not name.name.startswith(SITE_PREFIX):
+            self.table.used_claims.setdefault(str(private_name), member)
+            fields = {"name": name, "owner": owner, "project": project}
+            self._report(codes.SITE_OBJECT_RENAMED, member, _host_names_of(member), **fields)
+        return {name: private_name.name}
+
+    def _keep_claimed_private_name(self, member: Member, name: ObjectName) -> dict[ObjectName, str]:
+        private_name = _private_name(name, member.container.project)
+        is_claimed = self._settings.claims.get(str(private_name)) == member.container.project
+        return {name: private_name.name} if is_claimed else {}
+
+    def _is_copy_of_owned_middleware(self, proxy_object: ProxyObject) -> bool:
+        author = self.table.used_claims.get(str(proxy_object.name))
+        is_plain_middleware = proxy_object.name.kind == MIDDLEWARES and not proxy_object.references()
+        return is_plain_middleware and author is not None and proxy_object in author.objects
+
+    def define(self, member: Member, proxy_object: ProxyObject, private_names: Mapping[ObjectName, str]) -> None:
+        """Add an object of a container to the table."""
+        name = proxy_object.name
+        if name not in private_names and self._owners[str(name)] != member.container.project:
+            return  # a copy of the owner's middleware
+        if private_names:
+            renamed = replace(proxy_object, name=name._replace(name=private_names.get(name, name.name)))
+            proxy_object = renamed.with_references(lambda reference: private_names.get(reference, reference.name))
+        if (
+            name.kind == ROUTERS
+            and not proxy_object.rule.is_confined
+            and not self._settings.is_allowed(member.container)
+        ):
+            proxy_object = self._exclude_foreign_host_names(proxy_object, member.container.project)
+        definition = self.table.definitions.setdefault(proxy_object.name, Definition(proxy_object, {}))
+        is_same = definition.proxy_object.options == proxy_object.options
+        if is_same or name.kind == SERVICES:
+            definition.servers[member] = proxy_object.server
+        if not is_same:
+            other = definition.author.container.name
+            self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), name=name, other=other)
+
+    def _exclude_foreign_host_names(self, router: ProxyObject, project: str) -> ProxyObject:
+        foreign = [name for name, owner in self._owners.items() if owner != project and normalise_host_name(name)]
+        return _narrow_rule(router, exclude_host_names(router.options["rule"], foreign)) if foreign else router
+
+    def restrict_site_labels(self, members: Iterable[Member]) -> None:
+        """Keep each router of `weave.site` from bypassing the Traefik routers of its project."""
+        projects: dict[str, list[Member]] = {}
+        for member in members:
+            projects.setdefault(member.container.project, []).append(member)
+        catch_alls = [
+            router
+            for router in self.table.routers()
+            if router.proxy_object.name.protocol == "http"
+            and not router.proxy_object.rule.is_confined
+            and router.author not in self.table.proxies
+        ]
+        for site in self.table.routers():
+            if site.proxy_object.is_from_site_label:
+                routers = self._restrict_site(site, projects[site.author.container.project])
+                self._report_restrictions(site, routers)
+                self._report_unreserved_router(site, routers, catch_alls)
+
+    def _restrict_site(self, site: Definition, project: Sequence[Member]) -> list[PrecedingRouter]:
+        """Narrow or suppress a router of `weave.site`, and return the running routers that precede it."""
+        [host_name] = site.proxy_object.rule.host_names
+        servers = (self.table.service_of(site) or site).servers
+        routers = list(find_preceding_routers(host_name, servers, project))
+        stored = self._reservations.get((site.author.container.project, host_name), ())
+        plan = plan_reservations(host_name, routers, servers, project, stored)
+        self.table.reservation_plans[site.author] = plan
+        unrouted = match_unrouted_paths((router.rule for router in routers), host_name)
+        paths = intersect_paths([unrouted, *(reservation.unrouted_paths or False for reservation in plan.stopped)])
+        site.is_suppressed = not paths
+        if isinstance(paths, str):
+            site.proxy_object = _narrow_rule(site.proxy_object, f"{site.proxy_object.options['rule']} && {paths}")
+        return routers
+
+    def _report_restrictions(self, site: Definition, routers: Sequence[PrecedingRouter]) -> None:
+        plan = self.table.reservation_plans[site.author]
+        proxy_types = set(self._settings.proxies.values())
+        if plan.stopped:
+            reservation = plan.stopped[0]
+            self._report_site(codes.SITE_PATHS_RESERVED, site, other=reservation.workload, project=reservation.project)
+        elif site.is_suppressed and proxy_types == {ProxyType.TRAEFIK}:
+            self._report_site(codes.SITE_LABEL_SUPPRESSED, site, other=routers[0].member.container.name)
+        may_have_login = plan.running or plan.stopped or any(router.has_middlewares for router in routers)
+        if may_have_login and proxy_types - {ProxyType.TRAEFIK}:
+            self._report_site(codes.SITE_MIDDLEWARES_IGNORED, site)
+
+    def _report_unreserved_router(
+        self, site: Definition, routers: Sequence[PrecedingRouter], catch_alls: Iterable[Definition]
+    ) -> None:
+        """Report a router that takes requests from the site only while its container runs.
+
+        A reservation for a catch-all router would take down unrelated sites. One for a replica would outlast an update.
+        """
+        if ProxyType.TRAEFIK not in self._settings.proxies.values():
+            return
+        project = site.author.container.project
+        outranking = (
+            router.author
+            for router in (() if site.is_suppressed else catch_alls)
+            if not any(preceding.rule is router.proxy_object.rule for preceding in routers)
+            and (router.author.container.project == project or self._settings.is_allowed(router.author.container))
+            and can_outrank(router.proxy_object, site.proxy_object)
+        )
+        if other := find_replica_with_extra_router(routers, site.servers) or next(outranking, None):
+            self._report_site(codes.SITE_ROUTER_ON_OTHER_CONTAINER, site, other=other.container.name)
+
+    def _report_site(self, kind: FindingType, site: Definition, **fields: object) -> None:
+        [host_name] = site.proxy_object.rule.host_names
+        self._report(kind, site.author, [host_name], name=host_name, **fields)
+
+    def check_references(self) -> None:
+        """Report the references to objects that no container defines. Traefik disables the routers that need them."""
+        for name, definition in self.table.definitions.items():
+            for reference in definition.proxy_object.references():
+                if "@" not in reference.name and reference not in self.table.definitions:
+                    host_names = definition.proxy_object.rule.host_names or _host_names_of(definition.author)
+                    fields = {"name": name, "reference": ascii(str(reference)[:80])[1:-1]}
+                    self._report(codes.SITE_REFERENCE_MISSING, definition.author, host_names, **fields)
+
+    def _report(self, kind: FindingType, member: Member, host_names: Iterable[str], **fields: object) -> None:
+        self.table.problems.append(Problem.of(kind, member, host_names, **fields))

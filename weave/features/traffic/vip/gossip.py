@@ -1,0 +1,172 @@
+"""The wire format of the gossip channel `outside`, which carries the VIP election. Unknown map keys are skipped.
+
+key    the VIP, 4 or 16 bytes
+value  map {"t": term, "h": whether the host owns the VIP, "p": why the host is ineligible, as text for older routers,
+            "c": the code of that reason, "a": its data, "r": whether the host has a default route,
+            "g": whether its gateway answers, "n": whether its node is cordoned, "u": whether the claim is provisional}
+
+A host that advertises the VIP by BGP sends the reason `by-bgp`, which keeps it out of the election on older routers.
+
+key    m
+value  map {"m": the MACs of the host's interfaces, "d": whether the host is drained}
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, VipOwnerPolicy, parse_owner_policy
+from weave.controllers.lww import ChannelCodec
+from weave.errors import LocalError
+from weave.features.traffic.vip.election import AnnouncerKind, VipClaim
+from weave.features.traffic.vip.reasons import PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
+from weave.mesh import channels
+from weave.model.addresses import IPAddress, ip_address, mac_bytes
+from weave.wire import (
+    Plain,
+    WireError,
+    expect_bool,
+    expect_bytes,
+    expect_int,
+    expect_list,
+    expect_map,
+    expect_str,
+    pack,
+    unpack,
+)
+
+CHANNEL = channels.VIPS
+"""The name of the gossip channel, and of the RPC by which a standby confirms an owner's failure."""
+HOST_KEY = b"m"
+MAX_REASON_CHARACTERS = 200
+MAX_REASON_DATA = 8
+MAX_MACS = 64
+MAC_BYTES = 6
+_BGP_CODE = "by-bgp"
+_BGP_TEXT = "it has no interface in the subnet, and announces the address by BGP"
+_PARTITIONED_TEXT = "the host is partitioned from all hosts with a backend; run `weave check`"
+"""Routers without reason codes send and compare these texts, so they must never change."""
+_CONFLICT_PREFIX = "the address is used by "
+
+
+@dataclass(frozen=True, slots=True)
+class HostGossipEntry:
+    """A host's gossip entry for the VIP election: its MACs and its drain flag."""
+
+    macs: frozenset[str]
+    """These MACs distinguish the host's ARP and NDP replies from an address conflict."""
+    is_drained: bool = False
+
+
+def decode_vip(packed: bytes) -> IPAddress:
+    """Decode a packed VIP; raise `WireError` if it is invalid."""
+    try:
+        return ip_address(packed)
+    except ValueError as exc:
+        raise WireError("invalid VIP: expected 4 or 16 bytes") from exc
+
+
+def encode_claim(claim: VipClaim) -> bytes:
+    """Encode a host's claim for a VIP."""
+    body: dict[str, Plain] = {"t": claim.term, "h": claim.is_owner, "p": "", "r": claim.has_default_route}
+    if (reason := claim.ineligibility_reason) is not None:
+        body |= {
+            "p": _sanitise_reason_text(_legacy_reason_text(reason)),
+            "c": reason.code.value,
+            "a": [*map(_sanitise_reason_text, reason.message_args)],
+        }
+    elif claim.announcer is AnnouncerKind.BGP:
+        body |= {"p": _BGP_TEXT, "c": _BGP_CODE, "a": []}
+    if claim.reaches_gateway is not None:
+        body["g"] = claim.reaches_gateway
+    body |= {key: True for key, is_set in (("n", claim.is_cordoned), ("u", claim.is_provisional)) if is_set}
+    return pack(body)
+
+
+def decode_claim(value: bytes) -> VipClaim:
+    """Decode a host's claim for a VIP; raise `WireError` if it is invalid."""
+    body = expect_map(unpack(value), "a VIP claim")
+    is_bgp = body.get("c") == _BGP_CODE or body.get("p") == _BGP_TEXT
+    return VipClaim(
+        expect_int(body.get("t"), "a term"),
+        expect_bool(body.get("h"), "the owner flag"),
+        None if is_bgp else _decode_reason(body),
+        expect_bool(body.get("r", False), "the default route flag"),
+        AnnouncerKind.BGP if is_bgp else AnnouncerKind.LAYER2,
+        reaches_gateway=expect_bool(body["g"], "the gateway flag") if "g" in body else None,
+        is_cordoned=expect_bool(body.get("n", False), "the cordon flag"),
+        is_provisional=expect_bool(body.get("u", False), "the provisional flag"),
+    )
+
+
+def _sanitise_reason_text(text: str) -> str:
+    return (text if text.isprintable() else repr(text))[:MAX_REASON_CHARACTERS]
+
+
+def _legacy_reason_text(reason: IneligibilityReason) -> str:
+    if reason.code is IneligibilityCode.ADDRESS_CONFLICT:
+        return _CONFLICT_PREFIX + reason.message_args[0]
+    if reason == PARTITIONED:
+        return _PARTITIONED_TEXT
+    return reason.message or reason.code.value  # an empty text means eligible
+
+
+def _decode_reason(body: Mapping[str, object]) -> IneligibilityReason | None:
+    """Decode the reason of a claim. For an older or newer router without a known code, translate or keep its text."""
+    text = expect_str(body.get("p", ""), "the reason in a VIP claim", max_len=MAX_REASON_CHARACTERS)
+    code = expect_str(body.get("c", ""), "the code of a reason")
+    data = tuple(
+        expect_str(value, "the data of a reason", max_len=MAX_REASON_CHARACTERS)
+        for value in expect_list(body.get("a", []), "the data of a reason", max_len=MAX_REASON_DATA)
+    )
+    if code in TEMPLATES and len(data) >= TEMPLATES[IneligibilityCode(code)].count("{}"):
+        return IneligibilityReason(IneligibilityCode(code), data)
+    if text.startswith(_CONFLICT_PREFIX):
+        return IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (text.removeprefix(_CONFLICT_PREFIX),))
+    if text == _PARTITIONED_TEXT:
+        return PARTITIONED
+    return IneligibilityReason(IneligibilityCode.OTHER, (text,)) if text else None
+
+
+def encode_host_entry(entry: HostGossipEntry) -> bytes:
+    """Encode a host's MACs and drain flag for gossip."""
+    return pack({"m": [mac_bytes(mac) for mac in sorted(entry.macs)[:MAX_MACS]], "d": entry.is_drained})
+
+
+def decode_host_entry(value: bytes) -> HostGossipEntry:
+    """Decode a host's MACs and drain flag; raise `WireError` if they are invalid."""
+    body = expect_map(unpack(value), "the MACs of a host")
+    return HostGossipEntry(
+        frozenset(
+            expect_bytes(mac, "a MAC", size=MAC_BYTES).hex(":")
+            for mac in expect_list(body.get("m"), "MACs", max_len=MAX_MACS)
+        ),
+        expect_bool(body.get("d", False), "the drain flag"),
+    )
+
+
+def encode_owner_policy(policy: VipOwnerPolicy) -> dict[str, Plain]:
+    """Encode the preferred and excluded VIP owners as the gossip fields "hp" and "hx", omitting an empty list."""
+    return {key: [*names] for key, names in (("hp", policy.preferred_hosts), ("hx", policy.excluded_hosts)) if names}
+
+
+def decode_owner_policy(body: Mapping[str, object]) -> VipOwnerPolicy:
+    """Decode the preferred and excluded VIP owners of a service or an egress rule; raise `WireError` if invalid."""
+    preferred, excluded = (
+        [
+            expect_str(nickname, "a nickname", max_len=MAX_NICKNAME_CHARACTERS)
+            for nickname in expect_list(body.get(key, []), "nicknames", max_len=MAX_NAMED_HOSTS)
+        ]
+        for key in ("hp", "hx")
+    )
+    try:
+        return parse_owner_policy(preferred, excluded)
+    except LocalError as exc:
+        raise WireError(str(exc)) from exc
+
+
+CLAIMS: ChannelCodec[IPAddress, VipClaim] = ChannelCodec(
+    CHANNEL, lambda vip: vip.packed, decode_vip, encode_claim, lambda _vip, value: decode_claim(value)
+)
+HOSTS: ChannelCodec[bytes, HostGossipEntry] = ChannelCodec(
+    CHANNEL, bytes, bytes, encode_host_entry, lambda _key, value: decode_host_entry(value)
+)

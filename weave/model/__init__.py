@@ -1,0 +1,1 @@
+"""The value types that all layers share: addresses, names, labels, networks and clusters."""

@@ -1,0 +1,37 @@
+"""Peer names: 48 bits, written like a MAC address.
+
+A name is used for display and sorting. A peer's identity is its public key, from which the name is derived
+(`weave.mesh.identity`).
+"""
+
+import re
+from typing import NewType
+
+from weave.errors import LocalError, RemoteError
+from weave.model.addresses import mac_bytes
+
+PeerName = NewType("PeerName", str)
+"""Six lower-case hexadecimal bytes separated by colons: `7a:9f:eb:b6:0c:6e`."""
+
+PEER_NAME_BYTES = 6
+_TEXT = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
+
+
+def peer_name_from_bytes(raw: bytes) -> PeerName:
+    """Format six bytes as a peer name; raise `RemoteError` for any other length."""
+    if len(raw) != PEER_NAME_BYTES:
+        raise RemoteError(f"invalid peer name: {len(raw)} bytes, expected {PEER_NAME_BYTES}")
+    return PeerName(raw.hex(":"))
+
+
+def peer_name_to_bytes(name: PeerName) -> bytes:
+    """Return the six bytes of a name."""
+    return mac_bytes(name)
+
+
+def parse_peer_name(text: str) -> PeerName:
+    """Parse a peer name from a user; raise `LocalError` if it is invalid."""
+    lowered = text.strip().lower()
+    if not _TEXT.fullmatch(lowered):
+        raise LocalError(f"{text!r} is not a peer name; it should look like 7a:9f:eb:b6:0c:6e")
+    return PeerName(lowered)

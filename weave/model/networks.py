@@ -1,0 +1,63 @@
+"""Which network an address belongs to, and whether a client can reach an address. No I/O.
+
+Isolated subnets lie inside the common subnet, so "the subnet contains the IP" does not mean membership:
+
+    10.32.0.0/12       the common network: all shared networks, and `weave attach`
+      10.42.7.0/24     shop_default
+      10.36.148.0/22   blog_default
+
+An endpoint, a service IP and a host IP each belong to the one network from whose subnet they were allocated. IPAM
+allocates no common address in an isolated subnet, so the map also identifies the network of a bare IP.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of
+
+COMMON = ""
+"""The name of the network of all addresses outside the isolated subnets."""
+
+
+def most_specific_subnet(address: IPAddress, subnets: Iterable[IPNetwork]) -> IPNetwork | None:
+    """Return the smallest of `subnets` that contains an address."""
+    return max((subnet for subnet in subnets if address in subnet), key=lambda subnet: subnet.prefixlen, default=None)
+
+
+def outermost_subnets(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
+    """Return the sorted subnets that are not nested in another subnet."""
+    outer: list[IPNetwork] = []
+    for subnet in sorted(set(subnets), key=lambda net: (net.version, net.network_address, net.prefixlen)):
+        if not outer or outer[-1].version != subnet.version or subnet.network_address not in outer[-1]:
+            outer.append(subnet)
+    return outer
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkMap:
+    """The isolated networks of all hosts."""
+
+    names_by_subnet: Mapping[IPNetwork, str] = field(default_factory=dict)
+    """The name of a network that Docker is still creating is empty."""
+
+    def name_of(self, address: IPAddress) -> str:
+        """Return the name of an address's network, which is `COMMON` outside the isolated subnets."""
+        subnet = most_specific_subnet(address, self.names_by_subnet)
+        return COMMON if subnet is None else self.names_by_subnet[subnet]
+
+    def is_common(self, address: IPAddress) -> bool:
+        """Return whether an address is outside all isolated networks."""
+        return not any(address in subnet for subnet in self.names_by_subnet)
+
+    def is_isolated_from(self, client_subnets: Iterable[IPNetwork], destination: IPAddress) -> bool:
+        """Return whether a destination is in an isolated network in which a client has no address.
+
+        Isolated subnets overlap only after a partition. Nested subnets are then isolated together.
+        """
+        isolated = [subnet for subnet in self.names_by_subnet if destination in subnet]
+        return bool(isolated) and not any(is_subnet_of(own, subnet) for own in client_subnets for subnet in isolated)
+
+    def can_reach(self, client_subnets: Iterable[IPNetwork], destination: IPAddress) -> bool:
+        """Return whether a client with addresses in these subnets reaches a destination on any host without routing."""
+        on_link = [subnet for subnet in client_subnets if destination in subnet]
+        return bool(on_link) and not self.is_isolated_from(on_link, destination)
