@@ -74,7 +74,7 @@ check: setup-check  ## lint, types and the fast tests, in under 2 minutes (no ro
 test-fast: setup-check
 	@$(PY) -m pytest -q tests/unit -m "not (lab or slow or exhaustive or needs)" -n auto --maxprocesses 4 --dist worksteal
 
-format: setup-check  ## format the code, sort its imports, and regenerate docs/reference/
+format: setup-check  ## format the code, sort its imports, and regenerate the tables in docs/
 	@$(PY) -m ruff check --select I --fix --quiet .
 	@$(PY) -m ruff format --quiet .
 	@$(PY) scripts/reference.py
