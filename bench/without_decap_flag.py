@@ -8,9 +8,10 @@ from pathlib import Path
 from struct import pack
 from tempfile import TemporaryDirectory
 
+import weave
 from weave.features.flows.cache.kernel import BYTECODE
 
-PACKAGE = BYTECODE.parents[2]
+PACKAGE = Path(weave.__file__).parent
 INSTRUCTION_BYTES = 8
 OR_IMMEDIATE = 0x47
 DECAP_L4_UDP, UNKNOWN_FLAG = pack("<i", 1 << 10), pack("<i", 1 << 30)
