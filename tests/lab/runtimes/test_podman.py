@@ -160,7 +160,8 @@ def test_containers_and_pods_have_their_labels(podman: Podman) -> None:
     with podman.running("labelled", "--label=app=db"):
         assert list_apps() == {"db"}
     infra = (f"--infra-image={IMAGE}", "--infra-command=sleep 600")
-    podman.run("pod", "create", "--network=weave", "--name=shop", *infra)
+    # With cgroup v2 and without systemd, the cgroup that Podman 4.3 creates for a pod denies /dev/null.
+    podman.run("pod", "create", "--share-parent=false", "--network=weave", "--name=shop", *infra)
     try:
         podman.run("pod", "start", "shop")
         podman.run("create", "--pod=shop", "--label=app=shop", IMAGE, "true")

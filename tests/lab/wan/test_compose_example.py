@@ -139,7 +139,8 @@ def test_a_firewall_rule_inside_the_tunnel_causes_a_fallback_and_a_finding(wan: 
     wan.succeed("vps", "nft -f -", ADMIT_ONLY_SITES)
     wan.until(lambda: set(wan.link_modes("vps").values()), {"sleeve"}.__eq__, "the links do not fall back")
     shop.expect_all_paths()
-    findings = shop.expect("vps", "weave check", "VXLAN inside WireGuard")
+    with wan.prioritized("vps"):  # `nft list ruleset` has 3 s
+        findings = shop.expect("vps", "weave check", "VXLAN inside WireGuard")
     wan.succeed("vps", re.search(r"nft .*weave-wg.*accept'?", findings)[0])
     wan.wait_for_link_modes()
     shop.expect_all_paths()

@@ -14,7 +14,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from glob import glob
 from pathlib import Path
 from typing import TypeVar
 
@@ -125,6 +126,21 @@ class WanUnderlay(Machines):
         except EnvironmentFailure as exc:
             exc.add_note(f"last result: {poll()}")
             raise
+
+    @contextmanager
+    def prioritized(self, host: str) -> Iterator[None]:
+        """Give a host most of the CPU. Under user-mode Linux, all hosts share one core, and miss deadlines together."""
+        self._renice(host, -10)
+        try:
+            yield
+        finally:
+            self._renice(host, 0)
+
+    def _renice(self, host: str, niceness: int) -> None:
+        for pid in kernel.pids_in(self.netns(host)):
+            for thread in glob("*", root_dir=f"/proc/{pid}/task"):
+                with suppress(ProcessLookupError):
+                    os.setpriority(os.PRIO_PROCESS, int(thread), niceness)
 
     @contextmanager
     def unplugged(self, host: str) -> Iterator[None]:
