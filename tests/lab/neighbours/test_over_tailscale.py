@@ -33,7 +33,11 @@ ACCESS_RULES = """table ip access_rules { chain input { type filter hook input p
     tcp dport 6783 accept
     udp dport 6783-6785 accept
     iifname tailscale0 drop
+}; chain forward { type filter hook forward priority -500
+    iifname tailscale0 th dport != 6784 drop
 }; }"""
+"""Unlike a real tunnel, the veth delivers packets while Tailscale is down. Without the forward chain, Tailscale's rules
+would masquerade a peer's SYN, and that connection would keep its SNAT afterwards, so that weave would encrypt."""
 POLICY = {
     "apiVersion": "networking.k8s.io/v1",
     "kind": "NetworkPolicy",
