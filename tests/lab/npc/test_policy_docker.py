@@ -10,6 +10,7 @@ No test runs `weave expose`.
 """
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -283,10 +284,17 @@ def test_a_second_network_that_is_connected_later_is_governed(site: Site) -> Non
 
 
 def test_a_container_that_joins_weave_later_is_governed_on_its_first_bridge(site: Site) -> None:
+    def has_rules() -> bool:
+        return ip in re.findall(r"[\d.]+", site.net.inside("h1", "nft", "list", "table", "inet", "weave-npc"))
+
     with site.running("late", app="agent", network="backend"):
         assert site.status("late", NAMES["evil.example"]) == "200"
         site.docker.run("network", "connect", "shop", "late")
         assert site.is_blocked("late", NAMES["evil.example"])
+        ip = site.address("late", "backend")
+        site.net.until(has_rules, bool, "the policy does not name the IP on the bridge")
+    # Docker reuses the IP, and a stopped weave-npc would keep applying the policy to the next container.
+    site.net.until(lambda: not has_rules(), bool, "the rules outlast the container")
 
 
 def test_without_the_controller_only_weave_containers_stay_held(site: Site) -> None:
