@@ -9,6 +9,7 @@ from tests.home_lab import incidents
 from tests.home_lab.deployment import DOCKER_HOSTS, HOSTS, in_parallel
 from tests.home_lab.operator import FAILOVER_S, Operator
 from tests.home_lab.traffic import CONNECTIONS, start_test_containers
+from tests.lab.documented_commands import wait_for_recreations
 
 PUBLIC, PHOTOS, NOTES, FEED = "public photos", "LAN photos", "LAN notes", "feed"
 RECONNECT_S = 30
@@ -37,9 +38,8 @@ def move_database(operator: Operator) -> None:
     visits_before = int(operator.on("home1", count_visits))
     with operator.downtime():
         operator.on("home2", "cd home-lab/notes; docker compose down; rm .env; mv data /srv/data")
-        operator.on(
-            "office1", "cd home-lab/notes; mv /srv/data .; echo COMPOSE_PROFILES=db > .env; docker compose up -d"
-        )
+        start = "cd home-lab/notes; mv /srv/data .; echo COMPOSE_PROFILES=db > .env; docker compose up -d"
+        operator.on("office1", wait_for_recreations(start))
     read_visits = partial(operator.lab.hosts["home1"].run, count_visits)
     visits = operator.lab.underlay.until(lambda: read_visits().stdout, bool, "notes does not reach the database")
     assert int(visits) > visits_before

@@ -15,6 +15,7 @@ from typing import Any
 
 from tests.home_lab.host import BootedHost
 from tests.lab.busybox import rootfs, rootfs_with
+from tests.lab.documented_commands import wait_for_recreations
 from tests.lab.wan.underlay import INTERNET_IP, NAS_IP, VPS_PUBLIC_IP, WanUnderlay
 from tests.programs import PROJECT, package_file
 from tests.sites.proxies import TRAEFIK
@@ -133,7 +134,7 @@ class HomeLab:
 
     def _run_block(self, name: str, script: str) -> None:
         token = self.hosts["vps"].succeed("weave invite") if "--join" in script else ""
-        self.hosts[name].succeed(script, token)
+        self.hosts[name].succeed(wait_for_recreations(script), token)
 
     def query(self, name: str, *arguments: str) -> Any:
         """Return the JSON output of a weave command, whatever its exit status."""

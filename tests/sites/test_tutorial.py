@@ -16,6 +16,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.lab.dockerd import DockerHosts, docker_hosts
+from tests.lab.documented_commands import wait_for_recreations
 from tests.lab.world import LAB
 from tests.programs import PROJECT, program
 from tests.sites import readme
@@ -71,7 +72,7 @@ def hosts() -> Iterator[DockerHosts]:
 
 def run_in_terminal(hosts: DockerHosts, host: str, script: str) -> tuple[int, str]:
     daemon = hosts.docker[host]
-    command, environment = hosts.net.lab.command(host, ["bash", "-c", PRELUDE + script])
+    command, environment = hosts.net.lab.command(host, ["bash", "-c", PRELUDE + wait_for_recreations(script)])
     environment |= {"HOME": str(daemon.place), "DOCKER_HOST": f"unix://{daemon.socket}"}
     environment |= {"DOCKER": program("docker"), "COMPOSE": daemon.compose_program(), "COMPOSE_PROGRESS": "plain"}
     environment |= {"NO_COLOR": "1", "COLUMNS": "200", "no_proxy": "*"}

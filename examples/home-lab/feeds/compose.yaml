@@ -11,4 +11,3 @@ services:
 networks:
   default:
     driver: weave
-    ipam: {driver: host-local, config: [{subnet: 10.42.3.0/24}]}

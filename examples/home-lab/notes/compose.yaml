@@ -22,5 +22,4 @@ services:
 networks:
   default:
     driver: weave
-    ipam: {driver: host-local, config: [{subnet: 10.42.2.0/24}]}
   proxy: {external: true}

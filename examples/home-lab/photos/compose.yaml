@@ -16,5 +16,4 @@ services:
 networks:
   default:
     driver: weave
-    ipam: {driver: host-local, config: [{subnet: 10.42.1.0/24}]}
   proxy: {external: true}

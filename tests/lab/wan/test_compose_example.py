@@ -18,6 +18,7 @@ from tests.lab.world import LAB
 from tests.sites import readme
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "redis-server"), pytest.mark.timeout(600)]
+UP = "docker compose up -d"
 README_HOSTS = {"vps": "vps", "home1": "home1", "home2": "office1"}
 SERVICE_HOSTS = {"traefik": "vps", "web": "home1", "db": "office1"}
 FETCH_SITE = f"curl -s -m 5 --noproxy '*' -H 'Host: shop.example.com' http://{VPS_PUBLIC_IP}/"
@@ -63,6 +64,8 @@ class Shop:
 
 def run_documented(wan: Wan, host: str, command: str) -> None:
     docker = wan.docker[host]
+    if command.startswith(UP):
+        docker.create_project("shop", docker.place / "compose.yaml", *command.removeprefix(UP).split())
     command = command.replace("docker compose", docker.compose_program())
     wan.succeed(host, f"cd {docker.place} && DOCKER_HOST=unix://{docker.socket} {command}")
 

@@ -97,11 +97,12 @@ def mail(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mail]:
         "ports": [f"{GAME_PORT}:{GAME_PORT}/udp"],
     }
     (file := directory / "compose.yaml").write_text(json.dumps(project))
-    docker.compose(name, file, "up", "-d")
+    docker.start_project(name, file)
+    subnet = docker.run("network", "inspect", "-f", "{{(index .IPAM.Config 0).Subnet}}", f"{name}_default")
     made = Mail(wan, docker.run("inspect", "-f", "{{.State.Pid}}", docker.service(name, "smtp")), directory / "log")
     with made.running("smtp", f"{SMTP_SERVER} 2>{made.smtp_log}"):
         for host in DOCKER_HOSTS:
-            made.expect(host, "nft list ruleset", "10.42.25.0/24")
+            made.expect(host, "nft list ruleset", subnet)
         before = {host: made.host_state(host) for host in ("vps", "home1")}, made.container_state()
         for host, command in wan.documented_commands(RECIPE):
             assert not wan.run(host, command).stderr
@@ -233,7 +234,7 @@ def test_a_container_that_starts_with_docker_sends_nothing_directly(mail: Mail, 
     project["services"] = {"queue": queue | {"command": ["busybox", "sh", "-c", send]}}
     (file := tmp_path / "compose.yaml").write_text(json.dumps(project))
     mail.wan.succeed("internet", "nft -f -", COUNT_DIRECT_PACKETS)
-    docker.compose(name, file, "up", "-d")
+    docker.start_project(name, file)
     try:
         for restarts in range(3):
             if restarts:
