@@ -52,18 +52,14 @@ class Wan(WanUnderlay):
         def docker_option(host: str) -> str:
             return f"--docker={self.docker[host].socket if host in self.docker else 'off'}"
 
-        def start(host: str) -> None:
-            if host != "vps":
-                self.succeed(host, f"weave join vps.example.com {docker_option(host)}", tokens[host])
-            if host in self.docker:
-                self.docker[host].start()
-                self.docker[host].add_image()
-
         self.succeed("vps", f"weave install --ipalloc-range 10.32.0.0/12 {docker_option('vps')}")
         self.succeed("vps", "systemctl restart weave")
-        tokens = {host: self.succeed("vps", "weave invite") for host in HOSTS[1:]}
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(start, HOSTS))
+        # A guest has one core. Concurrent starts would save no time, and each would spend the others' deadlines.
+        for host in HOSTS[1:]:
+            self.succeed(host, f"weave join vps.example.com {docker_option(host)}", self.succeed("vps", "weave invite"))
+        for daemon in self.docker.values():
+            daemon.start()
+            daemon.add_image()
 
     def _stop_docker(self) -> None:
         with ThreadPoolExecutor() as pool:
