@@ -32,14 +32,12 @@ CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
 STOCK = $(PY) -m tests.testbed.vm
 STOCK_TESTS ?= $(LAB_DIRECTORIES) -m "$(MARKERS)" -n 2 $(BY_GROUP)
 QEMU_PYTEST = $(PY) -m pytest -p no:cacheprovider --assert=plain --timeout=0
-VARIANT_LABS := $(addprefix tests/lab/,npc/test_released_tutorials.py npc/test_policy_join.py npc/test_mark_upgrade.py \
-	security/test_trusted_interface.py host/test_guest_bridges.py services/test_lan_guard.py)
-NIGHTLY := test-system test-stock test-recovery test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
+NIGHTLY := test-exhaustive-labs test-variants test-system test-stock test-recovery test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs ci nightly \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
-	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
+	test-variants test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
 	release publish wheel deb image cni
 
 ##@ Start
@@ -122,11 +120,11 @@ test: setup      ## every feature: unit, properties, simulation, store faults, t
 test-all: test   ## `make test`, then lint and the tests marked `exhaustive` or `compat` (needs root, and 35 minutes)
 	@$(MAKE) --no-print-directory --keep-going lint test-exhaustive test-exhaustive-labs
 
-test-exhaustive: setup
+test-exhaustive: setup  ## the unit tests and simulations marked `exhaustive`
 	@$(MAKE) --no-print-directory test-without-labs MARKERS="$(EXHAUSTIVE_MARKERS)"
 
 # These labs are larger, and their routers miss real deadlines if simulations compete for the CPU. So nothing runs beside them.
-test-exhaustive-labs: setup
+test-exhaustive-labs: setup  ## the labs marked `exhaustive` or `compat` (needs root)
 	@scripts/programs.sh docker-28
 	@$(MAKE) --no-print-directory test-labs MARKERS="$(EXHAUSTIVE_MARKERS)" LAB_JOBS=$(LARGE_LAB_JOBS)
 
@@ -200,6 +198,12 @@ test-wan: proxies  ## the README's example and the recipes for a VPS, over WireG
 
 ##@ Other tests
 
+test-variants: proxies  ## the labs marked `variant`, and all WAN labs with their time limits (needs root and micromamba)
+	@scripts/programs.sh docker-26 docker-28 podman-5
+	@$(MAKE) --no-print-directory test-labs MARKERS=variant LAB_JOBS=1
+	@$(STOCK) $(PY) -m pytest tests/lab/neighbours/test_wg_quick.py tests/lab/datapath/test_packet_path.py
+	@WAN_CHECK_TIMES=1 $(MAKE) --no-print-directory test-wan
+
 test-stock: setup  ## STOCK_TESTS, by default the labs of `make test`, on a kernel with a distribution's features (needs root)
 	@$(STOCK) $(PY) -m pytest $(STOCK_TESTS)
 
@@ -217,11 +221,6 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.churn
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
-	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py tests/lab/npc/test_policy_upgrade.py
-	@$(PY) -m pytest tests/system/test_matrix.py -k leak
-	@$(PY) -m pytest -m variant $(VARIANT_LABS)
-	@$(STOCK) $(PY) -m pytest tests/lab/neighbours/test_wg_quick.py tests/lab/datapath/test_packet_path.py
-	@WAN_CHECK_TIMES=1 $(MAKE) --no-print-directory test-wan
 	@$(PY) -m tests.system.memory_soak
 
 test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)

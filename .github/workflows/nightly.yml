@@ -17,7 +17,7 @@ jobs:
       fail-fast: false
       matrix:
         # NIGHTLY in the Makefile
-        target: [test-system, test-stock, test-recovery, test-home-lab, test-sites-all, test-kubernetes, test-vm, test-kernels, test-arm64, test-haproxy, test-docker, test-install, coverage, fuzz]
+        target: [test-exhaustive-labs, test-variants, test-system, test-stock, test-recovery, test-home-lab, test-sites-all, test-kubernetes, test-vm, test-kernels, test-arm64, test-haproxy, test-docker, test-install, coverage, fuzz]
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
       - run: git config --global --add safe.directory '*'

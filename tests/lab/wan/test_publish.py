@@ -189,6 +189,7 @@ def test_a_container_cannot_route_into_the_lan_of_another_site(mail: Mail) -> No
         wan.succeed("home2", f"weave detach /run/netns/{netns} && ip netns delete {netns}")
 
 
+@pytest.mark.variant
 def test_open_connections_survive_a_restart_of_each_router(mail: Mail) -> None:
     with ExitStack() as stack:
         clients = []
@@ -225,6 +226,7 @@ def test_outbound_connections_leave_from_the_vps_and_are_dropped_while_it_is_dow
     assert count_packets(mail, "direct") == 0
 
 
+@pytest.mark.variant
 def test_a_container_that_starts_with_docker_sends_nothing_directly(mail: Mail, tmp_path: Path) -> None:
     """Docker serves no API while it restores containers, so the container starts without its id and its labels."""
     docker, project = mail.wan.docker["office1"], read_project()
@@ -251,6 +253,7 @@ def count_packets(mail: Mail, counter: str) -> int:
     return int(mail.output("internet", f"nft list counter ip direct {counter}").partition("packets")[2].split()[0])
 
 
+@pytest.mark.variant
 def test_a_host_with_no_via_masquerades_no_container(mail: Mail) -> None:
     connect = script("tcp/read_once", INTERNET_IP, 7000)
     with mail.serving("internet", script("tcp/client_address_server")):

@@ -184,6 +184,7 @@ def test_nothing_else_on_the_lan_is_reachable(wan: Wan, clients: Clients) -> Non
     assert intrusions() > 0, "the counters work"
 
 
+@pytest.mark.variant
 def test_open_connections_survive_a_restart_of_each_router(wan: Wan, clients: Clients) -> None:
     [address] = [text for text in service(wan, "office1")["Addresses"] if text in clients.office.shell("nslookup nas")]
     with ExitStack() as stack:
@@ -198,6 +199,7 @@ def test_open_connections_survive_a_restart_of_each_router(wan: Wan, clients: Cl
             assert {connection.stdout.readline() for connection in connections} == {f"after {host}\n"}
 
 
+@pytest.mark.variant
 def test_a_host_can_turn_off_its_role(wan: Wan, clients: Clients) -> None:
     wan.succeed("home1", "weave config set no-via")
     wait_for_via_hosts(wan, "home2")
@@ -225,6 +227,7 @@ def test_the_removal_leaves_nothing(wan: Wan, clients: Clients) -> None:
     add_documented_service(wan)
 
 
+@pytest.mark.variant
 def test_new_connections_use_the_other_host_after_a_power_cut(wan: Wan, clients: Clients) -> None:
     def connect_many_times() -> float | None:
         """Return the time at which a series of successful connections began; None if one failed."""
