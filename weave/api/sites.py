@@ -2,7 +2,7 @@
 
 import re
 from enum import StrEnum
-from typing import TYPE_CHECKING, TypedDict
+from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 if TYPE_CHECKING:
     from weave.api.check import FindingReport
@@ -84,6 +84,8 @@ class DomainReport(TypedDict):
     Name: str
     LAN: list[str]
     """The subnets that may query the domain."""
+    Upstreams: NotRequired[list[str]]
+    """The DNS servers from which the LAN gets the public records. Older routers omit the key."""
 
 
 class SiteFindingReport(TypedDict):

@@ -59,7 +59,8 @@ def _render_sites(report: SitesReport) -> Iterator[str]:
         yield f"allowed: {', '.join(report['Allowed'])}"
     for entry in report["Domains"]:
         lan = f", port {LAN_DNS_PORT} answers {', '.join(entry['LAN'])}" if entry["LAN"] else ""
-        yield f"domain: {entry['Name']}{lan}"
+        upstreams = f", public records from {', '.join(entry['Upstreams'])}" if entry.get("Upstreams") else ""
+        yield f"domain: {entry['Name']}{lan}{upstreams}"
     yield from (format_finding(row["Finding"]) for row in report["Findings"])
 
 
@@ -162,7 +163,9 @@ def domain() -> None:
     """Make the host names of sites resolve to the proxy."""
 
 
-@domain.command(name="add", epilog="Example: weave sites domain add home.example.com --lan 192.168.1.0/24")
+@domain.command(
+    name="add", epilog="Example: weave sites domain add home.example.com --lan 192.168.1.0/24 --upstream 9.9.9.9"
+)
 @click.argument("name", metavar="DOMAIN")
 @click.option(
     "--lan",
@@ -171,10 +174,25 @@ def domain() -> None:
     metavar="SUBNET",
     help=f"Answer this subnet's queries for the domain, at port {LAN_DNS_PORT} of every host. Repeatable.",
 )
-def add_domain(name: str, subnets: Sequence[str]) -> None:
+@click.option(
+    "--upstream",
+    "upstreams",
+    multiple=True,
+    metavar="IP",
+    help="Give the LAN the domain's public records, such as those of an ACME DNS challenge, from this resolver. "
+    "It must not forward the domain to weave. Repeatable.",
+)
+def add_domain(name: str, subnets: Sequence[str], upstreams: Sequence[str]) -> None:
     """Resolve the sites in a domain to the external IP of their proxy, or else to the proxy's hosts."""
-    body = {"name": name.lower().removesuffix("."), **({"lan": list(subnets)} if subnets else {})}
-    router_client().request_or_raise("PUT", "sites", "domain", body=body)
+    name = name.lower().removesuffix(".")
+    options = {key: list(values) for key, values in (("lan", subnets), ("upstream", upstreams)) if values}
+    router_client().request_or_raise("PUT", "sites", "domain", body={"name": name, **options})
+    if subnets and not upstreams:
+        click.echo(
+            f"note: the LAN gets no public records of {name}, so an ACME DNS challenge fails there; "
+            "if the domain is public, repeat the command with a public resolver, as in --upstream 9.9.9.9",
+            err=True,
+        )
 
 
 @domain.command(name="rm", epilog="Example: weave sites domain rm home.example.com")

@@ -79,10 +79,12 @@ class ContainerDnsView:
             return self._address_reply(query, addresses)
         if not is_weave:
             own = self._record_store.resolve_own_name(query.lower_case_name, networks)
-            return None if own is None or query.qtype not in ADDRESS_QUERIES else self._address_reply(query, own)
+            if own is None or query.qtype not in ADDRESS_QUERIES:
+                return None
+            return self._address_reply(query, own, has_soa=False)
         return self._zone_reply(query, name, networks)
 
-    def _address_reply(self, query: Query, addresses: Sequence[IPAddress]) -> bytes:
+    def _address_reply(self, query: Query, addresses: Sequence[IPAddress], *, has_soa: bool = True) -> bytes:
         """Build the reply for an existing name, with its addresses rotated round-robin."""
         fitting = [address.packed for address in addresses if address.version == VERSIONS.get(query.qtype)]
         turn = next(self._round_robin_offsets) % len(fitting) if fitting else 0
@@ -90,7 +92,9 @@ class ContainerDnsView:
         answers = [
             encode_record(OWNER_IS_QUESTION, query.qtype, ttl, rdata) for rdata in fitting[turn:] + fitting[:turn]
         ]
-        return self._encode(query, Reply(is_authoritative=True, answers=answers) if answers else self._negative_reply())
+        if has_soa and not answers:
+            return self._encode(query, self._negative_reply())
+        return self._encode(query, Reply(is_authoritative=True, answers=answers))
 
     def _zone_reply(self, query: Query, name: Labels, networks: Collection[str]) -> bytes:
         """Answer a query that matches no container: the zone's own records, or a negative reply."""

@@ -25,7 +25,7 @@ class LookupResult:
 
     outcome: LookupOutcome
     zone: Labels = ()
-    """The local zone that contains the name."""
+    """The local zone that contains the name. Empty for a name in a public zone, whose SOA weave does not have."""
     rtype: int = 0
     """The type of the records. It differs from the requested type for ANY and for aliases."""
     rdatas: tuple[bytes, ...] = ()

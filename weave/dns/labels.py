@@ -6,7 +6,7 @@ names that users and containers choose, and explains what is wrong.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import TypeAlias
@@ -133,3 +133,8 @@ def reverse_zone_label_count(zone_network: IPNetwork) -> int:
     """
     step = 8 if zone_network.version == 4 else 4
     return 2 + -(-zone_network.prefixlen // step)
+
+
+def find_zone(name: Labels, zones: Container[Labels]) -> Labels:
+    """Return the longest zone that contains a name; empty if there is none."""
+    return next((name[depth:] for depth in range(len(name)) if name[depth:] in zones), ())

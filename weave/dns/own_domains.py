@@ -15,6 +15,8 @@ from weave.model.addresses import IPAddress, is_address, parse_address
 
 Target: TypeAlias = IPAddress | str
 """An address, or the name of a container or a service without the weave domain."""
+ZoneUpstreams: TypeAlias = Mapping[Labels, tuple[IPAddress, ...]]
+"""The domains that a resolver of the LAN forwards to weave, each with the servers that have its public records."""
 
 WILDCARD = b"*"
 ADDRESS_QUERIES = frozenset({rtypes.A, rtypes.AAAA, rtypes.ANY, 64, 65})
@@ -52,15 +54,19 @@ class OwnDomainNames:
     """The IPs at which clients outside its network reach a container IP or a service IP."""
 
     def find(self, name: Labels) -> frozenset[Target] | None:
-        """Return the targets of a name: of an added name, or else of a site, or else of the longest wildcard."""
+        """Return the targets of a name: of an added name, or else of a site, or else of the longest wildcard.
+
+        A site without a running proxy exists, but has no targets.
+        """
         if len(name) < 2 or not (self.added or self.sites):
             return None
         wildcards = ((WILDCARD, *name[depth:]) for depth in range(1, len(name)))
-        return self.added.get(name) or self.sites.get(name) or next(filter(None, map(self.added.get, wildcards)), None)
+        exact = self.added.get(name, self.sites.get(name))
+        return exact or next(filter(None, map(self.added.get, wildcards)), exact)
 
-    def has_subdomain(self, name: Labels) -> bool:
-        """Return whether a name is an empty non-terminal, or has other names below it."""
-        return any(known[-len(name) :] == name for known in (*self.added, *self.sites))
+    def exists(self, name: Labels) -> bool:
+        """Return whether weave has a name, or a name below it."""
+        return self.find(name) is not None or any(known[-len(name) :] == name for known in (*self.added, *self.sites))
 
     def to_text(self) -> dict[str, list[str]]:
         """Return the targets of each name as text."""

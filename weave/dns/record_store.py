@@ -325,7 +325,7 @@ class RecordStore:
                 return LookupResult(LookupOutcome.SERVFAIL)
             result = self._lookup_in_zone(name, self.apex, qtype)
         elif result.outcome is LookupOutcome.FOREIGN and (own := self.resolve_own_name(name, (COMMON,))) is not None:
-            return _address_result(own, name, qtype) if qtype in ADDRESS_QUERIES else FOREIGN
+            return _override_addresses(own, qtype)
         elif result.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
             return self._lookup_reverse(name, qtype)
         is_premature = any(self.is_syncing.all_results()) and self._may_exist_in_joined_cluster(name, result)
@@ -352,11 +352,14 @@ class RecordStore:
         public = self.own_names.public_addresses
         return set[IPAddress]().union(*(public.get(address, ()) for address in everywhere)) or everywhere
 
-    def lookup_for_lan(self, name: Labels, zone: Labels, qtype: int) -> LookupResult:
-        """Look up a name in a domain that a resolver of the LAN has delegated to weave."""
-        if (addresses := self.resolve_own_name(name, ())) is not None:
+    def lookup_for_lan(self, name: Labels, zone: Labels, qtype: int, *, is_public: bool) -> LookupResult:
+        """Look up a name in a domain that a resolver of the LAN forwards to weave. weave owns only a private domain."""
+        addresses = self.resolve_own_name(name, ())
+        if is_public:
+            return FOREIGN if addresses is None else _override_addresses(addresses, qtype)
+        if addresses is not None:
             return _address_result(addresses, zone, qtype)
-        exists = name == zone or self.own_names.has_subdomain(name)
+        exists = name == zone or self.own_names.exists(name)
         return LookupResult(LookupOutcome.NODATA if exists else LookupOutcome.NXDOMAIN, zone)
 
     def _may_exist_in_joined_cluster(self, name: Labels, result: LookupResult) -> bool:
@@ -603,6 +606,11 @@ def _address_result(addresses: Sequence[IPAddress], zone: Labels, qtype: int) ->
     return (
         LookupResult(LookupOutcome.RECORDS, zone, rtype, rdatas) if rdatas else LookupResult(LookupOutcome.NODATA, zone)
     )
+
+
+def _override_addresses(addresses: Sequence[IPAddress], qtype: int) -> LookupResult:
+    """Answer the address queries for a name in a public zone, and leave its other records to the upstream servers."""
+    return _address_result(addresses, (), qtype) if qtype in ADDRESS_QUERIES else FOREIGN
 
 
 def _lookup_localhost(qtype: int) -> LookupResult:

@@ -216,6 +216,22 @@ def build_client_reply(query: Query, reply: UpstreamReply, max_bytes: int, age_s
     return header + query.question + body[HEADER_BYTES + reply.question_size_bytes : end] + opt
 
 
+def adapt_public_reply(query: Query, reply: bytes, max_ttl_s: int, *, name_exists: bool) -> bytes:
+    """Change a result of `build_client_reply`, so that no resolver's cached copy hides a name of weave.
+
+    A cached NXDOMAIN or CNAME applies to all types of a name, and NXDOMAIN also to the names below it (RFC 8020). So if
+    weave has the name, NXDOMAIN becomes NODATA, and the TTLs are 0. Any other name may become a site at any time.
+    """
+    parsed = parse_reply(reply, build_upstream_query(query))
+    data = bytearray(reply)
+    if name_exists and parsed.rcode == rtypes.NXDOMAIN:
+        data[3] &= ~RCODE
+    for at in parsed.ttl_offsets:
+        ttl = 0 if name_exists else min(int.from_bytes(data[at : at + 4]), max_ttl_s)
+        data[at : at + 4] = ttl.to_bytes(4)
+    return bytes(data)
+
+
 def build_servfail(query: Query) -> bytes:
     """Return the SERVFAIL reply to a query that no server answered."""
     opt = b"" if query.edns is None else opt_record(0, wants_dnssec=query.edns.wants_dnssec)

@@ -7,14 +7,15 @@ query.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import cycle
 
 from weave.dns import rtypes
 from weave.dns.alias import CnameQuery
 from weave.dns.finding import LookupOutcome, LookupResult
-from weave.dns.labels import Labels, labels_to_wire
+from weave.dns.labels import Labels, find_zone, labels_to_wire
 from weave.dns.limits import (
     MAX_ALIASES,
     MAX_CACHED_QUERY_BYTES,
@@ -35,7 +36,9 @@ from weave.dns.message import (
     encode_reply,
     parse_query,
 )
+from weave.dns.own_domains import ZoneUpstreams
 from weave.dns.record_store import RecordStore
+from weave.dns.relay import adapt_public_reply
 from weave.dns.reply_cache import FORWARDED, Kind, NativeReplyCache
 from weave.model.addresses import IPNetwork, ip_address, ip_network
 
@@ -58,9 +61,14 @@ class ForwardedQuery:
     """The size of the largest reply that the client accepts."""
     cname_query: CnameQuery | None = None
     """The client's original query, if `query` is for a CNAME target."""
+    excluded_server: str = ""
+    """The LAN's resolver that sent the query. As an upstream server, it would forward the query back."""
+    adapt_reply: Callable[[bytes], bytes] | None = None
 
     def build_client_reply(self, reply: bytes) -> bytes:
         """Return the reply for the client: the upstream reply, preceded by the local CNAME chain if there is one."""
+        if self.adapt_reply is not None:
+            reply = self.adapt_reply(reply)
         return reply if self.cname_query is None else self.cname_query.build_client_reply(reply)
 
 
@@ -99,7 +107,7 @@ class Responder:
         self._query_counts: Counter[tuple[str, str]] = Counter()
         self._cache_hits_before_last_flush = 0
         self._round_robin_offset = 0
-        self._zones: Sequence[Labels] | None = None
+        self._zones: ZoneUpstreams | None = None
         self.ignored_message_counts: Counter[str] = Counter()
         """Number of messages that got no reply, by reason."""
         self.set_client_acl(clients)
@@ -111,9 +119,9 @@ class Responder:
         if self.native_cache is not None:
             self.native_cache.set_client_acl(self._client_acl)
 
-    def set_zones(self, zones: Sequence[Labels]) -> None:
-        """Answer only for these domains outside the weave domain, as for the LAN. No query is forwarded any more."""
-        self._zones = sorted(zones, key=len, reverse=True)
+    def set_zones(self, zones: ZoneUpstreams) -> None:
+        """Answer only for these domains outside the weave domain, as for the LAN, and refuse all others."""
+        self._zones = zones
         self._flush_reply_cache()
 
     def flush_cache_if_stale(self) -> None:
@@ -183,7 +191,7 @@ class Responder:
             return self._encode_and_count(query, error, limit)
         finding = self._lookup(query)
         if finding.outcome is LookupOutcome.FOREIGN:
-            return ForwardedQuery(query, limit)
+            return self._forward(query, limit, source)
         if finding.outcome is LookupOutcome.SERVFAIL:
             return self._encode_and_count(query, Reply(rtypes.SERVFAIL), limit)
         if finding.rtype == rtypes.CNAME:
@@ -191,6 +199,13 @@ class Responder:
         if is_datagram and self._is_cacheable(query, data):
             return self._cache_round_robin_replies(query, finding, data)
         return self._encode_and_count(query, self._authoritative_reply(finding, self._next_round_robin_offset()), limit)
+
+    def _forward(self, query: Query, max_reply_bytes: int, source: str) -> ForwardedQuery:
+        if self._zones is None:
+            return ForwardedQuery(query, max_reply_bytes)
+        name_exists = self._record_store.own_names.exists(query.lower_case_name)
+        adapt_reply = partial(adapt_public_reply, query, max_ttl_s=self._record_store.ttl, name_exists=name_exists)
+        return ForwardedQuery(query, max_reply_bytes, excluded_server=source, adapt_reply=adapt_reply)
 
     def _error_reply(self, query: Query, source: str) -> Reply | None:
         """Return the error reply for a valid query that this server does not serve, otherwise None."""
@@ -207,12 +222,13 @@ class Responder:
         return None
 
     def _find_zone(self, query: Query) -> Labels:
-        return next((zone for zone in self._zones or () if query.lower_case_name[-len(zone) :] == zone), ())
+        return find_zone(query.lower_case_name, self._zones or ())
 
     def _lookup(self, query: Query) -> LookupResult:
         name = query.lower_case_name
         if self._zones is not None:
-            return self._record_store.lookup_for_lan(name, self._find_zone(query), query.qtype)
+            zone = self._find_zone(query)
+            return self._record_store.lookup_for_lan(name, zone, query.qtype, is_public=bool(self._zones[zone]))
         finding = self._record_store.lookup(name, query.qtype)
         if finding.outcome is not LookupOutcome.FOREIGN or len(name) != 1 or query.qtype in _ABOUT_A_ZONE:
             return finding
@@ -243,7 +259,7 @@ class Responder:
         if result.outcome is not LookupOutcome.RECORDS:
             soa = encode_record(labels_to_wire(result.zone), rtypes.SOA, ttl, self._record_store.soa())
             rcode = rtypes.NXDOMAIN if result.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
-            return Reply(rcode, is_authoritative=True, authority=(soa,))
+            return Reply(rcode, is_authoritative=True, authority=(soa,) if result.zone else ())
         rotation %= len(result.rdatas)
         turned = result.rdatas[rotation:] + result.rdatas[:rotation]
         answers = [encode_record(OWNER_IS_QUESTION, result.rtype, ttl, rdata) for rdata in turned]

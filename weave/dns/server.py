@@ -15,9 +15,10 @@ from random import Random, SystemRandom
 
 import trio
 
-from weave.dns.labels import Labels, is_valid_fqdn
+from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_FORWARDED
 from weave.dns.listen_address import DnsListener, ListenSockets
+from weave.dns.own_domains import ZoneUpstreams
 from weave.dns.record_store import RecordStore
 from weave.dns.relay import build_servfail
 from weave.dns.reply_cache import NativeReplyCache
@@ -43,8 +44,8 @@ class DnsConfig:
     """The client ACL: source addresses that may query, besides this host's addresses. Other clients are refused."""
     resolv_conf: Path = Path("/etc/resolv.conf")
     upstream_port: int = 53
-    is_authoritative_only: bool = False
-    """The server answers only for the zones of `set_zones`, and forwards no query."""
+    is_for_lan: bool = False
+    """The server answers only for the zones of `set_zones`, and never forwards to the servers of `resolv_conf`."""
 
 
 class DnsServer:
@@ -66,9 +67,9 @@ class DnsServer:
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
         self._responder = Responder(catalogue, clients=config.clients, native_cache=table)
-        if config.is_authoritative_only:
-            self.set_zones(())
         self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
+        if config.is_for_lan:
+            self.set_zones({})
         self._desired_listen_addresses: tuple[IPAddress, ...] = ()
         self._addresses_changed = trio.Event()
         self._listeners: dict[IPAddress, DnsListener] = {}
@@ -86,13 +87,14 @@ class DnsServer:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
         self._desired_listen_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
         self._forwarder.exclude_local_addresses({str(address) for address in self._desired_listen_addresses})
-        if not self._config.is_authoritative_only:
+        if not self._config.is_for_lan:
             self._record_store.set_nameserver_ips(addresses or shared)
         self._addresses_changed.set()
 
-    def set_zones(self, zones: Sequence[Labels]) -> None:
-        """Set the domains of a server that is authoritative only."""
+    def set_zones(self, zones: ZoneUpstreams) -> None:
+        """Set the domains of a server for the LAN."""
         self._responder.set_zones(zones)
+        self._forwarder.set_zones(zones)
 
     def set_port_redirected(self, is_rewritten: bool) -> None:
         """Record whether nftables redirects `DnsConfig.port` to `DnsConfig.listen_port`; if not, bind both ports."""
@@ -227,13 +229,16 @@ class DnsServer:
 
     async def _resolve_and_send_udp(self, forward: ForwardedQuery, send: SendReply) -> None:
         try:
-            send(forward.build_client_reply(await self._forwarder.resolve(forward.query, forward.max_reply_bytes)))
+            send(await self._resolve_upstream(forward))
         finally:
             self._pending_forward_count -= 1
 
     async def _resolve(self, forward: ForwardedQuery) -> bytes:
         known = self._forwarder.cached_reply(forward.query, forward.max_reply_bytes)
-        reply = known[0] if known is not None else await self._forwarder.resolve(forward.query, forward.max_reply_bytes)
+        return await self._resolve_upstream(forward) if known is None else forward.build_client_reply(known[0])
+
+    async def _resolve_upstream(self, forward: ForwardedQuery) -> bytes:
+        reply = await self._forwarder.resolve(forward.query, forward.max_reply_bytes, forward.excluded_server)
         return forward.build_client_reply(reply)
 
     def _report_listen_error(self, address: IPAddress, problem: str | None) -> None:

@@ -17,7 +17,7 @@ from random import Random
 import trio
 
 from weave.clock import sleep_until_multiple_of
-from weave.dns.labels import Labels
+from weave.dns.labels import Labels, find_zone
 from weave.dns.limits import (
     MAX_FORWARDED,
     MAX_RESOLV_CONF_BYTES,
@@ -27,6 +27,7 @@ from weave.dns.limits import (
     UPSTREAM_DEADLINE_S,
 )
 from weave.dns.message import Query
+from weave.dns.own_domains import ZoneUpstreams
 from weave.dns.relay import (
     BadReply,
     QuestionKey,
@@ -59,6 +60,8 @@ ROUNDS = 2
 class _PendingQuery:
     """An upstream query in flight. Clients with an identical query wait for `done`."""
 
+    servers: UpstreamServers
+    excluded_server: str
     done: trio.Event = field(default_factory=trio.Event)
     reply: UpstreamReply | None = None
 
@@ -78,6 +81,8 @@ class Forwarder:
         self._rng = rng
         self._port = port
         self._servers = UpstreamServers()
+        self._zones: ZoneUpstreams = {}
+        self._servers_by_zone: dict[Labels, UpstreamServers] = {}
         self._cache = UpstreamCache()
         self._pending_queries: dict[QuestionKey, _PendingQuery] = {}
         self._nursery: trio.Nursery | None = None
@@ -92,6 +97,16 @@ class Forwarder:
         """Exclude the local listen addresses from the upstream servers, to prevent forwarding loops."""
         if self._servers.exclude_local_addresses(listen_addresses):
             self._cache.clear()
+
+    def set_zones(self, zones: ZoneUpstreams) -> None:
+        """Send the queries for these zones to their own servers, instead of those of the resolv.conf."""
+        if zones == self._zones:
+            return
+        self._zones = zones
+        self._servers_by_zone = {zone: UpstreamServers() for zone in zones}
+        for zone, servers in self._servers_by_zone.items():
+            servers.set_servers([str(address) for address in zones[zone]])
+        self.last_unanswered_query = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Forward DNS queries upstream, and periodically check resolv.conf for changes, until cancelled."""
@@ -113,18 +128,19 @@ class Forwarder:
         reply, age_s = known
         return build_client_reply(query, reply, max_bytes, int(age_s)), now + 1 - age_s % 1
 
-    async def resolve(self, query: Query, max_bytes: int) -> bytes:
+    async def resolve(self, query: Query, max_bytes: int, excluded_server: str = "") -> bytes:
         """Return the reply to a query; SERVFAIL if no server answers in time."""
         if query.qtype in (A, AAAA):
             self.query_counts_by_metric["upstream_address_queries"] += 1
         outgoing = build_upstream_query(query)
         pending = self._pending_queries.get(outgoing.key)
         if pending is None:
-            if len(self._pending_queries) >= self._max_pending_queries():
+            servers = self._servers_by_zone.get(find_zone(query.lower_case_name, self._zones), self._servers)
+            if len(self._pending_queries) >= self._max_pending_queries(len(servers.servers)):
                 self.query_counts_by_metric["upstream_overload"] += 1
                 return build_servfail(query)
             assert self._nursery is not None
-            pending = self._pending_queries[outgoing.key] = _PendingQuery()
+            pending = self._pending_queries[outgoing.key] = _PendingQuery(servers, excluded_server)
             self._nursery.start_soon(self._resolve_upstream, outgoing, pending)
         else:
             self.query_counts_by_metric["upstream_coalesced"] += 1
@@ -136,9 +152,9 @@ class Forwarder:
             self.last_answered_name = query.lower_case_name
         return build_client_reply(query, pending.reply, max_bytes)
 
-    def _max_pending_queries(self) -> int:
+    def _max_pending_queries(self, server_count: int) -> int:
         """Return how many queries may be in flight. If no server answers, each attempt of a query keeps its socket."""
-        attempts = min(ROUNDS * len(self.servers), ceil(UPSTREAM_DEADLINE_S / SECOND_TRY_AFTER_S))
+        attempts = min(ROUNDS * server_count, ceil(UPSTREAM_DEADLINE_S / SECOND_TRY_AFTER_S))
         return max_concurrent_operations("dns_upstream", MAX_FORWARDED, descriptors_each=max(1, attempts))
 
     # --- one question -----------------------------------------------------------------------------------------
@@ -158,15 +174,16 @@ class Forwarder:
             return
         self.query_counts_by_metric["upstream_answered"] += 1
         self.total_latency_s += trio.current_time() - started
-        self._cache.put(outgoing.key, pending.reply, trio.current_time())
+        if pending.servers is self._servers:  # the LAN's resolver has a cache, and an ACME client waits for a change
+            self._cache.put(outgoing.key, pending.reply, trio.current_time())
 
     async def _query_staggered(self, outgoing: UpstreamQuery, pending: _PendingQuery) -> None:
         """Send staggered queries to the upstream servers, up to two rounds, until a server gives a complete answer.
 
         `pending` keeps the first error or truncated reply, in case no server returns a better reply.
         """
-        order = self._servers.query_order(trio.current_time())
-        refusing: set[str] = set()
+        order = pending.servers.query_order(trio.current_time())
+        refusing = {pending.excluded_server}
         async with trio.open_nursery() as nursery:
             for server in order * ROUNDS:
                 if server in refusing:
@@ -176,7 +193,7 @@ class Forwarder:
                 with trio.move_on_after(SECOND_TRY_AFTER_S) as timeout:
                     await over.wait()
                 if timeout.cancelled_caught:
-                    self._servers.mark_failed(server, trio.current_time())
+                    pending.servers.mark_failed(server, trio.current_time())
 
     async def _try_server(
         self,
@@ -195,12 +212,12 @@ class Forwarder:
                 self.query_counts_by_metric["upstream_overload"] += 1
             else:
                 self.query_counts_by_metric["upstream_errors"] += 1
-                self._servers.mark_failed(server, trio.current_time())
+                pending.servers.mark_failed(server, trio.current_time())
         else:
             if reply.is_final_answer or pending.reply is None:
                 pending.reply = reply
             if reply.is_final_answer:
-                self._servers.mark_succeeded(server)
+                pending.servers.mark_succeeded(server)
                 cancel_scope.cancel()
             refusing_servers.add(server)
         attempt_done.set()

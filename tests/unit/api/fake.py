@@ -226,6 +226,13 @@ class FakeSites:
     async def remove(self, kind: str, name: str) -> None:
         self.settings.pop((kind, name), None)
 
+    async def add_domain(self, name: str, subnets: Sequence[str], upstreams: Sequence[str]) -> None:
+        await self.put("domain", name, subnets)
+        self.the_report["Domains"] = [{"Name": name, "LAN": list(subnets), "Upstreams": list(upstreams)}]
+
+    async def remove_domain(self, name: str) -> None:
+        await self.remove("domain", name)
+
     async def add_proxy(self, workload: str, proxy_type: str) -> ProxyReport:
         await self.put("proxy", workload, (proxy_type,))
         return {"Workload": workload, "Type": proxy_type, "Hosts": [], "Source": PROVIDER_URL}

@@ -28,6 +28,13 @@ def test_the_commands_change_the_settings(router: FakeControl, run: Run) -> None
     assert list(router.sites.settings) == [("proxy", "e/t"), ("domain", "home.example.com"), ("drain", "web-1")]
 
 
+def test_a_domain_for_the_lan_needs_an_upstream_for_its_public_records(router: FakeControl, run: Run) -> None:
+    command = ("sites", "domain", "add", "example.com", "--lan=192.0.2.0/24")
+    assert "--upstream" in run(*command).output
+    assert run(*command, "--upstream=198.51.100.53").output == ""
+    assert "public records from 198.51.100.53" in run("sites").output
+
+
 def test_check_follows_the_proxy_to_the_backend(router: FakeControl, run: Run) -> None:
     add_site(router, "up", "c2")
     assert run("check", "A.example.com").output.startswith("ok: a.example.com: 1 of 1 container up, 1 path probed")

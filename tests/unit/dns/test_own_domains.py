@@ -51,7 +51,7 @@ def ask(responder: Responder, name: str, qtype: str = "A", client: str = "127.0.
 )
 def test_answers(store: RecordStore, name: str, qtype: str, for_containers: str, for_lan: str) -> None:
     lan = Responder(store, clients=[ip_network("192.0.2.0/24")])
-    lan.set_zones([labels_of("home.arpa")])
+    lan.set_zones({labels_of("home.arpa"): ()})
     assert (ask(Responder(store), name, qtype), ask(lan, name, qtype, "192.0.2.77")) == (for_containers, for_lan)
     assert ask(lan, name, qtype, "198.51.100.1") == "REFUSED"
 

@@ -88,6 +88,13 @@ SITE_PROXY_SILENT = FindingType(
     "the proxy {container} has never requested its configuration",
     remedy="start Traefik with --providers.http.endpoint={url}",
 )
+SITE_UPSTREAM_UNRESPONSIVE = FindingType(
+    "site-upstream-unresponsive",
+    "sites",
+    "no upstream server of its domain answered the LAN's query for {name}",
+    remedy="repeat `weave sites domain add` with an --upstream that is reachable, and does not forward the domain to "
+    "weave",
+)
 SITE_DOWN = FindingType(
     "site-down",
     "sites",

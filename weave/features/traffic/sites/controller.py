@@ -27,6 +27,7 @@ from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.controllers.runtime_table import RuntimeDirectory
+from weave.dns.limits import MAX_UPSTREAMS
 from weave.dns.own_domains import qualify_own_name
 from weave.errors import LocalError
 from weave.features.traffic.sites.caddyfiles import CaddyfileWriter, caddyfile_path
@@ -38,7 +39,7 @@ from weave.features.traffic.sites.replica import SiteReplica
 from weave.features.traffic.sites.state import SiteSettings
 from weave.features.traffic.sites.view import Members, SiteView, parse_members
 from weave.mesh.service import MeshService
-from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address
+from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address
 from weave.model.names import PeerName
 from weave.net import Datapath
 from weave.system.reconciler import Reconciler
@@ -163,6 +164,27 @@ class SiteController:
             await self._caddies.reconcile_now()
         return self._describe_proxy(workload, ProxyType(proxy_type))
 
+    async def add_domain(self, name: str, subnets: Arguments, upstreams: Arguments) -> None:
+        """Add a domain, or replace its subnets and its upstream servers; raise `LocalError` if one is invalid."""
+        servers = tuple(dict.fromkeys(str(parse_address(text)) for text in upstreams))
+        if len(servers) > MAX_UPSTREAMS:
+            raise LocalError(f"a domain can have at most {MAX_UPSTREAMS} upstream servers")
+        if servers and not subnets:
+            raise LocalError("--upstream applies only to the queries of the LAN; add --lan SUBNET")
+        await self.put(SettingKind.DOMAIN, name, subnets)
+        await self._set_upstreams(name, servers)
+
+    async def remove_domain(self, name: str) -> None:
+        """Remove a domain with its upstream servers; raise `NotFound` if it does not exist."""
+        await self._set_upstreams(name, ())
+        await self.remove(SettingKind.DOMAIN, name)
+
+    async def _set_upstreams(self, domain: str, servers: Arguments) -> None:
+        if servers:
+            await self.put(SettingKind.UPSTREAM, domain, servers)
+        elif domain in self.settings().upstreams:
+            await self.remove(SettingKind.UPSTREAM, domain)
+
     async def remove(self, kind: SettingKind, name: str) -> None:
         """Remove a setting from all hosts; raise `NotFound` if it does not exist."""
         if self._replica.settings.get((kind, name)) is None:
@@ -273,8 +295,9 @@ class SiteController:
         view = self.view()
         domains = view.settings.domains
         public = find_public_addresses(self._list_services(), view.table, self._host_ips())
-        record_store.set_site_names(resolve_sites(view.sites, view.table, domains, public) if domains else {}, public)
-        self._lan_dns.set_domains(domains)
+        names = resolve_sites(view.sites, view.table, view.settings, public) if domains else {}
+        record_store.set_site_names(names, public)
+        self._lan_dns.set_domains(view.settings)
         if any(domains.values()):
             self._names.trigger_at((trio.current_time() // HOST_IP_INTERVAL_S + 1) * HOST_IP_INTERVAL_S)
 
@@ -329,7 +352,10 @@ class SiteController:
             "Sites": view.sites.rows,
             "Proxies": [self._describe_proxy(*proxy) for proxy in view.settings.proxies.items()],
             "Allowed": sorted(view.settings.allowed),
-            "Domains": [{"Name": name, "LAN": [*map(str, lan)]} for name, lan in view.settings.domains.items()],
+            "Domains": [
+                {"Name": name, "LAN": [*map(str, lan)], "Upstreams": [*map(str, view.settings.upstreams.get(name, ()))]}
+                for name, lan in view.settings.domains.items()
+            ],
             "Findings": findings,
         }
 
@@ -346,11 +372,10 @@ class SiteController:
         }
 
     def _list_warnings(self) -> list[Finding]:
-        dns_errors = [] if self._lan_dns is None else self._lan_dns.problems
         return [
             *self._list_proxy_findings(),
             *(finding for finding in self._list_local_findings() if not finding.has_code(codes.SITE_OBJECT_RENAMED)),
-            *(codes.DNS_NOT_LISTENING.finding(message=message) for message in dns_errors),
+            *(() if self._lan_dns is None else self._lan_dns.list_warnings()),
         ]
 
     def _list_check_findings(self) -> list[Finding]:

@@ -16,7 +16,7 @@ from weave.api.sites import BackendState, ProxyType, normalise_host_name
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
 from weave.mesh import channels
-from weave.model.addresses import IPInterface, parse_ip_interface, parse_network
+from weave.model.addresses import IPInterface, parse_address, parse_ip_interface, parse_network
 from weave.wire import (
     Plain,
     WireError,
@@ -48,6 +48,8 @@ class SettingKind(StrEnum):
     """The name is a workload."""
     DOMAIN = "domain"
     """The name is a domain, and the arguments are the subnets that may query it."""
+    UPSTREAM = "upstream"
+    """The name is a domain, and the arguments are the IPs of the DNS servers that have its public records."""
     DRAIN = "drain"
     """The name is a container's id."""
     CLAIM = "claim"
@@ -109,6 +111,8 @@ def _decode_setting(key: SettingKey, value: bytes) -> VersionedValue[Arguments]:
     if key[0] == SettingKind.PROXY and arguments[0] not in tuple(ProxyType):
         raise WireError(f"the type of a proxy must be one of {', '.join(ProxyType)}")
     try:
+        if key[0] == SettingKind.UPSTREAM:
+            arguments = tuple(str(parse_address(text)) for text in arguments)
         return VersionedValue(
             version, tuple(map(str, map(parse_network, arguments))) if key[0] == SettingKind.DOMAIN else arguments
         )

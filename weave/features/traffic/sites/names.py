@@ -1,24 +1,30 @@
 """Resolve the host names of sites to their proxies, and answer the queries of the LAN's resolvers.
 
-Only the host names in the operator's domains resolve, so a label cannot redirect other names. The server for the LAN is
-authoritative only: it refuses all other domains, and never forwards a query.
+Only the host names in the operator's domains resolve, so a label cannot redirect other names. The server for the LAN
+refuses all other domains. It gets a domain's public records only from the upstream servers that the operator has named:
+the host's own resolver is usually the one that forwards the domain to weave.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import trio
 
+from weave.api import codes
+from weave.api.findings import Finding
 from weave.api.services import ServiceReport
 from weave.api.sites import LAN_DNS_PORT, normalise_host_name
 from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.dns.labels import labels_of
 from weave.features.traffic.sites.report import SiteList
-from weave.features.traffic.sites.state import Member
+from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import SiteTable
 from weave.model.addresses import IPAddress, IPNetwork, ip_address
 from weave.model.names import PeerName
 
 PublicAddresses = Mapping[IPAddress, frozenset[IPAddress]]
+
+UNANSWERED_WARNING_S = 300.0
+"""How long an unanswered query is reported: long enough to run a check after a failed ACME challenge."""
 
 
 def find_public_addresses(
@@ -44,21 +50,35 @@ def find_public_addresses(
 
 
 def resolve_sites(
-    sites: SiteList, table: SiteTable, domains: Iterable[str], public: PublicAddresses
+    sites: SiteList, table: SiteTable, settings: SiteSettings, public: PublicAddresses
 ) -> dict[str, frozenset[IPAddress]]:
-    """Return the IPs of each host name in these domains: those of its proxies, and preferably of those that are up."""
-    suffixes = tuple(f".{domain}" for domain in domains)
+    """Return the IPs of each host name in the domains: those of its proxies, and preferably of those that are up.
+
+    A stopped site keeps its name while its project has the claim. It has no networks, so it resolves to all proxies.
+    """
+    suffixes = tuple(f".{domain}" for domain in settings.domains)
 
     def addresses_of(proxies: set[Member]) -> frozenset[IPAddress]:
         selected = table.hosts.select(proxies) or proxies
         own = [address.ip for proxy in selected for address, _ in proxy.container.addresses]
         return frozenset[IPAddress]().union(*(public.get(address, ()) for address in own))
 
+    of_all_proxies = addresses_of({proxy for proxy in table.proxies if proxy.peer in table.hosts.serving})
+    names = dict.fromkeys(settings.claims if settings.proxies else (), of_all_proxies)
+    names |= {name: addresses_of(proxies) for name, proxies in sites.proxies_by_host_name.items() if proxies}
     return {
-        name: addresses_of(proxies)
-        for name, proxies in sites.proxies_by_host_name.items()
-        if f".{name}".endswith(suffixes) and normalise_host_name(name) and proxies
+        name: addresses
+        for name, addresses in names.items()
+        if f".{name}".endswith(suffixes) and normalise_host_name(name)
     }
+
+
+def list_server_warnings(server: DnsServer) -> list[Finding]:
+    """Report each IP at which a server cannot listen, and a recent query that no upstream server answered."""
+    warnings = [codes.DNS_NOT_LISTENING.finding(message=message) for message in server.problems]
+    if unanswered := server.last_unanswered_query(trio.current_time() - UNANSWERED_WARNING_S):
+        warnings.append(codes.SITE_UPSTREAM_UNRESPONSIVE.finding(name=unanswered[0].removesuffix(".")))
+    return warnings
 
 
 class LanDnsServer:
@@ -76,16 +96,16 @@ class LanDnsServer:
         self._server: DnsServer | None = None
         self._is_needed = trio.Event()
 
-    @property
-    def problems(self) -> list[str]:
-        """Return the error of each IP at which the server cannot listen."""
-        return [] if self._server is None else self._server.problems
+    def list_warnings(self) -> list[Finding]:
+        """Return the warnings of the server, if it runs."""
+        return [] if self._server is None else list_server_warnings(self._server)
 
-    def set_domains(self, domains: Mapping[str, Sequence[IPNetwork]]) -> None:
+    def set_domains(self, settings: SiteSettings) -> None:
         """Serve those domains that have subnets, to all these subnets and to containers, at the host's current IPs."""
-        zones = [labels_of(domain) for domain, subnets in domains.items() if subnets]
+        domains = settings.domains
+        zones = {labels_of(name): settings.upstreams.get(name, ()) for name, subnets in domains.items() if subnets}
         if zones and self._server is None:
-            self._server = DnsServer(self._record_store, DnsConfig(port=LAN_DNS_PORT, is_authoritative_only=True))
+            self._server = DnsServer(self._record_store, DnsConfig(port=LAN_DNS_PORT, is_for_lan=True))
             self._is_needed.set()
         if self._server is not None:
             self._server.set_zones(zones)

@@ -15,6 +15,7 @@ _WORKLOAD = ArgumentSpec("name", ArgumentType.TEXT, "PROJECT/SERVICE, or a conta
 _TYPE = ArgumentSpec("type", ArgumentType.TEXT, "traefik (default), caddy or caddy-http.", "traefik")
 _DOMAIN = ArgumentSpec("name", ArgumentType.TEXT, "The domain.", "home.example.com", required=True)
 _LAN = ArgumentSpec("lan", ArgumentType.TEXTS, "The subnets that may query the domain.", ("192.168.1.0/24",))
+_UPSTREAM = ArgumentSpec("upstream", ArgumentType.TEXTS, "The resolvers for its public records.", ("192.0.2.53",))
 _CONTAINER = ArgumentSpec("name", ArgumentType.TEXT, "A container's name or ID.", "photos-web-1", required=True)
 _UNDO = ArgumentSpec("undo", ArgumentType.FLAG, "Send requests to the container again.", example=True)
 _PROJECT = ArgumentSpec("name", ArgumentType.TEXT, "The project.", "photos", required=True)
@@ -39,7 +40,12 @@ async def _allow(start: Start, call: ApiCall) -> ApiReply:
 
 
 async def _add_domain(start: Start, call: ApiCall) -> ApiReply:
-    await (await start()).put(SettingKind.DOMAIN, _name(call), call.list_argument("lan"))
+    await (await start()).add_domain(_name(call), call.list_argument("lan"), call.list_argument("upstream"))
+    return DONE
+
+
+async def _remove_domain(start: Start, call: ApiCall) -> ApiReply:
+    await (await start()).remove_domain(_name(call))
     return DONE
 
 
@@ -60,16 +66,15 @@ async def _release(start: Start, call: ApiCall) -> ApiReply:
 def api_operations(start: Start, is_used: Callable[[], bool]) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `start` loads it, and `is_used` says whether it has a setting."""
     operation = partial(Operation, openapi_tag="sites", timeout_s=WAIT_DEADLINE_S)
-    remove_proxy, disallow, remove_domain = (
-        partial(_remove, kind, start) for kind in (SettingKind.PROXY, SettingKind.ALLOW, SettingKind.DOMAIN)
-    )
+    add_domain, remove_domain = partial(_add_domain, start), partial(_remove_domain, start)
+    remove_proxy, disallow = (partial(_remove, kind, start) for kind in (SettingKind.PROXY, SettingKind.ALLOW))
     return (
         operation("GET", "/sites", "List the sites", partial(_list_sites, start, is_used), "the sites and settings"),
         operation("PUT", "/sites/proxy", "Add a proxy", partial(_add_proxy, start), "the proxy", (_WORKLOAD, _TYPE)),
         operation("DELETE", "/sites/proxy", "Remove a proxy", remove_proxy, "nothing", (_WORKLOAD,)),
         operation("PUT", "/sites/allow", "Allow privileged labels", partial(_allow, start), "nothing", (_WORKLOAD,)),
         operation("DELETE", "/sites/allow", "Withdraw a permission", disallow, "nothing", (_WORKLOAD,)),
-        operation("PUT", "/sites/domain", "Add a domain", partial(_add_domain, start), "nothing", (_DOMAIN, _LAN)),
+        operation("PUT", "/sites/domain", "Add a domain", add_domain, "nothing", (_DOMAIN, _LAN, _UPSTREAM)),
         operation("DELETE", "/sites/domain", "Remove a domain", remove_domain, "nothing", (_DOMAIN,)),
         operation("POST", "/sites/drain", "Drain a container", partial(_drain, start), "its ID", (_CONTAINER, _UNDO)),
         operation("POST", "/sites/release", "Release names", partial(_release, start), "the names", (_PROJECT,)),

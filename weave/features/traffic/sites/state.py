@@ -15,7 +15,7 @@ from weave.features.traffic.sites.gossip import (
 from weave.features.traffic.sites.reservations import Reservation
 from weave.features.traffic.sites.traefik.labels import LabelError
 from weave.features.traffic.sites.traefik.objects import ProxyObject, derive_objects
-from weave.model.addresses import IPAddress, IPNetwork, parse_network
+from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 
@@ -30,6 +30,8 @@ class SiteSettings:
     proxies: Mapping[str, ProxyType] = field(default_factory=dict)
     allowed: frozenset[str] = frozenset()
     domains: Mapping[str, tuple[IPNetwork, ...]] = field(default_factory=dict)
+    upstreams: Mapping[str, tuple[IPAddress, ...]] = field(default_factory=dict)
+    """The DNS servers that have the public records of each domain."""
     drained: frozenset[str] = frozenset()
     claims: Mapping[str, str] = field(default_factory=dict)
     """The project that owns each host name and each object."""
@@ -45,6 +47,7 @@ class SiteSettings:
             {name: ProxyType(arguments[0]) for name, arguments in kinds[SettingKind.PROXY].items()},
             frozenset(kinds[SettingKind.ALLOW]),
             {name: tuple(map(parse_network, subnets)) for name, subnets in kinds[SettingKind.DOMAIN].items()},
+            {name: tuple(map(parse_address, servers)) for name, servers in kinds[SettingKind.UPSTREAM].items()},
             frozenset(kinds[SettingKind.DRAIN]),
             {name: arguments[0] for name, arguments in kinds[SettingKind.CLAIM].items()},
             tuple(Reservation.from_setting(*entry) for entry in kinds[SettingKind.RESERVE].items()),

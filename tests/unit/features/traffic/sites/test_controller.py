@@ -207,6 +207,31 @@ async def test_sites_resolve_to_the_external_ip_while_their_domain_is_named(host
     assert host.records.addresses("a.example.com") == []
 
 
+async def test_a_stopped_site_keeps_its_dns_name_until_it_is_released(host: Host, autojump_clock) -> None:
+    name = (b"a", b"example", b"com")
+    await host.sites.add_domain("example.com", (), ())
+    await host.stop("shop1")
+    assert host.records.resolve_own_name(name, ()) == [ip_address("192.0.2.50")]
+    await host.stop("proxy")
+    assert host.records.resolve_own_name(name, ()) == []
+    await host.sites.release("shop")
+    await host.settle()
+    assert host.records.resolve_own_name(name, ()) is None
+
+
+async def test_the_upstreams_come_and_go_with_their_domain(host: Host, autojump_clock) -> None:
+    lan, upstreams = ("192.0.2.0/24",), ("127.0.0.11",)
+    for invalid in ((lan, ("dns.example",)), (("lan",), upstreams), ((), upstreams)):
+        with pytest.raises(LocalError):
+            await host.sites.add_domain("example.com", *invalid)
+    assert (host.sites.settings().domains, host.sites.settings().upstreams) == ({}, {})
+    for servers in (upstreams, (), upstreams):
+        await host.sites.add_domain("example.com", lan, servers)
+        assert host.sites.report()["Domains"] == [{"Name": "example.com", "LAN": [*lan], "Upstreams": [*servers]}]
+    await host.sites.remove_domain("example.com")
+    assert host.sites.settings().upstreams == {}
+
+
 async def test_removing_the_last_proxy_leaves_no_entry(host: Host, autojump_clock) -> None:
     await host.start(3, "shop2", login(HOST))
     await host.sites.remove(SettingKind.PROXY, "proxy")

@@ -167,7 +167,9 @@ def test_sites_resolve_to_the_host_of_the_proxy_and_only_in_the_named_domains() 
         member(1, "edge", {}), member(2, "shop", SITE), member(3, "blog", {"weave.site": "bad-example.com"})
     )
     public = find_public_addresses((), table, {ME: ip_address("192.0.2.1")})
-    names = resolve_sites(list_sites(table, SETTINGS, {}), table, ["example.com"], public)
+    names = resolve_sites(
+        list_sites(table, SETTINGS, {}), table, replace(SETTINGS, domains={"example.com": ()}), public
+    )
     assert names == {"a.example.com": {ip_address("192.0.2.1")}}
 
 
