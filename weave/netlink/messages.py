@@ -291,6 +291,12 @@ def get_route(
     return Message(nl.RTM_GETROUTE, 0, body + (codec.u32(nl.RTA_IIF, ingress_index) if ingress_index else b""))
 
 
+def get_reply_route(client: IPAddress, server: IPAddress, protocol: int, port: int) -> Message:
+    """Request the route of the replies from a local server's address and port."""
+    lookup = get_route(client, server, port=(protocol, 0))
+    return lookup._replace(body=lookup.body + codec.attribute(nl.RTA_SPORT, port.to_bytes(2)))
+
+
 def add_route(
     index: int, destination: IPNetwork, gateway: IPAddress | None, options: Mapping[str, int] = MappingProxyType({})
 ) -> Message:

@@ -60,18 +60,22 @@ HIDDEN_ROUTES_TABLE = _reserve(
 )
 REROUTE_TABLE = _reserve(NumberKind.TABLE, Namespace.CONTAINER, 6785, "the default route of an egress client")
 FIRST_REPLY_TABLE = _reserve(
-    NumberKind.TABLE, Namespace.CONTAINER, 6786, "replies from each published address", count=None
+    NumberKind.TABLE, Namespace.CONTAINER, 7000, "replies from each address of a backend", count=None
 )
 HIDDEN_ROUTES_PRIORITY = _reserve(
     NumberKind.PRIORITY, Namespace.CONTAINER, 100, "overlapping routes, while Docker adds an interface"
 )
 REROUTE_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 6785, "outbound connections of an egress client")
 OVERLAY_PRIORITY = _reserve(
-    NumberKind.PRIORITY, Namespace.CONTAINER, 6786, "packets from a published address to containers"
+    NumberKind.PRIORITY, Namespace.CONTAINER, 6788, "packets of a backend that keep their route"
 )
-REPLY_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 6787, "replies from a published port")
+REPLY_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 6789, "replies to external clients")
 REPLY_FALLBACK_PRIORITY = _reserve(
-    NumberKind.PRIORITY, Namespace.CONTAINER, 32787, "replies that have no route in the main table"
+    NumberKind.PRIORITY, Namespace.CONTAINER, 32788, "replies that have no route in the main table"
+)
+FORMER_REPLY_PRIORITIES = tuple(
+    _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, priority, "reply routes of older releases")
+    for priority in (6786, 6787, 32787)
 )
 DNS_FALLBACK_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 40000, "DNS queries that have no route")
 DNS_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6783, "DNS queries, for the router")

@@ -12,7 +12,7 @@ from weave.api.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
 from weave.errors import LocalError
 from weave.features.traffic.egress.reroute import ContainerRerouter
-from weave.features.traffic.services.publish.reply_routes import ReplyRouteController
+from weave.features.traffic.services.replies.controller import ReplyRouteController
 from weave.model.addresses import IPInterface, ip_network, parse_ip_interface
 from weave.net.containers.namespace_state import NamespaceRoute, NamespaceScope, NamespaceState
 from weave.netlink.constants import RT_TABLE_MAIN
@@ -102,8 +102,9 @@ async def test_a_restarted_router_keeps_and_removes_the_objects_of_one_scope(con
     await ContainerRerouter(bridge_ip).sync([attachment], ())
     states = [read_state(container)]
     for addresses in (ADDRESSES, ADDRESSES, ADDRESSES[1:], ()):
-        replies = ReplyRouteController([], lambda: BRIDGE)
-        replies.adopt([attachment])
+        replies = ReplyRouteController([], lambda: BRIDGE, lambda: [attachment])
+        await replies.adopt()
+        replies.mark_synced()
         replies.set_backends(
             [(attachment, address.ip, [ServicePort(protocol="udp", port=53, target_port=53)]) for address in addresses]
         )
@@ -111,8 +112,8 @@ async def test_a_restarted_router_keeps_and_removes_the_objects_of_one_scope(con
         states.append(read_state(container))
     original, published, restarted, ipv6_only, removed = states
     assert (restarted, removed) == (published, original)
-    assert "default via fd00::1 dev ethwe0 table 6787" in published
-    assert "default via fd00::1 dev ethwe0 table 6786" in ipv6_only
+    assert "default via fd00::1 dev ethwe0 table 7001" in published
+    assert "default via fd00::1 dev ethwe0 table 7000" in ipv6_only
 
 
 async def test_a_cached_namespace_is_repaired_after_an_invalidation(container: Place) -> None:

@@ -17,7 +17,7 @@ from weave.features.traffic.egress.state import SourceRoute
 from weave.features.traffic.external_ips.relay import IngressRelayConfig, ingress_relay_tables
 from weave.features.traffic.external_ips.ruleset import ReturnPathConfig, return_path_tables
 from weave.features.traffic.external_ips.uplinks import Uplink, uplink_fwmark_table
-from weave.features.traffic.services.publish.ruleset import PublishedAddress, reply_source_table
+from weave.features.traffic.services.replies.ruleset import PublishedAddress, reply_source_table
 from weave.features.traffic.vip.eligibility import Nic
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.net.bridge.dns_address import dns_forwarding_table

@@ -79,12 +79,23 @@ _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 
 def read_netns_facts_for_destination(
-    destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
+    destination: IPAddress,
+    protocol: str,
+    port: int,
+    *,
+    reads_rules: bool,
+    reads_sockets: bool,
+    server: tuple[IPAddress, int] | None = None,
 ) -> NetnsFactsForDestination:
-    """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
+    """Return the state of this network namespace that affects packets to an address and port (0: any port).
+
+    For replies to an external client, `server` has their source address and port, which the reply routes match.
+    """
     with Netlink() as netlink:
         lookup = _build_flow_lookup(destination, protocol, port)
-        if _is_rerouted(netlink, lookup, destination):
+        if server is not None and protocol in PROTOCOLS:
+            lookup = messages.get_reply_route(destination, server[0], PROTOCOLS[protocol], server[1])
+        elif _is_rerouted(netlink, lookup, destination):
             lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP.value)
         return NetnsFactsForDestination(
             _look_up_route(netlink, lookup),

@@ -81,6 +81,7 @@ class KernelStateReader:
         device = "" if entries is None or entries.device is None else entries.device
         read_error, inside, netns, where = "", None, None, ""
         facts, inner_causes = None, TcAndXfrmState()
+        is_external_reply = flow.is_return_path and flow.port > 0 and not (src.is_host or dst.is_on_overlay)
         try:
             if not src.is_host:
                 where = str(self.netns_path_of(src))
@@ -95,6 +96,7 @@ class KernelStateReader:
                     # A client's rules may exempt the probes, which come from root.
                     reads_rules=not (flow.all_probes_succeeded and (flow.is_return_path or src.is_host)),
                     reads_sockets=flow.expects_local_listener,
+                    server=(src.address, flow.port) if is_external_reply else None,
                 ),
             )
             if not src.is_host:

@@ -68,9 +68,7 @@ class ServiceController:
         state.on_definitions_changed.subscribe(lambda _names: self.on_changed())
         state.on_backends_changed.subscribe(lambda _names: self.on_changed())
         state.on_networks_changed.subscribe(self.containers_changed, self.on_changed)
-        backends.on_selected.subscribe(
-            self._placement.set_local_members, lambda *_: tables.publisher.update_reply_routes()
-        )
+        backends.on_selected.subscribe(self._placement.set_local_members)
         tables.before_update.subscribe(lambda _names: self._schedule_periodic_passes())
 
     @property

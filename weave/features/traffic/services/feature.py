@@ -20,6 +20,7 @@ from weave.features.traffic.services.external_ips import ExternalIpController
 from weave.features.traffic.services.gossip import BACKENDS, DEFINITIONS
 from weave.features.traffic.services.namespaces import attachments_to_clients
 from weave.features.traffic.services.publish.controller import PortPublisher
+from weave.features.traffic.services.replies.controller import ReplyRouteController, select_backends
 from weave.features.traffic.services.state import ServiceState
 from weave.features.traffic.services.status import ServiceStatusReader
 from weave.features.traffic.services.table_controller import PoolInputReader, ServiceTableController
@@ -34,10 +35,18 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
     networks = core.networks.registry
     state.set_network_map(networks.network_map)
     networks.on_changed.subscribe(lambda: state.set_network_map(networks.network_map))
-    backends = _build_backends(core, state)
-    publisher = _build_publisher(core, state, backends.tracker, dnat)
+    replies = ReplyRouteController(
+        core.settings.container_ranges,
+        core.datapath.bridge_addresses,
+        lambda: core.containers.attachments() if dnat.has_tables_in_kernel() else (),
+    )
+    backends = _build_backends(core, state, LocalBackendTracker(replies.state_of))
+    publisher = _build_publisher(core, state, dnat)
     tables = _build_tables(core, state, backends.tracker, publisher, vips.controller, dnat)
     services = _build_controller(core, state, backends, tables, vips.controller)
+    backends.on_selected.subscribe(lambda *_: replies.set_backends(select_backends(backends.tracker.list_backends())))
+    tables.before_update.subscribe(lambda _names: replies.mark_synced())
+    core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: replies.reconciler.trigger())
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: services.containers_changed())
     vips.drain.on_drain_changed.subscribe(backends.drains.set_host_drained)
     vips.drain.get_service_reports.subscribe(services.status.reports)
@@ -53,16 +62,17 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
     return Feature(
         name="services",
         controller=services,
-        parts=(publisher.component, services.component, services.status.component),
+        parts=(replies.component, publisher.component, services.component, services.status.component),
         api_operations=routes.api_operations(services.commands, services.status),
         wait_until_published=wait_until_published,
     )
 
 
-def _build_backends(core: RouterCore, state: ServiceState) -> BackendController:
+def _build_backends(core: RouterCore, state: ServiceState, tracker: LocalBackendTracker) -> BackendController:
     mesh, me = core.mesh, core.local_peer
     return BackendController(
         state,
+        tracker=tracker,
         gossip=GossipTable(mesh, me, BACKENDS, state.backend_table, state.on_backends_changed),
         drains=BackendDrainTable(state, mesh, me, core.state_store, core.name_registrar, core.retained_endpoints),
         name_registrar=core.name_registrar,
@@ -72,24 +82,18 @@ def _build_backends(core: RouterCore, state: ServiceState) -> BackendController:
     )
 
 
-def _build_publisher(
-    core: RouterCore, state: ServiceState, local_backends: LocalBackendTracker, dnat: DnatController
-) -> PortPublisher:
-    publisher = PortPublisher(
+def _build_publisher(core: RouterCore, state: ServiceState, dnat: DnatController) -> PortPublisher:
+    return PortPublisher(
         core.settings,
         state=state,
-        local_backends=local_backends,
         mesh=core.mesh,
         presence=core.presence,
         dnat=dnat,
         gateways=core.vip_gateways,
-        attachments=core.containers.attachments,
         bridge_addresses=core.datapath.bridge_addresses,
         host_addresses=lambda: core.hosts.local_addresses,
         hosts=core.hosts.directory,
     )
-    core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: publisher.bridge_addresses_changed())
-    return publisher
 
 
 def _build_tables(

@@ -114,7 +114,7 @@ class Backend:
     state: BackendState
     down_reason: str = ""
     needs_masquerade: bool = False
-    """Whether the container's default route bypasses weave, so that external clients must be masqueraded."""
+    """Whether the container's replies bypass weave, so that external clients must be masqueraded."""
     prefix_length: int = 0
     """Identifies the network of the address; 0 if the service has only one network, or the router is older."""
     container_number: int = 0

@@ -7,9 +7,10 @@ from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
 from weave.net.host.inspection import link_by_index
 from weave.net.host.namespace import namespace, run_in_each_netns
+from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import get_route
-from weave.netlink.replies import read_route
+from weave.netlink.replies import NetworkDevice, read_route
 from weave.system.resources import raise_if_out_of_resources
 
 ROUTE_CHECK_INTERVAL_S = 5.0
@@ -17,18 +18,24 @@ ROUTE_CHECK_INTERVAL_S = 5.0
 
 
 async def routes_through_weave(attachment: ContainerAttachment, destination: IPAddress) -> bool:
-    """Return whether the container's route to `destination` uses this attachment; False if the lookup fails.
+    """Return whether the container's route to `destination` uses this attachment; False if the lookup fails."""
+    device = await find_output_device(attachment, get_route(destination))
+    return device is not None and device.name == attachment.interface
+
+
+async def find_output_device(attachment: ContainerAttachment, lookup: Message) -> NetworkDevice | None:
+    """Return the device that a route lookup in the container selects; None if the lookup fails.
 
     Raise `OutOfResources` if the router cannot run the lookup.
     """
 
-    def look_up(_index: int, _cleanup: ExitStack) -> bool:
+    def look_up(_index: int, _cleanup: ExitStack) -> NetworkDevice | None:
         with Netlink() as netlink:
-            route = read_route(netlink.query(get_route(destination), f"look up the route to {destination}"))
-            return route is not None and link_by_index(netlink, route.ifindex).name == attachment.interface
+            route = read_route(netlink.query(lookup, "look up a route"))
+            return None if route is None else link_by_index(netlink, route.ifindex)
 
     if attachment.netns is None:
-        return False
+        return None
     try:
         with namespace(attachment.netns) as descriptor:
             (result,) = await run_in_each_netns([descriptor], look_up)
@@ -36,5 +43,5 @@ async def routes_through_weave(attachment: ContainerAttachment, destination: IPA
             raise result
     except WeaveError as exc:
         raise_if_out_of_resources(exc)
-        return False
+        return None
     return result

@@ -27,6 +27,7 @@ class BackendController:
         self,
         state: ServiceState,
         *,
+        tracker: LocalBackendTracker,
         gossip: GossipTable[str, tuple[Backend, ...]],
         drains: BackendDrainTable,
         name_registrar: NameRegistrar,
@@ -37,7 +38,7 @@ class BackendController:
         """`container_addresses` returns the IPs of the announced containers."""
         self.gossip = gossip
         self.drains = drains
-        self.tracker = LocalBackendTracker()
+        self.tracker = tracker
         self.on_selected = Hook[[Iterable[str], Mapping[str, Sequence[Member]]]]()
         """Called with the services whose backends were selected again, and with their local containers."""
         self.selection = Reconciler(

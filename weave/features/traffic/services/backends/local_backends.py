@@ -12,15 +12,18 @@ from math import ceil, inf
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.services import CHECK_TIMEOUT_S
+from weave.api.services import CHECK_TIMEOUT_S, ServicePort
 from weave.api.workloads import with_compose_labels
+from weave.features.traffic.balancing.pools import PROTOCOL_NUMBERS
 from weave.features.traffic.services.backends.health import RECHECK_S, BackendHealth
 from weave.features.traffic.services.backends.health_checks import run_health_check
 from weave.features.traffic.services.definitions.networks import Member
 from weave.features.traffic.services.gossip import Backend, BackendState, Service
-from weave.features.traffic.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
+from weave.features.traffic.services.replies.controller import ReplyRouteState
+from weave.features.traffic.vip.container_route import ROUTE_CHECK_INTERVAL_S, find_output_device, routes_through_weave
 from weave.logs import RateLimit, fields
 from weave.model.addresses import IPAddress, IPNetwork
+from weave.netlink.messages import get_reply_route
 from weave.system.resources import OutOfResources, max_concurrent_operations
 
 log = logging.getLogger("weave.services")
@@ -28,6 +31,10 @@ log = logging.getLogger("weave.services")
 MAX_CONCURRENT_CHECKS = 100
 DESCRIPTORS_PER_CHECK = 2
 """The network namespace and a socket."""
+RUNTIME_DEVICE_KINDS = ("veth", "macvlan", "ipvlan")
+"""The reply routes take precedence over the routes of these devices, but not over the ip rules of a VPN client."""
+
+GetReplyRouteState = Callable[[ContainerAttachment, IPAddress, Sequence[ServicePort]], ReplyRouteState]
 
 
 @dataclass(slots=True)
@@ -53,7 +60,8 @@ class _LocalBackend:
 class LocalBackendTracker:
     """Tracks the health of each local backend."""
 
-    def __init__(self) -> None:
+    def __init__(self, reply_route_state: GetReplyRouteState = lambda *_: ReplyRouteState.NONE) -> None:
+        self._reply_route_state = reply_route_state
         self._backends_by_service: dict[str, dict[IPAddress, _LocalBackend]] = {}
         self._changed_services: set[str] = set()
         """The services whose backends may have changed since the last `take_changed_backends`."""
@@ -81,9 +89,10 @@ class LocalBackendTracker:
             default=inf,
         )
 
-    def attachments_by_backend(self, name: str) -> dict[IPAddress, ContainerAttachment]:
-        """Return the local backends of a service in any state, each with its interface."""
-        return {address: member.attachment for address, member in self._backends_by_service.get(name, {}).items()}
+    def list_backends(self) -> Iterator[tuple[ContainerAttachment, IPAddress, Service]]:
+        """Yield the local backends of all services, in any state."""
+        for _, members in sorted(self._backends_by_service.items()):
+            yield from ((member.attachment, address, member.service) for address, member in members.items())
 
     def select_backends(
         self,
@@ -154,7 +163,7 @@ class LocalBackendTracker:
     ) -> None:
         """Run a health check. If the router lacks the resources, the backend keeps its state until the next check."""
         try:
-            await _check_backend(member, address, limit)
+            await _check_backend(member, address, limit, self._reply_route_state)
         except OutOfResources as exc:
             now = trio.current_time()
             member.health.next_check_at = now + RECHECK_S
@@ -221,14 +230,34 @@ def _update_backend(member: _LocalBackend | None, service: Service, attachment: 
     return member
 
 
-async def _check_backend(member: _LocalBackend, address: IPAddress, limit: trio.CapacityLimiter) -> None:
+async def _needs_masquerade(
+    member: _LocalBackend, address: IPAddress, client: IPAddress, reply_route_state: GetReplyRouteState
+) -> bool:
+    """Return whether a backend's replies to an external client bypass weave.
+
+    There is no SNAT while the reply routes are being added: a backend may trust the private IP that it would see.
+    """
+    attachment, ports = member.attachment, member.service.spec.ports
+    state = reply_route_state(attachment, address, ports)
+    if state is ReplyRouteState.NONE:
+        return not await routes_through_weave(attachment, client)
+    lookup = get_reply_route(client, address, PROTOCOL_NUMBERS[ports[0].protocol], ports[0].target_port)
+    device = await find_output_device(attachment, lookup)
+    if state is ReplyRouteState.ADOPTED:
+        return device is None or device.name != attachment.interface
+    return device is not None and device.kind not in RUNTIME_DEVICE_KINDS
+
+
+async def _check_backend(
+    member: _LocalBackend, address: IPAddress, limit: trio.CapacityLimiter, reply_route_state: GetReplyRouteState
+) -> None:
     async with limit:
         external_ip = next((vip for vip in member.service.external_ips if vip.version == address.version), None)
         if external_ip is None or member.attachment.netns is None:
             member.needs_masquerade = False
             member.next_default_route_check_at = -inf
         elif trio.current_time() >= member.next_default_route_check_at:
-            member.needs_masquerade = not await routes_through_weave(member.attachment, external_ip)
+            member.needs_masquerade = await _needs_masquerade(member, address, external_ip, reply_route_state)
             member.next_default_route_check_at = trio.current_time() + ROUTE_CHECK_INTERVAL_S
         failure = await run_health_check(member.attachment, address, member.service.spec.health_check)
     member.health.record_result(failure, trio.current_time())

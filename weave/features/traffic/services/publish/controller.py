@@ -2,7 +2,7 @@
 
     client ---> publishing host ---------------> backend on any host
                 inet weave_host_ports: DNAT      the return path of external IPs (`external_ips.ruleset`), and the
-                                                 reply routes in the container (`ruleset`)
+                                                 reply routes in the container (`services.replies`)
 
 There is no election and no ARP: the addresses are the host's. A publishing host polls its addresses and its listeners.
 The kernel lets a listener win without the router; the poll only reports the listener, and moves the open UDP flows.
@@ -10,13 +10,12 @@ The kernel lets a listener win without the router; the poll only reports the lis
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 
 import trio
 
 from weave.api import codes
-from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
 from weave.api.services import PublishReport, ServicePort, ServiceSpec
 from weave.config.settings import Settings
@@ -26,11 +25,9 @@ from weave.controllers.lww import PerPeerMap
 from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import GossipTable
-from weave.errors import WeaveError
 from weave.features.traffic.balancing.hosts import UsableBackendHosts
 from weave.features.traffic.balancing.pools import PROTOCOL_NUMBERS
 from weave.features.traffic.external_ips.dnat import PUBLISHED_PORTS, DnatController
-from weave.features.traffic.services.backends.local_backends import LocalBackendTracker
 from weave.features.traffic.services.gossip import Service
 from weave.features.traffic.services.publish.gossip import MAX_CONFLICTS, STATUSES, HostPortConflict, PublishStatus
 from weave.features.traffic.services.publish.listeners import describe_socket_users, read_listeners
@@ -42,7 +39,6 @@ from weave.features.traffic.services.publish.ports import (
     find_winning_listeners,
     reserved_ports,
 )
-from weave.features.traffic.services.publish.reply_routes import ReplyRouteController
 from weave.features.traffic.services.state import ServiceState
 from weave.logs import fields
 from weave.mesh.service import MeshService
@@ -69,12 +65,10 @@ class PortPublisher:
         settings: Settings,
         *,
         state: ServiceState,
-        local_backends: LocalBackendTracker,
         mesh: MeshService,
         presence: PresenceController,
         dnat: DnatController,
         gateways: VipGatewayController,
-        attachments: Callable[[], Iterable[ContainerAttachment]],
         bridge_addresses: Callable[[], Collection[IPInterface]],
         host_addresses: Callable[[], Collection[IPAddress]],
         hosts: HostDirectory,
@@ -83,12 +77,10 @@ class PortPublisher:
         self._container_ranges = settings.container_ranges
         self._reserved_ports = reserved_ports(settings.port, settings.vxlan_port)
         self._state = state
-        self._local_backends = local_backends
         self._presence = presence
         self._local_peer = presence.current.local_peer
         self._dnat = dnat
         self._gateways = gateways
-        self._attachments = attachments
         self._bridge_addresses = bridge_addresses
         self._host_addresses = host_addresses
         self._hosts = hosts
@@ -103,7 +95,6 @@ class PortPublisher:
         self._udp_listener_ports = frozenset[int]()
         self._statuses = PerPeerMap[str, PublishStatus]()
         self._status_gossip = GossipTable(mesh, self._local_peer, STATUSES, self._statuses, lambda _names: None)
-        self._reply_routes = ReplyRouteController(settings.container_ranges, bridge_addresses)
         self._poll = Reconciler("published-ports", self._poll_host, impact="published ports are not confirmed")
         dnat.mark_backend_pools_incomplete(PUBLISHED_PORTS)
         gateways.on_prepared.subscribe(self._set_pools)
@@ -114,11 +105,9 @@ class PortPublisher:
         """Return the tasks and handlers that the router runs for published ports."""
         return Component(
             name="published ports",
-            restore_state=self._adopt_reply_routes,
-            tasks=(self._reply_routes.reconciler.run, self._poll.run),
+            tasks=(self._poll.run,),
             gossip_handlers={STATUSES.channel: self._status_gossip.receive},
             on_peers_changed=lambda _reachable: self._set_pools(),
-            on_reset=self._remove_reply_routes,
             wait_until_published=self._wait_for_local_statuses,
             warnings=self._warnings,
             rejected_message_counts=lambda: +Counter({"malformed service": self._status_gossip.invalid_entry_count}),
@@ -145,25 +134,8 @@ class PortPublisher:
             GatewayUser.PUBLISHED_PORTS,
             {address.ip: [address.network] for service in self._services.values() for address in service.addresses},
         )
-        self.update_reply_routes()
         self._set_pools()
         self._dnat.mark_backend_pools_complete(PUBLISHED_PORTS)
-
-    def update_reply_routes(self) -> None:
-        """Route the replies of the local backends, which may have changed."""
-        if self._backend_hosts is not None:
-            self._reply_routes.set_backends(
-                [
-                    (attachment, address, service.spec.ports)
-                    for name, service in sorted(self._services.items())
-                    for address, attachment in self._local_backends.attachments_by_backend(name).items()
-                ]
-            )
-
-    def bridge_addresses_changed(self) -> None:
-        """Choose the gateways of the reply routes again."""
-        if self._services:
-            self._reply_routes.reconciler.trigger()
 
     async def wait_until_confirmed(self, spec: ServiceSpec) -> None:
         """Wait until the connected hosts publish a service, for at most `CONFIRMATION_TIMEOUT_S`."""
@@ -282,16 +254,6 @@ class PortPublisher:
             await poll_until(
                 lambda: self._unavailable_ports.keys() <= self._statuses.published_by(self._local_peer).keys()
             )
-
-    async def _adopt_reply_routes(self) -> None:
-        if self._dnat.has_tables_in_kernel():
-            self._reply_routes.adopt(self._attachments())
-
-    async def _remove_reply_routes(self) -> None:
-        try:
-            await self._reply_routes.remove_all()
-        except WeaveError as exc:
-            log.warning("cannot remove the reply routes of published ports", extra=fields(reason=exc))
 
     def _warnings(self) -> Iterator[Finding]:
         for name, service in sorted(self._services.items()):

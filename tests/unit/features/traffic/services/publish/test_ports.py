@@ -13,7 +13,7 @@ from weave.features.traffic.services.publish.ports import (
     find_winning_listeners,
     reserved_ports,
 )
-from weave.features.traffic.services.publish.ruleset import (
+from weave.features.traffic.services.replies.ruleset import (
     PublishedAddress,
     choose_gateway,
     reply_rules,

@@ -1,18 +1,21 @@
 """The ip rules and the nftables table that route a backend's replies to external clients through weave. No I/O.
 
 A backend sees the client's IP, so its replies would follow its default route. In Docker, that route uses
-`docker_gwbridge`; other containers have no default route. So each backend of a published service gets these rules:
+`docker_gwbridge`; other containers have no default route. So a backend gets these rules:
 
-    6786    from BACKEND_IP to CONTAINER_RANGE lookup main
-    6787    from BACKEND_IP ipproto PROTOCOL sport PORT lookup TABLE     also for ICMP, which reports a closed UDP port
-    32787   ipproto udp sport PORT lookup TABLE                          only reached without a default route
+    6788    from BACKEND_IP to CONTAINER_RANGE lookup main
+    6789    from BACKEND_IP ipproto PROTOCOL sport PORT lookup TABLE     also for ICMP, which reports a closed UDP port
+    32788   ipproto udp sport PORT lookup TABLE                          only reached without a default route
     TABLE:  default via BRIDGE_IP dev INTERFACE onlink
 
 The socket then also derives its MSS from the MTU of weave's interface.
 
-A UDP server that binds the wildcard address replies from the IP of its default route. The table `weave_replies`
+A UDP server that binds the wildcard address replies from the IP of its default route. The table `weave_reply_source`
 remembers the clients that have sent to the backend's IP, and restores that IP as the source of their replies. The
 clients of the same port that Docker publishes keep their route.
+
+Older releases use other numbers and another table name, and delete their rules from the backends of external IPs. They
+leave these rules alone, so the connections without SNAT survive a rollback.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -25,10 +28,16 @@ from weave.netlink.constants import RT_TABLE_MAIN
 from weave.netlink.policy_routing import SocketRule
 from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import REPLY_SOURCE
-from weave.nft.routing import FIRST_REPLY_TABLE, OVERLAY_PRIORITY, REPLY_FALLBACK_PRIORITY, REPLY_PRIORITY
+from weave.nft.routing import (
+    FIRST_REPLY_TABLE,
+    FORMER_REPLY_PRIORITIES,
+    OVERLAY_PRIORITY,
+    REPLY_FALLBACK_PRIORITY,
+    REPLY_PRIORITY,
+)
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, base_chain
 
-PRIORITIES = (OVERLAY_PRIORITY, REPLY_PRIORITY, REPLY_FALLBACK_PRIORITY)
+PRIORITIES = (OVERLAY_PRIORITY, REPLY_PRIORITY, REPLY_FALLBACK_PRIORITY, *FORMER_REPLY_PRIORITIES)
 _ICMP = {4: 1, 6: 58}
 
 TargetPorts = tuple[str, int, int]
@@ -37,7 +46,7 @@ TargetPorts = tuple[str, int, int]
 
 @dataclass(frozen=True, slots=True)
 class PublishedAddress:
-    """An address of a container that is a backend of published services."""
+    """An address of a container that is a backend for external clients."""
 
     address: IPInterface
     mac: str
