@@ -12,6 +12,7 @@ from weave.api.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
 from weave.errors import LocalError
 from weave.features.traffic.egress.reroute import ContainerRerouter
+from weave.features.traffic.egress.ruleset import EgressTableContents
 from weave.features.traffic.services.replies.controller import ReplyRouteController
 from weave.model.addresses import IPInterface, ip_network, parse_ip_interface
 from weave.net.containers.namespace_state import NamespaceRoute, NamespaceScope, NamespaceState
@@ -65,41 +66,43 @@ async def route_to_cluster(netns: ContainerNamespace) -> NamespaceState:
 async def test_a_namespace_is_unchanged_by_a_new_container_id_and_path(container: Place, tmp_path: Path) -> None:
     (sandbox := tmp_path / "sandbox").symlink_to(container.path)
     original, rerouter = read_state(container), ContainerRerouter(bridge_ip)
-    await rerouter.sync([replace(attachment_of(container), container="docker-1", netns=sandbox)], ())
+    await rerouter.sync([replace(attachment_of(container), container="docker-1", netns=sandbox)], EgressTableContents())
     rerouted = read_state(container)
-    await rerouter.sync([attachment_of(container)], ())
+    await rerouter.sync([attachment_of(container)], EgressTableContents())
     assert read_state(container) == rerouted != original
     assert rerouter.rerouted_containers == {"app"}
     sandbox.unlink()
-    await rerouter.sync([], ())
+    await rerouter.sync([], EgressTableContents())
     assert read_state(container) == original
 
 
 async def test_drift_and_the_rule_of_an_older_release_are_corrected(container: Place) -> None:
     rerouter = ContainerRerouter(bridge_ip)
-    await rerouter.sync([attachment_of(container)], ())
+    await rerouter.sync([attachment_of(container)], EgressTableContents())
     rerouted = read_state(container)
     container.run(
         "sh", "-ec", "ip route flush table 6785; ip rule add pref 6785 fwmark 0x1000/0x1000 iif lo table 6785"
     )
-    await rerouter.sync([attachment_of(container)], ())
+    await rerouter.sync([attachment_of(container)], EgressTableContents())
     assert read_state(container) == rerouted
-    await rerouter.sync([attachment_of(container)], [ip_network("198.51.100.0/24")])
+    await rerouter.sync(
+        [attachment_of(container)], EgressTableContents(exempt_networks=frozenset([ip_network("198.51.100.0/24")]))
+    )
     assert "198.51.100.0/24" in read_state(container)
 
 
 async def test_a_restarted_container_is_not_rerouted_before_it_has_a_default_route(container: Place) -> None:
     rerouter = ContainerRerouter(bridge_ip)
-    await rerouter.sync([attachment_of(container)], ())
+    await rerouter.sync([attachment_of(container)], EgressTableContents())
     container.run("ip", "route", "del", "default")
     rerouter.adopt([attachment_of(container)])
-    await rerouter.sync([attachment_of(container)], ())
+    await rerouter.sync([attachment_of(container)], EgressTableContents())
     assert not rerouter.has_default_route("app")
 
 
 async def test_a_restarted_router_keeps_and_removes_the_objects_of_one_scope(container: Place) -> None:
     attachment = attachment_of(container)
-    await ContainerRerouter(bridge_ip).sync([attachment], ())
+    await ContainerRerouter(bridge_ip).sync([attachment], EgressTableContents())
     states = [read_state(container)]
     for addresses in (ADDRESSES, ADDRESSES, ADDRESSES[1:], ()):
         replies = ReplyRouteController([], lambda: BRIDGE, lambda: [attachment])

@@ -1,9 +1,10 @@
-"""Send each client on port 80 the server's name and the client's address. Argument: the name."""
+"""Send each client the server's name and the client's address. Arguments: the name, and a port other than 80."""
 
 import socket
 import sys
 
-server = socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=True)
+port = int(sys.argv[2]) if sys.argv[2:] else 80
+server = socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True)
 print("up", flush=True)
 while True:
     client, peer = server.accept()

@@ -88,7 +88,7 @@ TABLES = [
     port_rewrite_table([FIRST, SIX]),
     anti_spoofing_table([], match_nd_target=can_match_nd_target("nftables v0.9.8")),
     build_flow_counter_table(),
-    reroute_table("eth1", 1376, FIRST, [V4]),
+    reroute_table("eth1", 1376, FIRST, [V4], [SECOND, SIX]),
     lan_guard_table({}, "weave", [V4, V6]),
     published_ports_table(
         [(address, PortMapping("tcp", host_ip, 8080, 80)) for address in (FIRST, SIX) for host_ip in (None, address)],
@@ -117,7 +117,9 @@ TABLES = [
     ),
     uplink_fwmark_table([Uplink(1, "eth1", 3, 4, FIRST), Uplink(1, "eth1", 3, 6, None)], SNAT.values()),
     *egress_tables(
-        EgressTableContents(dict.fromkeys(SNAT, MAC), SNAT, SNAT, frozenset({V4, V6}), SOURCE_ROUTES),
+        EgressTableContents(
+            dict.fromkeys(SNAT, MAC), SNAT, SNAT, frozenset({V4, V6}), SOURCE_ROUTES, bypass_ips=frozenset([SIX])
+        ),
         EgressBridge("weave", MAC, MAC),
     ),
     *isolation_tables(

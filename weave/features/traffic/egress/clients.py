@@ -67,6 +67,18 @@ class EgressClientTracker:
         """Return the IPs of the containers of all hosts."""
         return frozenset(address.ip for endpoint in self.endpoints() for address in endpoint.addresses)
 
+    def local_container_ips(self) -> list[tuple[str, IPAddress]]:
+        """Return each IP of each local container, on weave's bridge and on other bridges."""
+        endpoints = self._endpoint_publisher.local_endpoints()
+        return [
+            *((endpoint.container, address.ip) for endpoint in endpoints for address in endpoint.addresses),
+            *((port.container, ip) for port in self._foreign_interfaces.interfaces for ip in port.addresses),
+        ]
+
+    def foreign_bridges(self) -> frozenset[str]:
+        """Return the other bridges to which local containers are connected."""
+        return frozenset(interface.bridge for interface in self._foreign_interfaces.interfaces)
+
     def attaching_ips(self) -> set[IPAddress]:
         """Return the IPs of the clients that are about to be attached."""
         return {address.ip for endpoint, _ in self._attaching_containers.values() for address in endpoint.addresses}

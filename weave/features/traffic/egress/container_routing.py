@@ -101,8 +101,7 @@ class ContainerRoutingController:
             self.rerouter.adopt(attachments)
         try:
             await self.rerouter.sync(
-                (client for client in clients if any(address.version == 4 for address in client.addresses)),
-                state.exempt_networks,
+                (client for client in clients if any(address.version == 4 for address in client.addresses)), state
             )
         finally:
             self._clients.release_started_containers(attachments, self.rerouter.has_default_route)

@@ -6,12 +6,14 @@ from weave.api.egress import EgressRule
 from weave.config.settings import Settings
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.presence.controller import PresenceController
+from weave.dns.upstream import read_host_resolvers
 from weave.features.traffic.egress.clients import EgressClientTracker
 from weave.features.traffic.egress.ruleset import EgressBridge, EgressTableContents
 from weave.features.traffic.egress.state import (
     EgressClient,
     block_protected_egress_ips,
     egress_exempt_networks,
+    find_bypass_ips,
     find_source_routes,
 )
 from weave.features.traffic.vip.controller import VipController
@@ -43,6 +45,7 @@ class EgressPlanner:
         self.bridge = EgressBridge(settings.bridge, datapath.bridge_mac, derive_peer_mac(_MAC_PURPOSE, self.local_peer))
         self._container_ranges = settings.container_ranges
         self._allows_via = not settings.no_via
+        self._resolv_conf = settings.resolv_conf
         self._clients = clients
         self._mesh = mesh
         self._datapath = datapath
@@ -63,12 +66,10 @@ class EgressPlanner:
             return derive_peer_mac(_MAC_PURPOSE, via_peers.get(client.via_host, owner) or self.local_peer)
 
         all_clients = block_protected_egress_ips(all_clients, self._vips.protected_addresses)
+        local_clients = [client for client in all_clients if client.endpoint.peer in (None, self.local_peer)]
+        via_clients = [client for client in local_clients if client.via_host]
         return EgressTableContents(
-            gateway_mac_by_client={
-                client.address.ip: gateway(client)
-                for client in all_clients
-                if client.endpoint.peer in (None, self.local_peer)
-            },
+            gateway_mac_by_client={client.address.ip: gateway(client) for client in local_clients},
             snat_ip_by_client={
                 client.address.ip: client.egress_ip
                 for client in all_clients
@@ -83,6 +84,10 @@ class EgressPlanner:
                 for client in all_clients
                 if self._allows_via and via_peers.get(client.via_host) == self.local_peer
             ),
+            local_via_clients=frozenset(client.address.ip for client in via_clients),
+            resolvers=frozenset(read_host_resolvers(self._resolv_conf) if via_clients else ()),
+            bypass_ips=find_bypass_ips(via_clients, self._clients.local_container_ips()),
+            foreign_bridges=self._clients.foreign_bridges(),
         )
 
     def find_exempt_networks(self) -> frozenset[IPNetwork]:

@@ -7,7 +7,8 @@ replies of published ports must use it. The router adds this to the container's 
     ip rule add fwmark 0x80001000/0x80001000 iif lo lookup 6785
     ip route add default via BRIDGE_IP dev ethwe0 table 6785
 
-Docker's bridges have only IPv4. A default route through a VPN or a NIC is the user's choice, and stays in use.
+Only IPv4 is rerouted; for `--via`, the host rejects the rest (`find_bypass_ips`). A default route through a VPN or a
+NIC is the user's choice, and stays in use.
 """
 
 import errno
@@ -17,7 +18,7 @@ from functools import partial
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces, raise_first_failure
 from weave.errors import LocalError, WeaveError
-from weave.features.traffic.egress.ruleset import reroute_table
+from weave.features.traffic.egress.ruleset import EgressTableContents, is_query_to, reroute_table
 from weave.features.traffic.vip.container_route import ROUTE_CHECK_INTERVAL_S
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_network
 from weave.net.containers.namespace_state import DEFAULT_DESTINATION, NamespaceRoute, NamespaceScope, NamespaceState
@@ -68,12 +69,12 @@ class ContainerRerouter:
         """Assume that the previous router process has rerouted these containers, or that they have just restarted."""
         self._namespaces.adopt(attachments)
 
-    async def sync(self, clients: Iterable[ContainerAttachment], exempt_networks: Collection[IPNetwork]) -> None:
+    async def sync(self, clients: Iterable[ContainerAttachment], contents: EgressTableContents) -> None:
         """Reroute exactly the containers that have one of these interfaces, and a default route on another bridge."""
-        self._errors = await self._namespaces.sync(clients, partial(self._desired_state, exempt_networks))
+        self._errors = await self._namespaces.sync(clients, partial(self._desired_state, contents))
         raise_first_failure(self._errors)
 
-    async def _desired_state(self, exempt_networks: Collection[IPNetwork], netns: ContainerNamespace) -> NamespaceState:
+    async def _desired_state(self, contents: EgressTableContents, netns: ContainerNamespace) -> NamespaceState:
         link = netns.require_link(netns.attachments[0])
         route = await netns.run(_read_default_route)
         uplink = next((device for device in netns.links if route is not None and device.index == route.ifindex), None)
@@ -83,9 +84,11 @@ class ContainerRerouter:
         bridge_ip = None if uses_weave or uplink.kind != "veth" else await self._ensure_bridge_ip()
         if route.gateway is None or bridge_ip is None or bridge_ip.version != 4:
             return NamespaceState(cache_s=ROUTE_CHECK_INTERVAL_S)
-        is_stale = partial(_bypasses_weave, route.preferred_source, exempt_networks)
+        ips = {address.ip for attachment in netns.attachments for address in attachment.addresses}
+        resolvers = contents.resolvers if ips & contents.local_via_clients else ()
+        is_stale = partial(_bypasses_weave, route.preferred_source, contents.exempt_networks, resolvers)
         return NamespaceState(
-            tables=[reroute_table(link.name, link.mtu, route.gateway, exempt_networks)],
+            tables=[reroute_table(link.name, link.mtu, route.gateway, contents.exempt_networks, resolvers)],
             rules=[_MARK_RULE],
             routes=[
                 NamespaceRoute(REROUTE_TABLE, ip_network(bridge_ip.ip), link.index),
@@ -112,12 +115,15 @@ def _delete_rerouted_flows() -> None:
     _delete_conntrack_entries(partial(_was_rerouted, None if route is None else route.preferred_source))
 
 
-def _bypasses_weave(source: IPAddress | None, exempt_networks: Collection[IPNetwork], entry: NatEntry) -> bool:
+def _bypasses_weave(
+    source: IPAddress | None, exempt_networks: Collection[IPNetwork], resolvers: Collection[IPAddress], entry: NatEntry
+) -> bool:
     """Return whether an outbound flow from the default route's `source` can still move to the egress IP."""
     return (
         entry.client_address == source
         and not entry.has_nat
         and not entry.is_tcp_with_reply
+        and not is_query_to(resolvers, entry)
         and not any(entry.server_address in network for network in exempt_networks)
     )
 

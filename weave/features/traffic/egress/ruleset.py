@@ -10,7 +10,8 @@
 Each host has an egress MAC that only these tables accept. So a host without the tables drops the frames instead of
 masquerading them. If no host owns the egress IP, the container's host drops the packet.
 
-The host of a rule with `--via` has the role of the owner. It masquerades the clients to its own address.
+The host of a rule with `--via` has the role of the owner. It masquerades the clients to its own address. That host may
+be at another site, so DNS queries to the resolvers of the container's host are exempt.
 
 Replies to inbound connections are not redirected: the host that did the DNAT has to reverse it.
 
@@ -27,10 +28,11 @@ the packets of such an egress IP, and `source_routing` sends the marked packets 
 SNAT preserves the source port where possible, so that open connections survive a failover.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import collapse_addresses
 
+from weave.controllers.networks.dns_ruleset import DNS_PORT
 from weave.features.traffic.egress.gossip import VIA_KEYS
 from weave.features.traffic.egress.state import SourceRoute
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
@@ -48,6 +50,7 @@ from weave.nft.hooks import (
     REROUTE_EXEMPT_SET,
     TRANSIT_ZONE,
     TUNNELS,
+    is_quotable_ifname,
     quote_ifname,
 )
 from weave.nft.marks import (
@@ -71,6 +74,7 @@ inbound UDP flows; outbound UDP flows. If a set is full, replies are dropped, ne
 _DNAT_TIMEOUT = "1d"
 """How long an unused DNATed destination is remembered. Learning the destination again costs one retransmission."""
 _TCP_IPV4_HEADER_BYTES = 40
+_IS_DNS = f"meta l4proto {{ tcp, udp }} th dport {DNS_PORT}"
 _DNAT_PROTOCOLS = ("tcp", "udp", "sctp")
 _ECHO_REPLY = {4: "icmp type echo-reply", 6: "icmpv6 type echo-reply"}
 _MARK_EGRESS = VIA_EGRESS_IP.set()
@@ -95,6 +99,12 @@ class EgressTableContents:
     """While a Docker client starts, only these IPs may open connections through Docker's gateway. Otherwise None."""
     masqueraded_clients: frozenset[IPAddress] = frozenset()
     """The clients, on any host, whose rule names this host with `--via`."""
+    local_via_clients: frozenset[IPAddress] = frozenset()
+    resolvers: frozenset[IPAddress] = frozenset()
+    """This host's name servers, which `local_via_clients` query directly."""
+    bypass_ips: frozenset[IPAddress] = frozenset()
+    """The IPs of local containers whose outbound connections cannot reach their `--via` host, and are rejected."""
+    foreign_bridges: frozenset[str] = frozenset()
 
     @property
     def translated_clients(self) -> frozenset[IPAddress]:
@@ -113,8 +123,14 @@ class EgressBridge:
 
 def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Table]:
     """Return the bridge table, which redirects packets to an egress IP's owner, and the inet table, which does SNAT."""
-    redirect_sets = list[NftSet]()
-    snat_sets = list[NftSet]()
+    bridges = filter(is_quotable_ifname, (bridge.name, *state.foreign_bridges))
+    resolvers = address_sets("resolvers", state.resolvers)
+    redirect_sets = [*resolvers, *address_sets("via_clients", state.local_via_clients)]
+    snat_sets = [
+        *resolvers,
+        *address_sets("bypass", state.bypass_ips),
+        _build_set("container_bridges", "type ifname;", map(quote_ifname, bridges)),
+    ]
     for version in IP:
         kind = f"ipv{version}_addr"
         gateways = {ip: mac for ip, mac in state.gateway_mac_by_client.items() if ip.version == version}
@@ -164,7 +180,7 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
                 *_hold_sets(state),
                 *_source_route_sets(state),
             ],
-            [*_snat_chains(bridge), *_source_route_chains(state, bridge.name)],
+            [*_snat_chains(state, bridge), *_source_route_chains(state, bridge.name)],
         ),
     ]
 
@@ -177,12 +193,19 @@ def _hold_sets(state: EgressTableContents) -> list[NftSet]:
     ]
 
 
-def reroute_table(interface: str, mtu: int, gateway: IPAddress, exempt_networks: Iterable[IPNetwork]) -> Table:
+def reroute_table(
+    interface: str,
+    mtu: int,
+    gateway: IPAddress,
+    exempt_networks: Iterable[IPNetwork],
+    resolvers: Iterable[IPAddress] = (),
+) -> Table:
     """Return the table that moves a container's outbound connections from its default `gateway` to weave's `interface`.
 
     Only the container's own connections move. A TCP packet without SYN may be a reply that conntrack has picked up.
     The source port is kept, because a game server or a SIP server registers the port from which it sends.
     The socket has chosen its MSS for the default route, whose MTU is larger.
+    DNS queries to `resolvers` keep their route: before Docker 28, Docker's resolver sends them from the container.
     """
     networks = [network for network in (*NOT_ROUTABLE, *exempt_networks, ip_network(gateway)) if network.version == 4]
     is_marked = f"ct direction original {CT_REROUTED.match()}"
@@ -191,6 +214,7 @@ def reroute_table(interface: str, mtu: int, gateway: IPAddress, exempt_networks:
     clamp_mss = f"tcp flags & syn != 0 tcp option maxseg size set {mtu - _TCP_IPV4_HEADER_BYTES}"
     outbound = [
         CT_REROUTED.upgrade_rule("ct status snat"),
+        *(f"ct state new ip daddr {ip} {_IS_DNS} accept" for ip in sorted(ip for ip in resolvers if ip.version == 4)),
         f"{is_new} meta l4proto != tcp {mark_connection}",
         f"{is_new} tcp flags & syn != 0 {mark_connection}",
         f"{is_marked} {_MARK_EGRESS} {clamp_mss}",
@@ -228,6 +252,8 @@ def build_stale_conntrack_filter(
         if entry.zone or entry.client_address not in containers:  # with a zone, it is in transit to another host
             return False
         client = entry.client_address
+        if client in state.local_via_clients and is_query_to(state.resolvers, entry):
+            return False
         has_snat = entry.snat_address != client
         is_outbound = not any(entry.server_address in network for network in exempt)
         if client in state.masqueraded_clients:
@@ -243,6 +269,11 @@ def build_stale_conntrack_filter(
         return is_outbound and (client in state.egress_ip_by_client or was_in_transit or was_masqueraded)
 
     return is_stale
+
+
+def is_query_to(resolvers: Collection[IPAddress], entry: NatEntry) -> bool:
+    """Return whether a flow is a DNS query to one of these servers."""
+    return entry.original_destination_port == DNS_PORT and entry.original_destination in resolvers
 
 
 def nft_commands_to_block_clients(addresses: Iterable[IPAddress]) -> str:
@@ -281,6 +312,7 @@ def _egress_redirect_chains(bridge: EgressBridge) -> list[Chain]:
                 [
                     f"{ip} daddr @internal{version} return",
                     f"{ip} saddr != @clients{version} return",
+                    f"{ip} daddr @resolvers{version} {ip} saddr @via_clients{version} {_IS_DNS} return",
                     f"{_ECHO_REPLY[version]} {_MARK_REPLY} return",
                     _short_timeout_on_close_rule(sent, version),
                     *(
@@ -403,7 +435,20 @@ def _learn_dnat_rules() -> list[str]:
     return rules
 
 
-def _snat_chains(bridge: EgressBridge) -> list[Chain]:
+def _reject_bypass_rules() -> list[str]:
+    """Return the rules that reject outbound connections from `bypass_ips`, so that clients try the other IP family."""
+    rules = ["oifname @container_bridges accept", "ct direction reply accept", "ct status dnat accept"]
+    for version, ip in IP.items():
+        is_bypass = f"{ip} saddr @bypass{version} {ip} daddr != @internal{version}"
+        rules += [
+            f"{ip} daddr @resolvers{version} {_IS_DNS} accept",
+            f"{is_bypass} tcp flags & (syn | ack) == syn counter reject with tcp reset",
+            f"{is_bypass} meta l4proto != tcp counter reject",
+        ]
+    return rules
+
+
+def _snat_chains(state: EgressTableContents, bridge: EgressBridge) -> list[Chain]:
     name = f'"{bridge.name}"'
     skip_foreign = f"iifname != {name} accept"
     to_internal = "{ip} daddr @internal{v} accept"
@@ -442,6 +487,7 @@ def _snat_chains(bridge: EgressBridge) -> list[Chain]:
                 ),
                 "iifname @held_bridges ct state new ip saddr != @not_held4 ip daddr != @internal4 counter drop "
                 'comment "a starting container is not rerouted yet"',
+                *(_reject_bypass_rules() if state.bypass_ips else ()),
             ],
         }.items()
     ]

@@ -121,6 +121,24 @@ def block_protected_egress_ips(clients: Iterable[EgressClient], protected: Colle
     return [replace(client, egress_ip=None) if client.egress_ip in protected else client for client in clients]
 
 
+def find_bypass_ips(
+    via_clients: Iterable[EgressClient], container_ips: Iterable[tuple[str, IPAddress]]
+) -> frozenset[IPAddress]:
+    """Return the other IPs of these local clients, from which a connection would bypass their `--via` host.
+
+    `container_ips` has each IP of each local container. IPv4 is rerouted if the client has an IPv4 address in weave.
+    """
+    selected: dict[str, set[IPAddress]] = {}
+    for client in via_clients:
+        selected.setdefault(client.endpoint.container, set()).add(client.address.ip)
+    return frozenset(
+        ip
+        for container, ip in container_ips
+        if container in selected and ip not in selected[container]
+        if ip.version == 6 or all(address.version == 6 for address in selected[container])
+    )
+
+
 def find_unrouted_clients(
     clients: Iterable[EgressClient],
     snat_ips: Collection[IPAddress],

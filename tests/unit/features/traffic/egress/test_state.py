@@ -15,8 +15,10 @@ from weave.controllers.report_rows import EndpointRowCache
 from weave.features.traffic.egress.gossip import VIA_KEYS, decode_rule, encode_rule, parse_via_rules
 from weave.features.traffic.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.traffic.egress.state import (
+    EgressClient,
     block_protected_egress_ips,
     egress_exempt_networks,
+    find_bypass_ips,
     find_egress_clients,
     find_source_routes,
     find_unrouted_clients,
@@ -252,3 +254,12 @@ def test_the_report_of_a_via_rule_says_that_its_host_is_down() -> None:
     assert (report["Via"], report["Holder"]) == ("vps", "")
     assert "the host vps is unreachable" in report["Problems"][0]
     assert "use the address of vps" in next(duplicate_selector_warnings(BANK, [VIA_VPS]))
+
+
+@pytest.mark.parametrize(
+    ("own", "expected"), [("10.32.0.2/12", {"fd18::2"}), ("fd00::2/64", {"fd18::2", "172.18.0.2"})]
+)
+def test_the_ips_that_are_not_rerouted_would_bypass_the_via_host(own: str, expected: set[str]) -> None:
+    client = EgressClient(container("mail", own), ip_interface(own), VIA_KEYS[1], "vps")
+    ips = [("mail", ip_address(ip)) for ip in (client.address.ip, "172.18.0.2", "fd18::2")]
+    assert set(map(str, find_bypass_ips([client], [*ips, ("other", ip_address("fd18::3"))]))) == expected
