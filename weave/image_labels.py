@@ -3,7 +3,7 @@
 Docker and Podman merge an image's labels into the container's. So a label with the image's value counts as inherited.
 """
 
-from weave.model.labels import COMPOSE_PREFIX, COMPOSE_PROJECT, NAMESPACE, POD_NAMESPACE, Labels
+from weave.model.labels import COMPOSE_PREFIX, COMPOSE_PROJECT, NAMESPACE, POD_NAMESPACE, Labels, compose_service_of
 
 
 def list_namespace_keys(labels: Labels, *, is_from_compose: bool) -> list[str]:
@@ -15,6 +15,13 @@ def list_namespace_keys(labels: Labels, *, is_from_compose: bool) -> list[str]:
 def has_own_compose_labels(labels: Labels, image_labels: Labels) -> bool:
     """Return whether Compose has created a container. Compose also puts its project on the images that it builds."""
     return any(key.startswith(COMPOSE_PREFIX) and image_labels.get(key) != value for key, value in labels.items())
+
+
+def has_compose_name(labels: Labels, container_name: str) -> bool:
+    """Return whether a container is named `PROJECT-SERVICE-NUMBER` after its labels."""
+    service = compose_service_of(labels)
+    prefix, _, number = container_name.rpartition("-")
+    return service is not None and prefix == "-".join(service) and number.isdecimal()
 
 
 def find_inherited_namespace_keys(labels: Labels, image_labels: Labels, *, is_from_compose: bool) -> tuple[str, ...]:

@@ -7,10 +7,12 @@ from typing import Any
 
 import pytest
 
+from store.memory import MemoryStore
 from tests.unit.features.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.features.runtimes.docker import inventory
 from weave.features.runtimes.docker.engine import NoSuchObject
+from weave.features.runtimes.docker.images import LabelOriginRecord
 from weave.features.runtimes.podman.inventory import list_podman_containers
 from weave.model.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, POD_NAMESPACE, Labels
 
@@ -57,7 +59,7 @@ async def test_docker(image: Labels | None, own: Labels, expected: object, monke
     monkeypatch.setattr(inventory, "run_iptables", list_no_rules)
     engine: Any = Engine(image, own)
     runtimes = RuntimeInventory()
-    inventory.DockerInventory(engine, runtimes, lambda: True, tuple)
+    inventory.DockerInventory(engine, runtimes, LabelOriginRecord(engine, MemoryStore()), lambda: True, tuple)
     [container] = await runtimes.list_containers()
     assert container.inherited_namespace_keys == expected
 

@@ -288,6 +288,7 @@ class RouterCore:
 
     def _build_container_controllers(self, state: LocalPeerState) -> None:
         self.runtime_inventory = RuntimeInventory()
+        self.runtime_inventory.on_bridge_services_changed.subscribe(self.endpoint_watch.increment)
         settings = self.settings
         datapath = self.datapath
         remote_endpoints = RemoteConflictChecker(self._live_remote_endpoints, self.mesh.core.nicknames)

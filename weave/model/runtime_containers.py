@@ -82,5 +82,7 @@ class ContainerDetails:
     created_at: int = 0
     exposed_ports: frozenset[int] = frozenset()
     health: Health = Health.HEALTHY
+    addresses: tuple[IPAddress, ...] = ()
+    """The container's IPs in all its networks. Only Docker reports them."""
     netns_owner: str = ""
     """The container whose network namespace this container shares, if any."""

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from weave.errors import RemoteError
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
+from weave.model.bridge_services import BridgeServices, bridge_services_from_json
 from weave.model.foreign_interfaces import ForeignInterface, foreign_interface_from_json
 from weave.model.labels import POD_NAME, namespace_and_pod_name, pod_key_of, read_pod_labels
 from weave.npc.policy.model import ClusterIdentity, Labels, NamespacedName, RemoteClusterEndpoint
@@ -81,6 +82,7 @@ class HostNetwork:
     resolvers: tuple[IPAddress, ...] = ()
     is_reported: bool = False
     """False with the router of an earlier release, which identifies no bridge port."""
+    bridge_services: BridgeServices = ()
 
 
 def subnets_of(endpoints: Sequence[NetworkEndpoint]) -> list[IPNetwork]:
@@ -118,6 +120,7 @@ def parse_host_network(value: object) -> HostNetwork:
             tuple(map(foreign_interface_from_json, value.get("foreign_interfaces", ()))),
             tuple(ip_address(str(text)) for text in value.get("resolvers", ())),
             "foreign_interfaces" in value,
+            bridge_services_from_json(value.get("bridge_services", ())),
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(

@@ -28,6 +28,7 @@ from hashlib import sha256
 
 from weave.api.text.ids import short_id
 from weave.model.addresses import IPAddress
+from weave.model.bridge_services import BridgeServices
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
 from weave.model.policy_labels import has_policy_labels, override_labels
@@ -166,8 +167,10 @@ class CompilerInputBuilder:
         foreign_ips: dict[NamespacedName | None, tuple[IPAddress, ...]] = {}
         for pod, interface in foreign:
             foreign_ips[pod] = foreign_ips.get(pod, ()) + interface.addresses
+        reassigned = {address for _, interface in foreign for address in interface.addresses}  # Docker's list may lag
+        services = tuple(row for row in host_network.bridge_services if row.address not in reassigned)
         made = {
-            key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods, foreign_ips.get(key, ())))
+            key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods, foreign_ips.get(key, ()), services))
             for key, group in named.items()
         }
         self._interned_pods = made
@@ -320,6 +323,7 @@ def _container_to_pod(
     group: Sequence[NetworkEndpoint],
     manifests: Mapping[NamespacedName, Pod],
     foreign_ips: tuple[IPAddress, ...],
+    bridge_services: BridgeServices,
 ) -> Pod:
     labels = _merge_labels(group)
     container = group[0].container
@@ -340,6 +344,7 @@ def _container_to_pod(
         _truncate_pod_name(group[0].peer_nickname),
         is_also_in_default=len(namespaces_of(labels)) > 1,
         container_id=container,
+        bridge_services=bridge_services if group[0].is_local and SUBJECT_LABEL in labels else (),
     )
 
 

@@ -31,6 +31,7 @@ from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, 
 from weave.defaults import MAX_PORT
 from weave.errors import EnvironmentFailure, LocalError, RemoteError
 from weave.model.addresses import ip_address
+from weave.model.bridge_services import bridge_services_to_json
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
@@ -393,7 +394,11 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
         "local_manifests": list(controller.set_watcher.local_store.raw_manifests.values()),
         "services": list(_service_manifests(cluster)),
         "containers": {
-            str(key): {"id": pod.container_id, "also_in_default": pod.is_also_in_default}
+            str(key): {
+                "id": pod.container_id,
+                "also_in_default": pod.is_also_in_default,
+                "bridge_services": bridge_services_to_json(pod.bridge_services),
+            }
             for key, pod in cluster.pods.items()
             if pod.container_id
         },

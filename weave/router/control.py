@@ -28,6 +28,7 @@ from weave.ipam.requests.takeovers import peer_alive_error
 from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.model.addresses import IPAddress, IPInterface, ip_interface
+from weave.model.bridge_services import BridgeServices
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.names import PeerName
 from weave.router.components import RouterComponents
@@ -204,6 +205,10 @@ class RouterControl:
     def foreign_interfaces(self) -> Sequence[ForeignInterface]:
         """Return the local containers' interfaces on other bridges."""
         return self._core.foreign_interfaces.interfaces
+
+    def bridge_services(self) -> BridgeServices:
+        """Return the IPs of the local Compose services that are in no weave network."""
+        return self._core.runtime_inventory.bridge_services
 
     def host_resolvers(self) -> Sequence[IPAddress]:
         """Return the name servers that the host, and so Docker's resolver, uses."""

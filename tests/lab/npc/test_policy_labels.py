@@ -64,6 +64,35 @@ def test_every_host_explains_the_label(hosts: DockerHosts, host: str) -> None:
     assert "shop/label:db" in hosts.net.weave(host, "policy", "ls")
 
 
+def test_a_label_names_a_service_that_is_only_in_a_bridge_network(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+
+    def fetch(client: str, server: str) -> str:
+        return docker.call("exec", client, *FETCH.split(), server).stdout
+
+    def start_in_bridge(service: str) -> None:
+        labels = (f"--label={COMPOSE_PROJECT}=shop", f"--label={COMPOSE_SERVICE}={service}")
+        docker.run(
+            "run", "-d", "--name=sibling", "--network=private", "--ip=172.30.0.9", *labels, IMAGE, "serve", service
+        )
+
+    docker.run("network", "create", "--subnet=172.30.0.0/24", "private")
+    try:
+        start(hosts, "h1", "app", "--label=weave.allow=queue", "--label=weave.egress=queue:80")
+        docker.run("network", "connect", "private", "app")
+        start_in_bridge("queue")
+        hosts.net.until(lambda: fetch("app", "172.30.0.9") and fetch("sibling", "app"), bool, "queue is blocked")
+        assert json.loads(hosts.net.weave("h1", "policy", "trace", "shop/app", "172.30.0.9", "tcp/80", "--json"))[
+            "allowed"
+        ]
+        docker.run("rm", "-f", "sibling")
+        start_in_bridge("other")
+        hosts.net.until(lambda: fetch("sibling", "app"), "".__eq__, "the next owner of the IP is allowed")
+    finally:
+        docker.call("rm", "-f", "app", "sibling")
+        docker.run("network", "rm", "private")
+
+
 def test_another_host_reports_an_invalid_label(hosts: DockerHosts) -> None:
     start(hosts, "h1", "cache", "--label=weave.allow=web 80")
     try:

@@ -710,6 +710,9 @@ class FakeControl:
     def foreign_interfaces(self):
         return []
 
+    def bridge_services(self):
+        return ()
+
     def host_resolvers(self):
         return []
 

@@ -9,6 +9,7 @@ import yaml
 
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.model.addresses import IPAddress
+from weave.model.bridge_services import BridgeServices
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, check_labels
 from weave.model.withheld_labels import public_labels
 from weave.npc.endpoints import HOST, HostNetwork, NetworkEndpoint
@@ -77,13 +78,15 @@ class Host:
         return verdict
 
 
-def host(containers: Iterable[Labels], files: str = "", network: str = "") -> Host:
+def host(
+    containers: Iterable[Labels], files: str = "", network: str = "", bridge_services: BridgeServices = ()
+) -> Host:
     """Return a host that runs these containers, with the addresses 10.32.0.1, 10.32.0.2 and so on."""
     bridge = NetworkEndpoint("02:00:00:00:00:fe", HOST, (ip_address(BRIDGE),), True, "h1", {}, "peer-h1")
     placed = CompilerInputBuilder(PodSource.CONTAINERS).build(
         OriginMerger().merge(parse(files), parse(network)),
         [bridge, *(endpoint(number, labels) for number, labels in enumerate(containers, 1))],
-        host_network=HostNetwork(resolvers=(ip_address(RESOLVER),)),
+        host_network=HostNetwork(resolvers=(ip_address(RESOLVER),), bridge_services=bridge_services),
     )
     cluster = UnknownLabelRewriter().add_deny_rules(placed.cluster)
     return Host(cluster, RulesetCompiler().compile(cluster, replace(placed.local_pods, detects_snat_clients=False)))

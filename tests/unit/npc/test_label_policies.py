@@ -9,12 +9,15 @@ from hypothesis import strategies as st
 
 from tests.unit.npc.containers import BRIDGE, RESOLVER, compose, endpoint, host, network_policy
 from tests.unit.npc.flows import end_at, flow, owners_of
+from weave.model.bridge_services import BridgeServiceIp
 from weave.model.labels import LABELS_UNKNOWN, NAMESPACE
 from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES
 from weave.nft.hooks import DNS_DENIED_SETS
+from weave.npc.endpoints import HostNetwork
 from weave.npc.explain.closed_ports import find_closed_ports
 from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.explain.suggestion import suggest_policies
+from weave.npc.explain.unmatched import find_unmatched_selectors
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.label_policies import SUBJECT_LABEL, list_label_policies
 from weave.npc.policy.matching import PolicyIndex
@@ -23,6 +26,10 @@ from weave.npc.ruleset.model import resolver_set_name
 from weave.npc.ruleset.nft_text import render_ruleset
 
 OTHERS = [compose(name) for name in ("shop/web", "shop/backup", "blog/web")]
+BRIDGED = tuple(
+    BridgeServiceIp(project, service, ip_address(f"172.19.0.{number}"))
+    for number, (project, service) in enumerate([("shop", "cache"), ("shop", "cron"), ("blog", "cache")], 2)
+)
 LAN = "192.168.1.7"
 
 
@@ -189,3 +196,20 @@ def test_a_suggestion_omits_udp_that_the_client_host_counted_and_the_server_labe
     flows = [flow(client, server, protocol="udp") for client in clients]
     (policy,) = suggest_policies(machine.cluster, flows, owners_of(machine.cluster), "shop/db").policies
     assert [rule.peer_names for rule in policy.ingress] == [("shop/web",)]
+
+
+def test_a_label_names_a_service_in_a_bridge_network() -> None:
+    machine = host([compose("shop/web", {EGRESS_LABEL: "cache:6379", ALLOW_LABEL: "cron"})], bridge_services=BRIDGED)
+    ips = [str(row.address) for row in BRIDGED]
+    assert [machine.allows("shop/web", ip) for ip in ips] == [True, False, False]
+    assert [machine.allows(ip, "shop/web") for ip in ips] == [False, True, False]
+    assert not machine.allows("shop/web", ips[0], 22)
+    assert not list(find_unmatched_selectors(machine.cluster))
+
+
+def test_only_local_labels_follow_a_service_in_a_bridge_network() -> None:
+    builder = CompilerInputBuilder(PodSource.CONTAINERS)
+    replicas = [endpoint(number, compose("shop/web", {ALLOW_LABEL: "cron"}), f"h{number}") for number in (1, 2)]
+    for services, peer_counts in ((BRIDGED, [2, 1]), ((), [1, 1])):
+        cluster = builder.build(ClusterSnapshot(), replicas, host_network=HostNetwork(bridge_services=services)).cluster
+        assert [len(policy.ingress[0].peers) for policy in cluster.policies.values()] == peer_counts

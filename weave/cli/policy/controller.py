@@ -76,10 +76,16 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
 
 def restore_containers(cluster: "ClusterSnapshot", containers: dict[str, Any]) -> "ClusterSnapshot":
     """Add what a Pod manifest cannot describe: each container's ID, its second namespace and its label policy."""
+    from weave.model.bridge_services import bridge_services_from_json
     from weave.npc.policy.label_policies import LabelPolicyBuilder
 
     pods = {
-        key: replace(pod, container_id=row["id"], is_also_in_default=row["also_in_default"])
+        key: replace(
+            pod,
+            container_id=row["id"],
+            is_also_in_default=row["also_in_default"],
+            bridge_services=bridge_services_from_json(row.get("bridge_services", ())),
+        )
         if (row := containers.get(str(key)))
         else pod
         for key, pod in cluster.pods.items()

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from weave.hooks import Hook, QueryHook
+from weave.model.bridge_services import BridgeServices
 from weave.model.labels import Labels
 from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
 
@@ -26,6 +27,8 @@ class RuntimeInventory:
         self.on_changed = Hook[[]]()
         """A runtime calls this hook when a container has started or stopped, or its name or health has changed."""
         self.on_health_reported = Hook[[]]()
+        self.bridge_services: BridgeServices = ()
+        self.on_bridge_services_changed = Hook[[]]()
         self._unhealthy_by_runtime: dict[str, frozenset[str]] = {}
 
     async def list_containers(self, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
@@ -51,6 +54,11 @@ class RuntimeInventory:
         """Replace the unhealthy containers of one runtime."""
         self._unhealthy_by_runtime[runtime] = containers
         self.on_health_reported()
+
+    def set_bridge_services(self, services: BridgeServices) -> None:
+        """Replace the IPs of the Compose services that are in no weave network."""
+        self.bridge_services = services
+        self.on_bridge_services_changed()
 
 
 async def _collect(sources: QueryHook[[], Awaitable[Sequence[T]]]) -> list[T]:

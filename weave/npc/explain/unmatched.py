@@ -24,6 +24,7 @@ from weave.npc.policy.model import (
     Operator,
     Peer,
     PodPeer,
+    PolicyOrigin,
     PolicyRule,
     PortRange,
     Selector,
@@ -58,7 +59,10 @@ def find_unmatched_selectors(
         if policy.pod_selector != EVERYTHING and not pods.any_pod_matches(policy.pod_selector, None, policy.namespace):
             yield UnmatchedSelector(policy.display_name, f"podSelector {format_selector(policy.pod_selector)}")
         for direction in Direction:
-            peers = chain.from_iterable(rule.peers or () for rule in rules_of(policy, direction) or ())
+            entries = [rule.peers or () for rule in rules_of(policy, direction) or ()]
+            if policy.origin is PolicyOrigin.LABEL:  # an entry's further peers are its matches in bridge networks
+                entries = [entry for entry in entries if len(entry) == 1]
+            peers = chain.from_iterable(entries)
             yield from _unmatched_peers(policy.display_name, direction, peers, pods, policy.namespace)
     for subject in sorted(cluster.cluster_policies.values(), key=lambda policy: policy.name):
         name = subject.name

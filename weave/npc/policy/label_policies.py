@@ -25,7 +25,6 @@ from weave.npc.policy.model import (
     ClusterSnapshot,
     DomainPeer,
     HostPeer,
-    Labels,
     NamespacedName,
     NetworkPolicy,
     Peer,
@@ -37,7 +36,7 @@ from weave.npc.policy.model import (
     Protocol,
 )
 from weave.npc.policy.parts import parse_cidr_block
-from weave.npc.policy.selectors import EVERYTHING, select_by_labels
+from weave.npc.policy.selectors import EVERYTHING, select_by_labels, selector_matches
 
 SUBJECT_LABEL = "weave.local/policy-subject"
 """Has a unique value on each pod with policy labels. `weave-npc` sets this label; a container cannot."""
@@ -57,7 +56,7 @@ _PORTS = re.compile(r"(?P<first>[0-9]{1,5})(?:-(?P<last>[0-9]{1,5}))?(?:/(?P<pro
 class LabelPolicyBuilder:
     """Adds the label policies to a cluster. The result is cached, because the compiler compares by identity."""
 
-    _policies_by_pod: dict[NamespacedName, tuple[Labels, NetworkPolicy]] = field(default_factory=dict)
+    _policies_by_pod: dict[NamespacedName, tuple[object, NetworkPolicy]] = field(default_factory=dict)
     _other_policies: Mapping[NamespacedName, NetworkPolicy] | None = None
     _all_policies: Mapping[NamespacedName, NetworkPolicy] = field(default_factory=dict)
 
@@ -66,8 +65,8 @@ class LabelPolicyBuilder:
         previous = self._policies_by_pod
         self._policies_by_pod = {
             key: previous[key]
-            if key in previous and previous[key][0] == pod.labels
-            else (pod.labels, parse_label_policy(pod))
+            if key in previous and previous[key][0] == (pod.labels, pod.bridge_services)
+            else ((pod.labels, pod.bridge_services), parse_label_policy(pod))
             for key, pod in cluster.pods.items()
             if SUBJECT_LABEL in pod.labels
         }
@@ -94,7 +93,7 @@ def parse_label_policy(pod: Pod) -> NetworkPolicy:
     problems = []
     for label, text in read_policy_labels(pod.labels).items():
         try:
-            rules[label] = _parse_label(label, text, pod.labels.get(COMPOSE_PROJECT, ""))
+            rules[label] = _parse_label(label, text, pod)
         except ManifestError as exc:
             rules[label] = ()
             problems.append(f"{exc}; the label allows none of its entries.")
@@ -109,21 +108,29 @@ def parse_label_policy(pod: Pod) -> NetworkPolicy:
     )
 
 
-def _parse_label(label: str, text: str, project: str) -> tuple[PolicyRule, ...]:
+def _parse_label(label: str, text: str, pod: Pod) -> tuple[PolicyRule, ...]:
     if len(text.encode()) > MAX_TEXT_BYTES:
         raise ManifestError(f"{label} is longer than {MAX_TEXT_BYTES} bytes, which is the limit")
     entries = filter(None, map(str.strip, text.split(",")))
-    return tuple(_parse_entry(label, entry, project) for entry in entries)
+    return tuple(_parse_entry(label, entry, pod) for entry in entries)
 
 
-def _parse_entry(label: str, entry: str, project: str) -> PolicyRule:
+def _parse_entry(label: str, entry: str, pod: Pod) -> PolicyRule:
     place = f"the entry {quote(entry)} of {label}"
     if not entry.isascii() or not entry.isprintable() or " " in entry or "%" in entry:
         raise ManifestError(f"{place} has a space or an invalid character; separate entries with commas")
     peer_text, ports_text = _split_entry(entry, place)
-    peer = _parse_peer(peer_text, project, place, allows_domains=label == EGRESS_LABEL)
+    peer = _parse_peer(peer_text, pod.labels.get(COMPOSE_PROJECT, ""), place, allows_domains=label == EGRESS_LABEL)
     ports = None if ports_text is None else (_parse_ports(ports_text, place),)
-    return PolicyRule((peer,), ports, field_path=f"{label}={entry}")
+    return PolicyRule((peer, *_list_bridge_peers(peer, pod)), ports, field_path=f"{label}={entry}")
+
+
+def _list_bridge_peers(peer: Peer, pod: Pod) -> Iterator[CidrPeer]:
+    """Yield the IPs of a service's containers that are only in bridge networks of the pod's host."""
+    if isinstance(peer, PodPeer):
+        for project, service, address in pod.bridge_services:
+            if selector_matches(peer.pod_selector, {COMPOSE_PROJECT: project, COMPOSE_SERVICE: service}):
+                yield CidrPeer(ip_network(address))
 
 
 def _split_entry(entry: str, place: str) -> tuple[str, str | None]:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.bridge_services import BridgeServices
 from weave.model.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels, compose_service_of, namespace_and_pod_name
 
 Labels = Mapping[str, str]
@@ -120,6 +121,8 @@ class Pod:
     """The namespace is the container's Compose project (`weave.npc.policy.namespaces`)."""
     container_id: str = ""
     """Empty for a pod that a manifest or the API server describes."""
+    bridge_services: BridgeServices = ()
+    """The services outside weave that the policy labels of a local container can name."""
 
     @property
     def namespaces(self) -> tuple[str, ...]:

@@ -20,6 +20,7 @@ from weave.api.report import EndpointReport
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
+from weave.model.bridge_services import bridge_services_to_json
 from weave.model.foreign_interfaces import foreign_interface_to_json
 from weave.model.labels import split_labels
 from weave.model.policy_labels import encode_policy_labels
@@ -210,6 +211,7 @@ async def _list_endpoints(control: RouterControl, call: ApiCall) -> ApiReply:
             "hosts_complete": is_complete,
             "endpoints_complete": is_synced,
             "foreign_interfaces": list(map(foreign_interface_to_json, control.foreign_interfaces())),
+            "bridge_services": bridge_services_to_json(control.bridge_services()),
             "resolvers": list(map(str, control.host_resolvers())),
         }
     )

@@ -22,6 +22,7 @@ from weave.controllers.containers.runtime_labels import DefineService
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
 from weave.features.runtimes.docker.bridge_names import BridgeNameTracker
+from weave.features.runtimes.docker.bridge_services import BridgeServiceTracker
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.aliases import DRIVER, socket_path, symlink_driver_aliases
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
@@ -34,6 +35,7 @@ from weave.features.runtimes.docker.events import DockerEventWatcher
 from weave.features.runtimes.docker.extra_networks import DockerSecondaryNetworks
 from weave.features.runtimes.docker.forward_policy import ForwardPolicyManager
 from weave.features.runtimes.docker.hairpin import HairpinRule
+from weave.features.runtimes.docker.images import LabelOriginRecord
 from weave.features.runtimes.docker.inventory import DockerInventory
 from weave.features.runtimes.docker.late_start import start_failed_containers
 from weave.features.runtimes.docker.names import DockerDnsController
@@ -73,6 +75,8 @@ class DockerIntegration:
     hairpin_rule: HairpinRule
     forward_policy: ForwardPolicyManager
     bridge_names: BridgeNameTracker
+    bridge_services: BridgeServiceTracker
+    label_origins: LabelOriginRecord
     wait_until_forwarding_enabled: Callable[[], Awaitable[None]]
 
     @property
@@ -80,6 +84,7 @@ class DockerIntegration:
         """Return the tasks that the router runs for Docker."""
         return Component(
             name="Docker",
+            on_containers_changed=self.bridge_services.reconciler.trigger,
             tasks=(self.run, self.guard_forwarding),
             warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings),
         )
@@ -107,6 +112,7 @@ class DockerIntegration:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until Docker runs on this host, then serve its plugin requests until cancelled."""
         plugins = PLUGINS if self.api_socket in API_SOCKETS else self.api_socket.parent / "plugins"
+        await self.label_origins.load()
         await self.reattacher.load_stored_specs()
         await self.secondary_networks.load_stored_interfaces()
         if self.api_socket.exists() and not plugins.parent.is_dir():  # systemd has opened the socket for Docker
@@ -140,6 +146,7 @@ class DockerIntegration:
         )
         async with trio.open_nursery() as nursery:
             await nursery.start(self.bridge_names.reconciler.run)
+            await nursery.start(self.bridge_services.reconciler.run)
             for task in (self.dns_controller.run, self.driver.run, late_start.run, self.event_watcher.run):
                 await nursery.start(task)
             path = socket_path(plugins, DRIVER)
@@ -192,12 +199,13 @@ def build_docker_integration(
     bridge_names = BridgeNameTracker(daemon, networks)
     watcher.on_connected.subscribe(bridge_names.resync)
     watcher.on_event.subscribe(bridge_names.handle_event)
+    label_origins = LabelOriginRecord(engine, store)
     inventory = DockerInventory(
-        engine, runtime_inventory, lambda: watcher.is_connected, networks.registry.docker_network_names
+        engine, runtime_inventory, label_origins, lambda: watcher.is_connected, networks.registry.docker_network_names
     )
     watcher.on_changed.subscribe(runtime_inventory.on_changed)
-    watcher.on_connected.subscribe(inventory.resync_health)
-    watcher.on_event.subscribe(inventory.handle_event)
+    watcher.on_connected.subscribe(inventory.resync_health, inventory.resync_label_origins)
+    watcher.on_event.subscribe(inventory.handle_event, inventory.track_label_origin)
     driver = DockerDriver(
         local_peer=local_peer,
         daemon=daemon,
@@ -228,5 +236,7 @@ def build_docker_integration(
         hairpin,
         policy,
         bridge_names,
+        BridgeServiceTracker(runtime_inventory, containers.attachments, lambda: watcher.is_connected, settings.socket),
+        label_origins,
         datapath.wait_until_forwarding_enabled,
     )

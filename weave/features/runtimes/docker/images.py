@@ -1,48 +1,83 @@
-"""Compare the labels of Docker's containers with those of their images."""
+"""Decide which labels of a Docker container come from its image, once for each container.
 
-from collections.abc import Iterable, Mapping
+With the containerd image store, a rebuild deletes the image of a container that keeps running. So a result that
+depends on the image is stored until the container is removed.
+"""
+
+import json
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
-from weave.features.runtimes.docker.engine import DockerApiClient, NoSuchObject
-from weave.image_labels import find_inherited_namespace_keys, has_own_compose_labels, list_namespace_keys
+from store import Store
+from store.changes import Delete, Put
+from weave.features.runtimes.docker.engine import DockerApiClient, NoSuchObject, container_name_in_list
+from weave.image_labels import (
+    find_inherited_namespace_keys,
+    has_compose_name,
+    has_own_compose_labels,
+    list_namespace_keys,
+)
 from weave.model.labels import COMPOSE_IMAGE, Labels, compose_service_of
 
+TABLE = "router.docker.label_origins"
 
-class ImageLabelReader:
-    """Inspects each image once, and only if needed. The methods take entries of `GET /containers/json`."""
 
-    def __init__(self, engine: DockerApiClient) -> None:
+class LabelOrigin(NamedTuple):
+    """The result of comparing a container's labels with those of its image."""
+
+    is_from_compose: bool
+    inherited_namespace_keys: tuple[str, ...] = ()
+
+
+class LabelOriginRecord:
+    """Inspects a container's image only if needed."""
+
+    def __init__(self, engine: DockerApiClient, store: Store) -> None:
         self._engine = engine
-        self._labels_by_image: dict[str, Labels] = {}
+        self._store = store
+        self._origins: dict[str, LabelOrigin] = {}
 
-    def retain(self, entries: Iterable[Mapping[str, Any]]) -> None:
-        """Forget the images that none of these containers uses."""
-        images = {entry.get("ImageID") for entry in entries}
-        self._labels_by_image = {image: labels for image, labels in self._labels_by_image.items() if image in images}
+    @property
+    def containers(self) -> Collection[str]:
+        """Return the containers that have a stored result."""
+        return self._origins.keys()
 
-    async def has_own_compose_labels(self, entry: Mapping[str, Any]) -> bool:
-        """Return whether Compose has created a container."""
-        labels = entry.get("Labels") or {}
-        if compose_service_of(labels) is None:
-            return False
-        if labels.get(COMPOSE_IMAGE) == entry["ImageID"]:  # no image can contain its own digest
-            return True
-        return has_own_compose_labels(labels, await self._read_labels(entry))
+    async def load(self) -> None:
+        """Read the results of earlier router processes."""
+        for key, value in (await self._store.read(TABLE)).items():
+            with suppress(ValueError, TypeError):  # written by another version; the image is inspected again
+                is_from_compose, keys = json.loads(value)
+                self._origins[key.decode()] = LabelOrigin(is_from_compose is True, tuple(keys))
 
-    async def find_inherited_namespace_keys(self, entry: Mapping[str, Any]) -> tuple[str, ...]:
-        """Return the keys of a container's namespace labels that come from its image."""
-        labels = entry.get("Labels") or {}
-        is_from_compose = await self.has_own_compose_labels(entry)
+    async def forget(self, containers: Iterable[str]) -> None:
+        """Delete the results of removed containers."""
+        known = [container for container in containers if self._origins.pop(container, None)]
+        if known:
+            await self._store.commit([Delete(TABLE, container.encode()) for container in known])
+
+    async def find_origin(self, entry: Mapping[str, Any]) -> LabelOrigin:
+        """Return the result for an entry of `GET /containers/json`."""
+        container, labels = entry["Id"], entry.get("Labels") or {}
+        if container in self._origins:
+            return self._origins[container]
+        is_service = compose_service_of(labels) is not None
+        is_from_compose = is_service and labels.get(COMPOSE_IMAGE) == entry["ImageID"]  # no image has its own digest
         if not list_namespace_keys(labels, is_from_compose=is_from_compose):
-            return ()
-        return find_inherited_namespace_keys(labels, await self._read_labels(entry), is_from_compose=is_from_compose)
+            return LabelOrigin(is_from_compose)
+        image_labels = await self._read_image_labels(entry["ImageID"])
+        if image_labels is None:  # the image may have had all labels, but cannot have named the container
+            is_from_compose = is_from_compose or has_compose_name(labels, container_name_in_list(entry))
+            return LabelOrigin(is_from_compose, tuple(list_namespace_keys(labels, is_from_compose=is_from_compose)))
+        is_from_compose = is_service and has_own_compose_labels(labels, image_labels)
+        keys = find_inherited_namespace_keys(labels, image_labels, is_from_compose=is_from_compose)
+        origin = self._origins[container] = LabelOrigin(is_from_compose, keys)
+        await self._store.commit([Put(TABLE, container.encode(), json.dumps(origin).encode())])
+        return origin
 
-    async def _read_labels(self, entry: Mapping[str, Any]) -> Labels:
-        """Return the labels of a container's image. A deleted image may have had all labels of the container."""
-        image = entry["ImageID"]
-        if image not in self._labels_by_image:
-            with suppress(NoSuchObject):
-                description = await self._engine.inspect("images", image, "json")
-                self._labels_by_image[image] = (description.get("Config") or {}).get("Labels") or {}
-        return self._labels_by_image.get(image, dict(entry["Labels"]))
+    async def _read_image_labels(self, image: str) -> Labels | None:
+        try:
+            description = await self._engine.inspect("images", image, "json")
+        except NoSuchObject:
+            return None
+        return dict((description.get("Config") or {}).get("Labels") or {})

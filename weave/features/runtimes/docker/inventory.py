@@ -1,5 +1,6 @@
 """Supply Docker's containers and their health to `RuntimeInventory`."""
 
+import json
 import re
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -20,7 +21,7 @@ from weave.features.runtimes.docker.engine import (
 )
 from weave.features.runtimes.docker.events import HEALTH_STATUS, ContainerEvent
 from weave.features.runtimes.docker.hairpin import is_userland_proxy_disabled, run_iptables
-from weave.features.runtimes.docker.images import ImageLabelReader
+from weave.features.runtimes.docker.images import LabelOriginRecord
 from weave.model.addresses import ip_address
 from weave.model.runtime_containers import (
     ContainerDetails,
@@ -43,6 +44,7 @@ class DockerInventory:
         self,
         engine: DockerApiClient,
         inventory: RuntimeInventory,
+        label_origins: LabelOriginRecord,
         is_connected: Callable[[], bool],
         weave_networks: Callable[[], Collection[str]],
     ) -> None:
@@ -50,7 +52,7 @@ class DockerInventory:
         self._inventory = inventory
         self._is_connected = is_connected
         self._list_weave_networks = weave_networks
-        self._images = ImageLabelReader(engine)
+        self._label_origins = label_origins
         self._inspected_ports: dict[str, frozenset[int]] = {}
         inventory.container_sources.subscribe(self._list_containers)
         inventory.detail_sources.subscribe(self._list_details)
@@ -59,6 +61,28 @@ class DockerInventory:
         """Resync if a health status has changed. Docker resets the status of a container that it starts again."""
         if event.action == HEALTH_STATUS or event.container in self._inventory.unhealthy_containers:
             await self.resync_health()
+
+    async def track_label_origin(self, event: ContainerEvent) -> None:
+        """Compare a new container with its image, which may be deleted before any feature needs the result."""
+        if event.action == "create":
+            await self._record_label_origins({"id": [event.container]})
+        elif event.action == "destroy":
+            await self._label_origins.forget([event.container])
+
+    async def resync_label_origins(self) -> None:
+        """Catch up with the containers whose events were missed."""
+        recorded = set(self._label_origins.containers)
+        await self._label_origins.forget(recorded - await self._record_label_origins({}))
+
+    async def _record_label_origins(self, filters: Mapping[str, list[str]]) -> set[str]:
+        """Record the containers that match, and return their ids."""
+        entries: Any = await self._engine.call(
+            "GET", "containers", "json", query={"all": "1", "filters": json.dumps(filters)}
+        )
+        with translate_parse_errors("the list of containers"):
+            for entry in entries:
+                await self._label_origins.find_origin(entry)
+            return {entry["Id"] for entry in entries}
 
     async def resync_health(self) -> None:
         """Replace the set of unhealthy containers."""
@@ -73,7 +97,8 @@ class DockerInventory:
         with translate_parse_errors("the list of containers"):
             for entry in entries:
                 container = parse_container(entry, networks, has_userland_proxy=has_proxy)
-                keys = await self._images.find_inherited_namespace_keys(entry) if container.is_running else ()
+                origin = await self._label_origins.find_origin(entry)
+                keys = origin.inherited_namespace_keys if container.is_running else ()
                 containers.append(replace(container, inherited_namespace_keys=keys))
         return containers
 
@@ -84,7 +109,7 @@ class DockerInventory:
                 _parse_details(
                     entry,
                     await self._read_exposed_ports(entry),
-                    has_own_labels=await self._images.has_own_compose_labels(entry),
+                    has_own_labels=(await self._label_origins.find_origin(entry)).is_from_compose,
                 )
                 for entry in entries
             ]
@@ -95,7 +120,6 @@ class DockerInventory:
             return []
         entries = cast("list[Mapping[str, Any]]", await self._engine.call("GET", "containers", "json", query=query))
         with translate_parse_errors("the list of containers"):
-            self._images.retain(entries)
             ids = {entry["Id"] for entry in entries}
         self._inspected_ports = {key: ports for key, ports in self._inspected_ports.items() if key in ids}
         return entries
@@ -127,6 +151,12 @@ def _parse_details(
         created_at=int(entry["Created"]),
         exposed_ports=exposed_ports,
         health=Health.UNHEALTHY if entry.get("State") == "restarting" else health,
+        addresses=tuple(
+            ip_address(network[key])
+            for network in ((entry.get("NetworkSettings") or {}).get("Networks") or {}).values()
+            for key in ("IPAddress", "GlobalIPv6Address")
+            if network.get(key)
+        ),
         netns_owner=netns_owner_in_list(entry),
     )
 

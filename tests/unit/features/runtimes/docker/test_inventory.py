@@ -4,9 +4,11 @@ from typing import Any
 
 import pytest
 
+from store.memory import MemoryStore
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.features.runtimes.docker.engine import NoSuchObject
 from weave.features.runtimes.docker.events import HEALTH_STATUS, ContainerEvent
+from weave.features.runtimes.docker.images import LabelOriginRecord
 from weave.features.runtimes.docker.inventory import DockerInventory
 
 
@@ -34,7 +36,7 @@ class Engine:
 async def test_ports_that_the_list_omits_are_inspected_once(exposed: list[str] | None, ports: set[int]) -> None:
     engine: Any = Engine(exposed)
     inventory = RuntimeInventory()
-    DockerInventory(engine, inventory, lambda: True, tuple)
+    DockerInventory(engine, inventory, LabelOriginRecord(engine, MemoryStore()), lambda: True, tuple)
     for _ in range(2):
         assert [details.exposed_ports for details in await inventory.list_details()] == [ports]
     assert engine.inspections == (2 if exposed is None else 1)
@@ -43,7 +45,7 @@ async def test_ports_that_the_list_omits_are_inspected_once(exposed: list[str] |
 async def test_a_stopped_docker_has_no_containers() -> None:
     engine: Any = Engine([])
     inventory = RuntimeInventory()
-    DockerInventory(engine, inventory, lambda: False, tuple)
+    DockerInventory(engine, inventory, LabelOriginRecord(engine, MemoryStore()), lambda: False, tuple)
     assert not await inventory.list_containers(includes_stopped=True)
     assert not await inventory.list_details()
 
@@ -56,5 +58,7 @@ async def test_a_change_of_health_replaces_only_dockers_containers(action: str, 
     inventory = RuntimeInventory()
     inventory.set_unhealthy_containers("docker", frozenset({"c0"}))
     inventory.set_unhealthy_containers("podman", frozenset({"p1"}))
-    await DockerInventory(engine, inventory, lambda: True, tuple).handle_event(ContainerEvent(action, container))
+    await DockerInventory(
+        engine, inventory, LabelOriginRecord(engine, MemoryStore()), lambda: True, tuple
+    ).handle_event(ContainerEvent(action, container))
     assert inventory.unhealthy_containers == {unhealthy, "p1"}
