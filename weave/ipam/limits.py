@@ -19,6 +19,11 @@ SERVICE_IP_OFFSET = 128
 """Service IPs skip this many addresses of a subnet, but at most a quarter. A service outlives the first host, and a
 rebuilt first host assigns the first addresses again before it is dialled.
 """
+DYNAMIC_POOL_SIXTEENTHS = ((2, 10), (1, 15))
+"""The parts of an isolated subnet that dynamic IPs fill first, because Compose files put static IPs at both ends.
+
+In a /24, these are .32 to .159, and then .16 to .239. The first part ends below the service IPs of earlier releases.
+"""
 MIN_SUBNET_ADDRESSES = 4
 """The smallest subnet for allocations: network address, broadcast address and two hosts."""
 

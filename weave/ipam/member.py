@@ -252,11 +252,16 @@ class RingMember:
             requests.requested_address_intervals(),
             self._intervals_to_reclaim() if self._ipam_state.space.allocated_outside_owned_space else (),
         )
+        exhausted = []
         for step in self.space_requester.advance_searches(self._donor_weights, now):
             if step.request is not None and step.peer is not None:
                 self._send(step.peer, step.request)
             else:
                 requests.allocate_fallback_addresses(step.bounds)
+                exhausted.append(step.bounds)
+        if exhausted and requests.widen_requests(exhausted):
+            self.should_retry_requests = True
+            self._serve_pending_requests(now)
 
     def _intervals_to_reclaim(self) -> list[tuple[int, int]]:
         """Return the address intervals that local containers use but other peers own."""

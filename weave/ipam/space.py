@@ -134,25 +134,32 @@ class AddressPool:
         )
 
     def next_fallback_address(
-        self, low: int, high: int, skip: Skip = exclude_nothing, *, from_top: bool = False
+        self,
+        low: int,
+        high: int,
+        skip: Skip = exclude_nothing,
+        *,
+        from_top: bool = False,
+        preferred: Sequence[tuple[int, int]] = (),
     ) -> int | None:
         """Return a fallback address between `low` and `high`, for use when no peer has free addresses; or None.
 
         In order of preference:
 
-        1. Ranges taken over from a dead peer.
+        1. Ranges taken over from a dead peer, first within the `preferred` intervals.
         2. Ranges shared with a clone (a host with a copy of the state file), searched in reverse order.
         3. Recently released addresses that are not yet due for reuse, oldest first.
         4. Addresses reserved for a dead peer's containers.
         """
-        address = self._choose_free_address(
-            low,
-            high,
-            lambda candidate: skip(candidate) or self._space_shared_with_clone.interval_containing(candidate),
-            from_top=from_top,
-        )
-        if address is None:
-            address = self._choose_free_address(low, high, skip, from_top=not from_top)
+        for bounds in (*preferred, (low, high)):
+            address = self._choose_free_address(
+                *bounds,
+                lambda candidate: skip(candidate) or self._space_shared_with_clone.interval_containing(candidate),
+                from_top=from_top,
+            )
+            if address is not None:
+                return address
+        address = self._choose_free_address(low, high, skip, from_top=not from_top)
         if address is not None:
             return address
         held = [(until, address) for address, until in self._reusable_at_by_address.items() if low <= address < high]

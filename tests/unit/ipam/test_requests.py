@@ -22,11 +22,11 @@ def test_lowest_free_address_without_network_and_broadcast() -> None:
 
 def test_isolated_networks_and_static_ips_are_excluded() -> None:
     cluster = seeded(1)
-    own, fixed = ip_network("10.32.0.0/29"), ip_address("10.32.0.5")
+    own, fixed = ip_network("10.32.0.0/29"), ip_address("10.32.0.3")
     core_of(cluster, 1).set_exclusions([own, ip_network("fd00::/64")], [fixed, ip_address("10.32.0.8")], 0.0)
     assert allocated(cluster, 1, "common") == "10.32.0.9/24"
-    assert [allocated(cluster, 1, name, own) for name in ("a", "b")] == ["10.32.0.6/29", "10.32.0.4/29"]
-    assert claimed(cluster, 1, "c", "10.32.0.5/29") == "10.32.0.5/29"
+    assert [allocated(cluster, 1, name, own) for name in ("a", "b")] == ["10.32.0.4/29", "10.32.0.2/29"]
+    assert claimed(cluster, 1, "c", "10.32.0.3/29") == "10.32.0.3/29"
 
 
 def test_repeated_request_returns_the_same_address() -> None:

@@ -5,7 +5,7 @@ when the rows are durable. Requests are idempotent.
 """
 
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from weave.defaults import SERVICE_OWNER_PREFIX
@@ -14,7 +14,14 @@ from weave.ipam.blocks import AllocationRange
 from weave.ipam.effects import Outcome
 from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.errors import AddressNotHeld, AddressTaken, Released
-from weave.ipam.limits import FREED_HOLD_S, MAX_IDENT_CHARS, MAX_PENDING, MIN_SUBNET_ADDRESSES, SERVICE_IP_OFFSET
+from weave.ipam.limits import (
+    DYNAMIC_POOL_SIXTEENTHS,
+    FREED_HOLD_S,
+    MAX_IDENT_CHARS,
+    MAX_PENDING,
+    MIN_SUBNET_ADDRESSES,
+    SERVICE_IP_OFFSET,
+)
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.space import AddressPool, Allocation, Skip
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
@@ -32,6 +39,8 @@ class AddressRequest:
     subnet: IPNetwork
     claimed_address: IPInterface | None = None
     """The only acceptable address; None if any address will do."""
+    wider_bounds: tuple[tuple[int, int], ...] = ()
+    """The intervals to try next, in order, if no reachable peer has a free address in `bounds`."""
 
     @property
     def bounds(self) -> tuple[int, int]:
@@ -64,7 +73,7 @@ class AddressRequestQueue:
         """Set the isolated subnets and the static IPs, which automatic allocation must skip.
 
         An address in an isolated subnet is allocated automatically only if the request is for that subnet. Allocation
-        there starts at the highest address, because users tend to choose low addresses as static IPs.
+        there runs downwards, and uses both ends of the subnet last.
         """
         family = self._address_range.family
         self._isolated_subnets = tuple(sorted(subnet for subnet in networks if subnet.version == family))
@@ -82,8 +91,21 @@ class AddressRequestQueue:
             )
         if chosen.num_addresses < MIN_SUBNET_ADDRESSES:
             raise LocalError(f"subnet {chosen} is too small; it should have at least {MIN_SUBNET_ADDRESSES} addresses")
-        low, high = self._address_range.usable_address_interval(chosen)
-        return AddressRequest(_validate_owner_id(owner_id), low, high, chosen.prefixlen, chosen)
+        (low, high), *wider = self._list_dynamic_pools(chosen)
+        return AddressRequest(
+            _validate_owner_id(owner_id), low, high, chosen.prefixlen, chosen, wider_bounds=tuple(wider)
+        )
+
+    def _list_dynamic_pools(self, subnet: IPNetwork) -> list[tuple[int, int]]:
+        """Return the nested intervals from which a subnet's dynamic IPs come. The last has all usable addresses."""
+        low, high = self._address_range.usable_address_interval(subnet)
+        first, size = int(subnet.network_address), subnet.num_addresses
+        if subnet not in self._isolated_subnets or size == MIN_SUBNET_ADDRESSES:
+            return [(low, high)]
+        pools = [
+            (max(low, first + size * start // 16), first + size * end // 16) for start, end in DYNAMIC_POOL_SIXTEENTHS
+        ]
+        return [*dict.fromkeys([*pools, (low, high)])]
 
     def build_claim_request(self, owner_id: str, interface: IPInterface) -> AddressRequest:
         """Build a request for one specific address; raise `LocalError` if it is invalid."""
@@ -186,15 +208,29 @@ class AddressRequestQueue:
             if outcome is not None:
                 self.complete(request, outcome)
 
+    def widen_requests(self, exhausted: Collection[tuple[int, int]]) -> bool:
+        """Move the requests for an exhausted interval to their next interval; return whether any request has moved."""
+        has_widened = False
+        for request, spec in list(self.pending_by_id.items()):
+            if spec.bounds in exhausted and spec.wider_bounds:
+                (low, high), *wider = spec.wider_bounds
+                self.pending_by_id[request] = replace(spec, low=low, high=high, wider_bounds=tuple(wider))
+                has_widened = True
+        return has_widened
+
     def allocate_fallback_addresses(self, bounds: tuple[int, int]) -> None:
         """Serve pending requests with fallback addresses (`next_fallback_address`), because no peer has free addresses.
 
-        Only requests for the interval `bounds` are served, and only if they do not claim a specific IP.
+        Only requests for the interval `bounds` are served, and only if they neither claim a specific IP nor can be
+        widened.
         """
         for request, spec in list(self.pending_by_id.items()):
-            if spec.bounds == bounds and spec.claimed_address is None:
+            if spec.bounds == bounds and spec.claimed_address is None and not spec.wider_bounds:
                 address = self._address_pool.next_fallback_address(
-                    *bounds, self._exclusion_filter(spec), from_top=self._is_for_isolated_network(spec)
+                    *bounds,
+                    self._exclusion_filter(spec),
+                    from_top=self._is_for_isolated_network(spec),
+                    preferred=self._list_dynamic_pools(spec.subnet)[:-1],
                 )
                 if address is None:
                     return
