@@ -338,6 +338,8 @@ class FeatureRows(TypedDict, total=False):
     """The host names that proxies serve. The key is absent until `weave sites` has a setting."""
     Drained: list[str]
     """The nicknames of the hosts that are drained by `weave drain`."""
+    SiblingSubnets: dict[str, list[str]]
+    """For each subnet of a network with several subnets, the other subnets. Absent if there is no such network."""
     Revoked: list[str]
     """The names of the peers that `weave revoke` has revoked."""
     Clusters: list[ClusterReport]

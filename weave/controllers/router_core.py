@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from store import Store
 from store.changes import Delete
+from weave.api.control import ContainerAttachment
 from weave.api.report import EndpointReport
 from weave.cni.plan import RouterCniSettings
 from weave.config.settings import Settings
@@ -55,6 +56,7 @@ from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.lan_guard import LanGuard
 from weave.controllers.networks.registry import NetworkRegistry
+from weave.controllers.networks.siblings import SiblingSubnetController
 from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.controllers.peer_state import TARGETS_TABLE, LocalPeerState, StateFileOrigin, incarnation_store_write
 from weave.controllers.presence.controller import PresenceController
@@ -76,6 +78,7 @@ from weave.mesh.service import MeshService, MeshServiceConfig
 from weave.model.addresses import IPAddress, IPInterface, parse_host_ip
 from weave.model.names import PeerName
 from weave.net import Datapath, Endpoint, SleeveClient, VxlanProber, has_tap
+from weave.net.host.namespace import OWN
 from weave.nft.admission import has_policy_table
 from weave.system.boot_id import read_boot_id
 from weave.system.reconciler import Reconciler
@@ -371,6 +374,10 @@ class RouterCore:
             dns_standby=StandbyDnsProcess(settings.socket),
             synced=self.synced,
         )
+        self.sibling_subnets = SiblingSubnetController(
+            self._network_registry, self.datapath, self.list_overlay_interfaces, self.synced
+        )
+        self.exposure.on_bridge_addresses_published.subscribe(lambda _: self.sibling_subnets.schedule_reconcile())
         self.lan_guard = LanGuard(settings.bridge, self.exposure)
         self.vip_gateways = VipGatewayController(
             settings.socket,
@@ -431,6 +438,12 @@ class RouterCore:
                 host=host, address_manager=self.address_manager, leases=self.leases, readiness=readiness
             ),
         }
+
+    def list_overlay_interfaces(self) -> list[ContainerAttachment]:
+        """Return the attachments, and the bridge as an attachment with an empty container id."""
+        addresses = tuple(self.datapath.bridge_addresses())
+        bridge = ContainerAttachment("", self.settings.bridge, self.datapath.bridge_mac, addresses, mtu=0, netns=OWN)
+        return [bridge, *self.containers.attachments()]
 
     def _local_and_remote_used_ips(self) -> frozenset[IPInterface]:
         """Return the addresses in use on this host and on the hosts that are alive."""

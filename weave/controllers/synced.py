@@ -48,6 +48,13 @@ class InitialGossipSync:
         """Wait until this router has had time to receive its peers' state after start-up."""
         await self._sync_finished.wait()
 
+    async def wait_for_peer_state(self) -> None:
+        """Wait until a peer has connected and has sent its state, however late that happens."""
+        await self._peer_connected.wait()
+        await trio.sleep(CATCH_UP_S)
+        while self._is_gossip_in_progress():  # noqa: ASYNC110 - the mesh core has no event for this
+            await trio.sleep(POLL_S)
+
     def set_reachable_peers(self, reachable: frozenset[PeerName]) -> None:
         """Record the reachable peers."""
         if reachable - {self._local_peer}:
@@ -61,8 +68,5 @@ class InitialGossipSync:
         """Wait until this router has had time to receive its peers' state after start-up, then mark it as synced."""
         task_status.started()
         with trio.move_on_after(SYNC_TIMEOUT_S):
-            await self._peer_connected.wait()
-            await trio.sleep(CATCH_UP_S)
-            while self._is_gossip_in_progress():  # noqa: ASYNC110 - the mesh core has no event for this
-                await trio.sleep(POLL_S)
+            await self.wait_for_peer_state()
         self._sync_finished.set()

@@ -26,6 +26,7 @@ from weave.api.report import (
 from weave.api.text.hosts import EXPOSE
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, ip_network, parse_host_ip
 from weave.model.connection_failures import ConnectionFailure
+from weave.model.networks import Siblings
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +260,7 @@ class RouterStatus:
     egress_ips: Sequence[EgressIp] = ()
     bgp_routes: Collection[str] = ()
     """The prefixes that this host advertises to any BGP peer."""
+    sibling_subnets: Siblings = field(default_factory=dict)
     raw_report: Report | None = None
     """The unparsed report, for the lookups of services, clusters and names that other commands share."""
 
@@ -302,6 +304,10 @@ def parse_status(report: Report) -> RouterStatus:
             for rule in report.get("Egress", ())
         ],
         bgp_routes={route for session in report.get("BGP", ()) for route in session["Routes"]},
+        sibling_subnets={
+            ip_network(subnet): tuple(map(ip_network, others))
+            for subnet, others in report.get("SiblingSubnets", {}).items()
+        },
         raw_report=report,
     )
 

@@ -21,6 +21,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, mac_bytes
+from weave.model.networks import Siblings
 from weave.net import limits, naming
 from weave.net.bridge import devices
 from weave.net.bridge.exposure import BridgeAddressManager
@@ -513,6 +514,15 @@ class Datapath:
     def bridge_index(self) -> int:
         """Return the interface index of the bridge."""
         return self._overlay.bridge_index
+
+    @property
+    def sibling_subnets(self) -> Siblings:
+        """Return the subnets that the firewall treats as one network; at first, those of the previous process."""
+        return self._overlay.firewall.sibling_subnets
+
+    def set_sibling_subnets(self, siblings: Siblings) -> None:
+        """Replace the subnets that the firewall treats as one network. The rules load in the background."""
+        self._overlay.set_sibling_subnets(siblings)
 
     async def set_vip_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Make the host and its firewall forward these subnets, whose containers use an external IP or an egress IP."""

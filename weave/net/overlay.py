@@ -15,6 +15,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, mac_bytes
+from weave.model.networks import Siblings
 from weave.net import limits, naming
 from weave.net.bridge import devices, stale_devices
 from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding
@@ -341,6 +342,11 @@ class Overlay:
         async with self._lock:
             self.firewall.subnets_to_masquerade = subnets
             await self.firewall.table.apply()
+
+    def set_sibling_subnets(self, siblings: Siblings) -> None:
+        """Replace the subnets between which packets are neither dropped nor masqueraded."""
+        self.firewall.sibling_subnets = siblings
+        self.firewall.table.trigger()
 
     async def set_snat_exempt_container_ips(self, local: frozenset[IPAddress] | None) -> None:
         """Stop masquerading external clients' packets to the containers in `local`; None restores the masquerading."""

@@ -230,6 +230,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
         core.kube_service_dns.component,
         core.networks.registry.component,
         core.networks.component,
+        core.sibling_subnets.component,
         core.host_exposure_component,
         Component(name="kernel", tasks=(core.datapath.run,), metrics=partial(datapath_metrics, core.datapath)),
         core.containers_component,

@@ -161,6 +161,21 @@ def test_an_egress_ip_applies_to_a_container_with_published_ports(hosts: DockerH
     docker.run("rm", "-f", "bank")
 
 
+def test_a_network_with_another_subnet_on_each_host_is_one_isolated_network(hosts: DockerHosts) -> None:
+    h1, h2 = hosts.docker.values()
+    for number, docker in enumerate((h1, h2), 1):
+        docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", f"--subnet=10.43.{number}.0/24", "wiki")
+        docker.run("run", "-d", f"--name=wiki{number}", "--network=wiki", f"--ip=10.43.{number}.9", IMAGE, "serve", "w")
+    hosts.net.until(lambda: answers_in_container(hosts, "wiki1", "wiki2"), {"w"}.__eq__, "the subnets are separate")
+    assert "10.43.2.0/24" in h1.run("run", "--rm", "--network=wiki", IMAGE, "ip", "route"), "from the first packet"
+    assert answers_in_container(hosts, "edge", "10.43.2.9") == {"lost"}
+    h2.run("rm", "-f", "wiki2")
+    h2.run("network", "rm", "wiki")
+    hosts.net.until(lambda: h1.run("exec", "wiki1", "ip", "route"), lambda text: "10.43.2." not in text, "routes stay")
+    h1.run("rm", "-f", "wiki1")
+    h1.run("network", "rm", "wiki")
+
+
 @pytest.mark.usefixtures("lan")
 def test_weave_expose_routes_to_all_hosts_and_breaks_no_container(hosts: DockerHosts) -> None:
     hosts.net.weave("h1", "expose", "net:default", "net:10.42.7.0/24")

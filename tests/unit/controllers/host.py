@@ -56,6 +56,11 @@ class SlowStore(MemoryStore):
 class FakeMesh:
     """Peers that receive every update."""
 
+    peer_views: tuple[object, ...] = ()
+
+    def peers(self) -> tuple[object, ...]:
+        return self.peer_views
+
     @property
     def core(self) -> "FakeMesh":
         return self

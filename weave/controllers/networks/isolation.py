@@ -147,6 +147,7 @@ class NetworkIsolation:
                 self._container_ranges,
                 self._unforwarded_interfaces,
             ),
+            self._registry.network_map.siblings,
         )
 
     def _list_bridge_ports(self) -> Ports:

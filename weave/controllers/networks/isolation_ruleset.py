@@ -2,7 +2,7 @@
 
 `bridge weave_walls` filters bridged frames, including those from and to other hosts. It drops unicast that enters or
 leaves an isolated subnet, except that of published ports and VIPs. Multicast reaches only the containers of the
-sender's subnet.
+sender's subnet. Sibling subnets count as one subnet.
 
 `inet weave_walls` filters packets that the host routes to the bridge. It drops packets to an isolated subnet, and
 packets from a Docker bridge. On a host that forwards for Podman's containers or for VIPs, it also drops packets from
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from weave.model.addresses import IPNetwork, is_subnet_of
 from weave.model.foreign_interfaces import DOCKER_GATEWAY
-from weave.model.networks import outermost_subnets
+from weave.model.networks import Siblings, outermost_subnets
 from weave.net.naming import HOST_PREFIX
 from weave.nft.hooks import BRIDGED_ISOLATION, HTTP_PROXY_GROUP, ROUTED_ISOLATION
 from weave.nft.mark_boundary import older_tables_chain
@@ -51,7 +51,9 @@ class HostIsolationConfig:
     """The interfaces between which the host did not forward IPv4 before weave enabled forwarding for VIPs."""
 
 
-def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsolationConfig) -> list[Table]:
+def isolation_tables(
+    subnets: Iterable[IPNetwork], ports: Ports, host: HostIsolationConfig, siblings: Siblings | None = None
+) -> list[Table]:
     """Return the nftables tables that isolate these subnets and Docker's bridges; empty if nothing needs isolation."""
     isolated = outermost_subnets(subnets)
     routed = Table(
@@ -60,12 +62,20 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
     if not isolated:
         is_needed = host.lan_facing_bridges is not None or host.ranges_blocked_from_lan or host.unforwarded_interfaces
         return [routed] if is_needed else []
+    networks = {subnet: (subnet, *(siblings or {}).get(subnet, ())) for subnet in isolated}
     ports_of = {
-        subnet: sorted({port for inner, names in ports.items() if is_subnet_of(inner, subnet) for port in names})
+        subnet: sorted(
+            {
+                port
+                for inner, names in ports.items()
+                if inner in networks[subnet] or is_subnet_of(inner, subnet)
+                for port in names
+            }
+        )
         for subnet in isolated
     }
     chains = [
-        Chain(_subnet_to_chain_name(subnet), tuple(_subnet_egress_rules(subnet, ports_of[subnet])))
+        Chain(_subnet_to_chain_name(subnet), tuple(_subnet_egress_rules(subnet, networks[subnet], ports_of[subnet])))
         for subnet in isolated
     ]
     return [
@@ -117,10 +127,10 @@ def _http_proxy_rules(family: str, internal: str) -> Iterator[str]:
             )
 
 
-def _subnet_egress_rules(subnet: IPNetwork, ports: Collection[str]) -> Iterator[str]:
+def _subnet_egress_rules(subnet: IPNetwork, destinations: Iterable[IPNetwork], ports: Collection[str]) -> Iterator[str]:
     family = IP[subnet.version]
     multicast = _MULTICAST[subnet.version]
-    yield f"{family} daddr {subnet} accept"
+    yield from (f"{family} daddr {destination} accept" for destination in destinations)
     yield f'{family} daddr {multicast} oifname != "{HOST_PREFIX}*" accept comment "multicast to other hosts"'
     if ports:
         yield f"{family} daddr {multicast} oifname {_format_ifname_set(ports)} accept"

@@ -2,7 +2,7 @@
 
 Networks with the same name form one network across all hosts and runtimes. They normally have the same subnet, because
 the subnet is derived from the name (`subnets`). Hosts may disagree after a partition. Then all hosts prefer the subnet
-that most hosts use, and the containers in both subnets keep their addresses.
+that most hosts use, and the containers in both subnets keep their addresses and reach each other (`siblings`).
 
 An address outside all dedicated subnets belongs to the common network. A network on the common subnet is published
 with no subnets, so that hosts detect when they disagree on whether it has a dedicated subnet.
@@ -38,7 +38,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
 from weave.model.names import PeerName
-from weave.model.networks import NetworkMap
+from weave.model.networks import NetworkMap, Siblings, find_siblings
 from weave.wire import Plain, WireError, expect_bool, expect_list, expect_map, expect_str, pack, unpack
 
 log = logging.getLogger("weave.networks")
@@ -61,6 +61,8 @@ MAX_SERVICES = 128
 MAX_SERVICE_CHARACTERS = 63
 """The limits for the Compose services in one gossip entry. A full entry is 13 kB."""
 HOST_SEPARATOR = "@"
+HAS_SIBLING_SUBNETS = "sibling_subnets"
+"""The capability of a router that connects the subnets of one network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +99,7 @@ class NetworkRegistry:
         )
         self._logged_conflict_warnings: frozenset[str] = frozenset()
         """The conflicts that have already been logged."""
+        self._restored_siblings: Siblings = {}
         self._unpersisted_networks: set[str] = set()
         self._unhealthy_container_ips: frozenset[IPAddress] = frozenset()
 
@@ -122,6 +125,11 @@ class NetworkRegistry:
                 self._gossip.publish(key.decode(), decode_network(value))
             except WireError as exc:
                 log.warning("ignoring an invalid network in the state file: %s", exc)
+
+    def set_restored_siblings(self, siblings: Siblings) -> None:
+        """Set the siblings that the previous router process knew. Those of local subnets count as gossiped."""
+        self._restored_siblings = siblings
+        self._on_networks_changed()
 
     # --- networks of this host -----------------------------------------------------------------------------------
 
@@ -213,20 +221,29 @@ class NetworkRegistry:
         return frozenset(warnings)
 
     def subnet_mismatch_findings(self) -> frozenset[Finding]:
-        """Return a warning for each local network that has a different subnet on other hosts."""
+        """Return a warning for each local network that is not connected to its subnet on most other hosts."""
         warnings = set()
         for network in self._local_networks.values():
             others = self.subnets(network.name) if network.name else ()
             for version in {subnet.version for subnet in others}:
                 remote = next(subnet for subnet in others if subnet.version == version)
                 local = [subnet for subnet in network.subnets if subnet.version == version]
-                if remote not in local and (local or not network.subnets):
+                if (local or not network.subnets) and not self._is_connected(local, remote):
                     warnings.add(
                         codes.DOCKER_SUBNET_MISMATCH.finding(
                             network=network.name, local=local[0] if local else "the common subnet", remote=remote
                         )
                     )
         return frozenset(warnings)
+
+    def _is_connected(self, local: Collection[IPNetwork], remote: IPNetwork) -> bool:
+        if remote in local:
+            return True
+        if remote not in self.network_map.with_siblings(local):
+            return False
+        hosts = {peer for peer, network in self._list_peer_network_pairs() if remote in network.subnets}
+        peers = (peer for peer in self._mesh.core.peers() if peer.reachable and peer.name in hosts)
+        return all(HAS_SIBLING_SUBNETS in peer.features for peer in peers)
 
     # --- networks of all hosts -----------------------------------------------------------------------------------
 
@@ -310,9 +327,14 @@ class NetworkRegistry:
     def _on_networks_changed(self) -> None:
         # If two networks have one subnet, the lowest name that is known wins.
         networks = sorted(self._networks_of_all_hosts(), key=lambda network: (not network.name, network.name))
-        self.network_map = NetworkMap(
-            {subnet: network.name for network in reversed(networks) for subnet in network.subnets}
-        )
+        named = [(network.name, subnet) for network in networks for subnet in network.subnets]
+        named += [
+            (network.name, sibling)
+            for network in self._local_networks.values()
+            for subnet in network.subnets
+            for sibling in self._restored_siblings.get(subnet, ())
+        ]
+        self.network_map = NetworkMap({subnet: name for name, subnet in reversed(named)}, find_siblings(named))
         self._unhealthy_container_ips = frozenset(
             address for network in self._networks_of_all_hosts() for address in network.unhealthy_container_ips
         )

@@ -278,18 +278,23 @@ def _choose_endpoint_pairs(
         raise LocalError(f"{names} have no address family in common, so they cannot communicate")
     best: dict[object, tuple[TraceEndpoint, TraceEndpoint]] = {}
     same_subnet = sorted(
-        (pair for pair in pairs if pair[1].address in (pair[0].subnet or ())),  # subnets may be nested
-        key=lambda pair: -(pair[0].subnet.prefixlen if pair[0].subnet else 0),
+        (pair for pair in pairs if any(pair[1].address in subnet for subnet in _on_link_subnets(status, pair[0]))),
+        key=lambda pair: -(pair[0].subnet.prefixlen if pair[0].subnet else 0),  # subnets may be nested
     )
     subnets = {address.network for endpoint in status.endpoints for address in endpoint.addresses}
     same_network = [
         (src, dst)
         for src, dst in same_subnet
-        if src.subnet == (dst.subnet or most_specific_subnet(dst.address, subnets))
+        if (dst.subnet or most_specific_subnet(dst.address, subnets)) in _on_link_subnets(status, src)
     ]
     for src, dst in same_network or same_subnet or pairs:
         best.setdefault((dst.address.version, dst.overlay_endpoint.mac) if dst.overlay_endpoint else dst, (src, dst))
     return sorted(best.values(), key=lambda pair: pair[0].address.version)
+
+
+def _on_link_subnets(status: RouterStatus, endpoint: TraceEndpoint) -> tuple[IPNetwork, ...]:
+    subnet = endpoint.subnet
+    return () if subnet is None else (subnet, *status.sibling_subnets.get(subnet, ()))
 
 
 def _count_owners(status: RouterStatus, address: IPAddress) -> int:
@@ -312,7 +317,7 @@ def is_hairpin(status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint) -> 
     if server is None or not server.is_external_ip or src.kind is not EndpointKind.CONTAINER:
         return False
     subnets = {endpoint_at(status, backend).subnet for backend in server.backends}
-    return bool(subnets) and subnets.isdisjoint({None, src.subnet})
+    return bool(subnets) and subnets.isdisjoint({None, *_on_link_subnets(status, src)})
 
 
 def is_weave_dns_name(status: RouterStatus, name: str) -> bool:

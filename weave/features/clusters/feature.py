@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import ClusterReport
-from weave.api.control import ContainerAttachment, Invitation
+from weave.api.control import Invitation
 from weave.api.report import MODE_NONE, MODE_SLEEVE
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component, Feature, Stage
@@ -21,7 +21,6 @@ from weave.features.clusters.routes import api_operations
 from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
 from weave.features.traffic.services.controller import ServiceController
 from weave.model.names import PeerName
-from weave.net.host.namespace import OWN
 
 if TYPE_CHECKING:
     from weave.features.clusters.controller import ClusterController
@@ -128,12 +127,7 @@ def _build_dns_history_components(core: RouterCore) -> list[Component]:
 def _build_cluster_routes(core: RouterCore) -> "InterClusterRouteReconciler":
     from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 
-    def interfaces() -> list[ContainerAttachment]:
-        addresses = tuple(core.datapath.bridge_addresses())
-        bridge = ContainerAttachment("", core.settings.bridge, core.datapath.bridge_mac, addresses, mtu=0, netns=OWN)
-        return [bridge, *core.containers.attachments()]
-
-    return InterClusterRouteReconciler(interfaces, core.settings.ipalloc_default_subnet)
+    return InterClusterRouteReconciler(core.list_overlay_interfaces, core.settings.ipalloc_default_subnet)
 
 
 def _peers_without_working_link(core: RouterCore) -> set[PeerName]:

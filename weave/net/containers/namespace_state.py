@@ -32,6 +32,8 @@ class NamespaceScope:
     """A rule for one of these tables is weave's even without weave's protocol number, which older releases omit."""
     main_table_metric: int | None = None
     """The feature owns the on-link routes of weave's interfaces that have this metric in the main table."""
+    replaces_runtime_routes: bool = False
+    """Whether the runtime may have added a desired route with metric 0. That copy is deleted, since it has no owner."""
     after_table_deleted: Callable[[], None] | None = None
     """Runs in the namespace, to delete the conntrack entries that the table has translated. Blocking."""
 
@@ -75,7 +77,7 @@ def plan_routing(
     scope: NamespaceScope,
     desired: NamespaceState,
     dumped_rules: Iterable[tuple[int, bytes]],
-    dumped_routes: Iterable[bytes],
+    dumped_routes: Collection[bytes],
     weave_ifindexes: Collection[int],
 ) -> RoutingPlan:
     """Return the requests that bring a scope to the desired state. Each dumped rule comes with its IP version."""
@@ -89,6 +91,7 @@ def plan_routing(
         for route, body in routes.items()
         if route not in desired.routes
     }
+    from_runtime = _select_routes(dumped_routes, (), 0, weave_ifindexes) if scope.replaces_runtime_routes else {}
     replaced = {(route.table, route.destination) for route in desired.routes}
     return RoutingPlan(
         [
@@ -98,6 +101,11 @@ def plan_routing(
             *(policy_routing.add_socket_rule(rule) for rule in desired.rules if rule not in rules),
         ],
         [
+            *(
+                modified_route_message(RTM_DELROUTE, body, {})
+                for route, body in from_runtime.items()
+                if route in desired.routes
+            ),
             *(policy_routing.delete_socket_rule(rule) for rule in rules if rule not in desired.rules),
             *(
                 stale[route]

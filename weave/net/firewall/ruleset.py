@@ -8,7 +8,7 @@
       chain forward         VXLAN from the bridge to another device: drop
                             VXLAN from vpn4, vpn6 that leaves the VPN, except to a VTEP: drop
                             packets that the host routes from one container subnet to another: drop,
-                            except through an external IP or a published port
+                            except within one network, or through an external IP or a published port
       chain redirects       (output) ICMP redirects to containers: drop
       further chains        see `weave.nft.mark_boundary`
 
@@ -27,6 +27,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_network
+from weave.model.networks import Siblings
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT
 from weave.nft.host_snat import host_snat
@@ -52,6 +53,8 @@ VPN = "vpn"
 LOCAL = "local"
 MASQUERADE_COMMENT = "masquerade"
 """The first word in the comment of a masquerading rule. The next router process reads the subnet from the comment."""
+SIBLINGS_COMMENT = "siblings"
+"""The first word in the comment of a rule for two subnets of one network, which the next router process reads too."""
 SOURCE_CHAIN = "source_nat"
 """Not `masquerade`: that is a keyword of nft, so the chain could not be named on its command line."""
 
@@ -65,6 +68,7 @@ def vxlan_filter_table(
     port: int,
     proved_interfaces: Mapping[IPAddress, frozenset[str]] | None = None,
     lan_interfaces: Collection[str] = (),
+    siblings: Siblings | None = None,
 ) -> Table:
     """Return the table that drops VXLAN from all addresses except `vteps`.
 
@@ -125,6 +129,7 @@ def vxlan_filter_table(
                         "VXLAN from containers to other hosts",
                     ),
                     *(_misrouted_vxlan_rules(vxlan) if proved_interfaces else ()),
+                    *_sibling_exemptions(siblings or {}),
                     *(() if isolated is None else _subnet_isolation_rules(isolated, bridge, mac)),
                 ],
             ),
@@ -210,6 +215,7 @@ def nat_table(
     local: frozenset[IPAddress] | None = None,
     joined: Sequence[tuple[IPNetwork, IPNetwork]] = (),
     bridge_addresses: Collection[IPInterface] = (),
+    siblings: Siblings | None = None,
 ) -> Table | None:
     """Return the nftables table that masquerades these container subnets; None if `subnets` is empty.
 
@@ -234,6 +240,7 @@ def nat_table(
     snat = host_snat(bridge_addresses)
     inbound = [
         *_joined_cluster_exemptions(bridge, joined),
+        *_sibling_exemptions(siblings or {}),
         *_covering_subnet_exemptions(bridge, ordered, _sort_subnets({address.network for address in bridge_addresses})),
         *_inbound_snat_rules(bridge, ordered, snat.statement),
     ]
@@ -257,6 +264,15 @@ def nat_table(
             *marking,
         ],
     )
+
+
+def _sibling_exemptions(siblings: Siblings) -> Iterator[str]:
+    for subnet, others in siblings.items():
+        ip = IP[subnet.version]
+        for other in others:
+            yield commented_rule(
+                f"{ip} saddr {subnet} {ip} daddr {other} accept", f"{SIBLINGS_COMMENT} {subnet} {other}"
+            )
 
 
 def _joined_cluster_exemptions(bridge: str, joined: Sequence[tuple[IPNetwork, IPNetwork]]) -> Iterator[str]:
@@ -334,6 +350,17 @@ def is_stale_masquerade(subnets: Iterable[IPNetwork], former: Iterable[IPNetwork
         return is_flow_missing_snat(subnets, entry)
     crosses_former = any((entry.client_address in subnet) != (entry.server_address in subnet) for subnet in former)
     return crosses_former and not entry.is_tcp_with_reply
+
+
+def parse_sibling_subnets(comments: Iterable[str]) -> Siblings:
+    """Return the sibling subnets of a table, from the comments of its rules."""
+    siblings: dict[IPNetwork, tuple[IPNetwork, ...]] = {}
+    for first, *rest in (comment.split(" ") for comment in comments):
+        if first == SIBLINGS_COMMENT:
+            with suppress(ValueError):  # the rule of another program
+                subnet, other = map(ip_network, rest)
+                siblings[subnet] = (*siblings.get(subnet, ()), other)
+    return siblings
 
 
 def parse_masqueraded_subnets(comments: Iterable[str]) -> frozenset[IPNetwork]:

@@ -7,6 +7,7 @@ from math import inf
 import trio
 
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address
+from weave.model.networks import Siblings
 from weave.net import naming
 from weave.net.firewall.ruleset import (
     LOCAL,
@@ -15,6 +16,7 @@ from weave.net.firewall.ruleset import (
     is_stale_masquerade,
     nat_table,
     parse_masqueraded_subnets,
+    parse_sibling_subnets,
     vxlan_filter_table,
 )
 from weave.net.host.namespace import run_in_netns
@@ -42,6 +44,7 @@ class WeaveFirewallTables:
         self.proved_interfaces: Mapping[IPAddress, frozenset[str]] = {}
         self.lan_interfaces: frozenset[str] = frozenset()
         self.subnets_to_masquerade: frozenset[IPNetwork] = frozenset()
+        self.sibling_subnets: Siblings = {}
         self.bridge_addresses: frozenset[IPInterface] = frozenset()
         self.snat_exempt_container_ips: frozenset[IPAddress] | None = None
         """The local containers that see the addresses of external clients despite masquerading; None turns that off."""
@@ -68,6 +71,7 @@ class WeaveFirewallTables:
         self.proved_interfaces = self._read_proved_interfaces()
         self.subnets_to_masquerade = parse_masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
         self._loaded_masqueraded_subnets = self.subnets_to_masquerade
+        self.sibling_subnets = parse_sibling_subnets(rule.comment for rule in kernel.rules(GUARD))
         nat = kernel.table_schema(NAT)
         self.snat_exempt_container_ips = (
             self._read_address_set(NAT, LOCAL) if nat is not None and nat.set_names else None
@@ -121,6 +125,7 @@ class WeaveFirewallTables:
             port=config.port,
             proved_interfaces=self.proved_interfaces,
             lan_interfaces=self.lan_interfaces,
+            siblings=self.sibling_subnets,
         )
         nat = nat_table(
             self.subnets_to_masquerade,
@@ -128,5 +133,6 @@ class WeaveFirewallTables:
             local=self.snat_exempt_container_ips,
             joined=config.joined_ranges,
             bridge_addresses=self.bridge_addresses,
+            siblings=self.sibling_subnets,
         )
         return [guard] if nat is None else [guard, nat]

@@ -203,7 +203,8 @@ class ClientSideLoadBalancer:
                 for backend in host_backends
             )
         self._all_pools.set_pools(
-            name, service_ip_pools(service, backends, hosts) | external_ip_pools(service, backends, hosts)
+            name,
+            service_ip_pools(service, backends, hosts, inputs.networks) | external_ip_pools(service, backends, hosts),
         )
         self._host_client_pools.set_pools(
             name, pools_for_host(service, inputs.host_as_client.subnets, inputs.networks, backends, hosts)
@@ -212,7 +213,9 @@ class ClientSideLoadBalancer:
             name,
             {}
             if inputs.hosts_for_routed_clients is None
-            else service_ip_pools(service, backends, inputs.hosts_for_routed_clients, prefer_local=True),
+            else service_ip_pools(
+                service, backends, inputs.hosts_for_routed_clients, inputs.networks, prefer_local=True
+            ),
         )
         for subnets, registry in self._pools_by_subnets.items():
             registry.set_pools(name, pools_for_container(service, subnets, inputs.networks, backends, hosts))

@@ -81,15 +81,15 @@ def _ingress_prefers_local(service: Service, *, by_default: bool = False) -> boo
 
 
 def service_ip_pools(
-    service: Service, backends: Backends, hosts: UsableBackendHosts, *, prefer_local: bool = False
+    service: Service, backends: Backends, hosts: UsableBackendHosts, networks: NetworkMap, *, prefer_local: bool = False
 ) -> dict[Frontend, Pool]:
-    """Return the backend pools of all service IPs. Each pool is limited to its service IP's subnet."""
+    """Return the backend pools of all service IPs. Each pool is limited to its service IP's network."""
     prefer_local = _ingress_prefers_local(service, by_default=prefer_local)
     return {
         frontend: pool
         for address in service.addresses
         for frontend, pool in build_pools(
-            service, address.ip, [address.network], backends, hosts, prefer_local=prefer_local
+            service, address.ip, networks.with_siblings([address.network]), backends, hosts, prefer_local=prefer_local
         ).items()
     }
 
@@ -134,7 +134,7 @@ def pools_for_container(
 ) -> dict[Frontend, Pool]:
     """Return the backend pools of the service IPs and external IPs, in the networks that a container can reach."""
     reachable = [address for address in service.addresses if networks.can_reach(subnets, address.ip)]
-    frontends = {address.ip: [address.network] for address in reachable}
+    frontends = {address.ip: networks.with_siblings([address.network]) for address in reachable}
     for vip in service.external_ips:
         if of_version := [address.network for address in reachable if address.version == vip.version]:
             frontends[vip] = of_version
@@ -186,11 +186,11 @@ def pools_for_host(
     return {
         frontend: pool
         for address in service.addresses
-        if any(address.ip in subnet for subnet in subnets)
+        if any(address.ip in subnet for subnet in networks.with_siblings(subnets))
         for frontend, pool in build_pools(
             service,
             address.ip,
-            [address.network],
+            networks.with_siblings([address.network]),
             backends if networks.can_reach(subnets, address.ip) else local_backends,
             hosts,
             prefer_local=service.spec.prefers_local_backends,

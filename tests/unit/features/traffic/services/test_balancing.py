@@ -64,7 +64,9 @@ def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
 
 
 def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_connections() -> None:
-    pool = service_ip_pools(SHOP, BACKENDS, ALL, prefer_local=True)[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
+    pool = service_ip_pools(SHOP, BACKENDS, ALL, NetworkMap(), prefer_local=True)[
+        Frontend(SHOP.addresses[0].ip, "tcp", 80)
+    ]
     assert pool == Pool(
         (BackendAddress(WEB1, 8080),),
         standby_backends=frozenset({BackendAddress(WEB2, 8080)}),
@@ -78,7 +80,7 @@ def test_the_flows_of_a_failed_host_move_only_if_another_backend_is_ready(
 ) -> None:
     failed, target = frozenset({H2}), BackendAddress(WEB2, 8080)
     hosts = UsableBackendHosts(H3, frozenset(serving), last_resort=failed, silent=failed, failed=failed)
-    pool = service_ip_pools(SHOP, BACKENDS, hosts)[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
+    pool = service_ip_pools(SHOP, BACKENDS, hosts, NetworkMap())[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
     assert (target in pool.draining_backends, target in pool.replaceable_backends) == (is_replaceable, is_replaceable)
 
 
@@ -105,7 +107,9 @@ def test_all_ingress_hosts_hash_sticky_clients_over_the_same_backends(ingress: P
     service = replace(SHOP, spec=replace(SHOP.spec, is_sticky=True, prefers_local_backends=is_near))
     here, other = (replace(ALL, local_peer=peer) for peer in (ingress, H3))
     assert external_ip_pools(service, BACKENDS, here) == external_ip_pools(service, BACKENDS, other)
-    assert service_ip_pools(service, BACKENDS, here, prefer_local=True) == service_ip_pools(service, BACKENDS, other)
+    assert service_ip_pools(service, BACKENDS, here, NetworkMap(), prefer_local=True) == service_ip_pools(
+        service, BACKENDS, other, NetworkMap()
+    )
 
 
 @pytest.mark.parametrize("is_sticky", [False, True])
@@ -161,7 +165,7 @@ def test_a_backend_that_never_starts_is_checked_ever_more_rarely() -> None:
 
 def test_a_host_treats_containers_as_external_clients_only_at_external_ips() -> None:
     assert all(pool.masquerades_containers for pool in external_ip_pools(SHOP, BACKENDS, ALL).values())
-    assert not any(pool.masquerades_containers for pool in service_ip_pools(SHOP, BACKENDS, ALL).values())
+    assert not any(pool.masquerades_containers for pool in service_ip_pools(SHOP, BACKENDS, ALL, NetworkMap()).values())
 
 
 @pytest.mark.parametrize(

@@ -60,8 +60,9 @@ NO_OPS = (
 """The plugin methods that the driver acknowledges without doing anything."""
 PORTS = "com.docker.network.portmap"
 DRIVER_OPTIONS = "com.docker.network.generic"
-MULTICAST_ROUTE = {"Destination": "224.0.0.0/4", "RouteType": 1}
-"""Route type 1 is an on-link route, without a gateway."""
+MULTICAST = "224.0.0.0/4"
+ON_LINK = 1
+"""Docker's type of a route without a gateway."""
 PUBLISH_DELAY_S = 2.0
 """The delay between a container change and the resync that publishes the running Compose services."""
 
@@ -349,9 +350,17 @@ class DockerDriver:
         needs_gateway = joining is not None and not (joining.is_network_internal or joining.is_running or is_publishing)
         return {
             "InterfaceName": {"SrcName": temporary_ifname, "DstPrefix": prefix},
-            "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
+            "StaticRoutes": self._list_static_routes(created, is_first_interface=not present),
             **(self._build_gateway_fields(created.addresses) if needs_gateway and created.has_subnet_route else {}),
         }
+
+    def _list_static_routes(self, endpoint: DockerEndpoint, *, is_first_interface: bool) -> list[Mapping[str, object]]:
+        """Return the IPv4 routes that must exist before the first connection, which would use `docker_gwbridge`."""
+        siblings = self._network_controller.registry.network_map.sibling_routes(endpoint.addresses)
+        destinations = [str(subnet) for subnet in siblings if subnet.version == 4]
+        if is_first_interface:  # a container has one such route
+            destinations.append(MULTICAST)
+        return [{"Destination": destination, "RouteType": ON_LINK} for destination in destinations]
 
     def _find_network_name(self, network_id: str, joining: JoiningContainer | None) -> str:
         """Return the name by which proxies match a network. The registry lacks the name of a network that is new."""

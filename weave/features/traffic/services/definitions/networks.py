@@ -86,7 +86,7 @@ class ServiceNetworkPlanner:
             return Placement.FOLLOWS_BACKENDS, frozenset().union(*members)
         if not members:
             return Placement.AWAITS_BACKEND, frozenset()
-        own = self.default_subnets if present is None else _subnets_of(present)
+        own = self.default_subnets if present is None else self._connected_subnets(present)
         if connected := [member for member in members if member & own]:
             return Placement.FOLLOWS_BACKENDS, frozenset().union(*connected)
         subnets = frozenset[IPNetwork]().union(*members)
@@ -102,7 +102,7 @@ class ServiceNetworkPlanner:
         self, service: Service, containers: Iterable[Member], *, has_backends: bool
     ) -> list[IPNetwork]:
         """Return the networks of these selected containers in which a stored service must get an IP."""
-        own = _subnets_of(service)
+        own = self._connected_subnets(service)
         if self.has_older_routers and has_backends:
             return []
         subnets = frozenset[IPNetwork]().union(
@@ -117,6 +117,9 @@ class ServiceNetworkPlanner:
     def has_known_network(self, containers: Iterable[Member]) -> bool:
         """Return whether one of these containers is in the common network or in an isolated network."""
         return bool(self._in_known_networks(containers))
+
+    def _connected_subnets(self, service: Service) -> frozenset[IPNetwork]:
+        return frozenset(self.networks.with_siblings(_subnets_of(service)))
 
     def _follows(self, service: Service, *, is_backend: bool) -> bool:
         """Return whether a service spreads to the networks of a selected container."""
