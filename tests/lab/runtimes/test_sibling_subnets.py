@@ -63,6 +63,16 @@ def test_an_exposed_host_reaches_the_other_subnet_and_masquerades_no_container(h
     hosts.net.until(lambda: hosts.net.inside("h1", *list_routes), lambda text: "metric 6786" not in text, "routes stay")
 
 
+def test_a_second_shared_network_is_reported_until_it_is_isolated(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h2"]
+    docker.create_network("backup")
+    fix = "docker network create -d weave --opt subnet=own backup"
+    hosts.net.until(lambda: str(hosts.net.report("h2")["Router"]["Warnings"]), lambda text: fix in text, "no warning")
+    docker.run("network", "rm", "backup")
+    docker.create_network("backup", "--opt=subnet=own")
+    assert_check_is_quiet(hosts)
+
+
 def test_a_router_that_restarts_without_its_peer_keeps_the_subnets_connected(hosts: DockerHosts) -> None:
     for host in hosts.docker:
         hosts.net.lab.kill(host)

@@ -91,6 +91,13 @@ NETWORK_SUBNETS_OVERLAP = FindingType(
     "the network {network} is not isolated from the network {other}: its subnet {subnet} overlaps that network's",
     remedy="remove one of the networks, and recreate it without --subnet",
 )
+NETWORKS_SHARED = FindingType(
+    "networks-shared",
+    "router",
+    "the network {network} is not isolated from the network {other}: both use the common subnet",
+    remedy="on each host, remove its containers, and run `{runtime} network rm {network} && {runtime} network create "
+    "-d weave --opt subnet=own {network}`; if the networks should reach each other, use `subnet=common` instead",
+)
 NETWORK_COVERS_ADDRESS = FindingType(
     "network-covers-address",
     "router",

@@ -13,13 +13,14 @@ key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed`
        `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and temporary primary IPs
 value  map {"n": name, "s": subnets, "f": static IPs, "u": unhealthy IPs, "i": whether the network is internal,
        "p": [Compose service, digests of its configuration, repository, image and command] rows};
-       unknown keys are ignored
+       "d": true if the network is shared by default; unknown keys are ignored
 """
 
 import logging
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from shlex import quote
 
 from store import Store
 from store.changes import Delete, Put
@@ -80,6 +81,8 @@ class NetworkEntry:
     unhealthy_container_ips: tuple[IPAddress, ...] = ()
     is_internal: bool | None = None
     """None until the setting has been read from the runtime, and for older routers."""
+    is_shared_by_default: bool = False
+    """Whether the network uses the common subnet without the option `subnet=common`."""
 
 
 class NetworkRegistry:
@@ -194,13 +197,27 @@ class NetworkRegistry:
         self._gossip.publish(network_id, None)
 
     def conflict_warnings(self) -> frozenset[str]:
-        """Return the warnings about local networks that differ from the network of the same name on other hosts."""
+        """Return the warnings about local networks that conflict with other networks."""
         return frozenset(warning.text for warning in self._list_warnings())
 
     def _list_warnings(self) -> list[Finding]:
         """Return the conflicts as findings. A Compose digest also differs between directories."""
         return sorted(
-            self.subnet_mismatch_findings() | self._find_compose_conflicts(), key=lambda warning: warning.cause
+            self.subnet_mismatch_findings() | self._find_compose_conflicts() | self._find_shared_networks(),
+            key=lambda warning: warning.cause,
+        )
+
+    def _find_shared_networks(self) -> frozenset[Finding]:
+        """Return a warning for each local network that shares its traffic with another network, without the option."""
+        shared = {network.name for network in self._networks_of_all_hosts() if network.name and not network.subnets}
+        return frozenset(
+            codes.NETWORKS_SHARED.finding(
+                network=quote(network.name),
+                other=min(others),
+                runtime="podman" if key.startswith(PODMAN_PREFIX) else "docker",
+            )
+            for key, network in self._local_networks.items()
+            if network.is_shared_by_default and (others := shared - {network.name})
         )
 
     def _find_compose_conflicts(self) -> frozenset[Finding]:
@@ -359,6 +376,8 @@ def encode_network(network: NetworkEntry) -> bytes:
         body["u"] = _to_strings(network.unhealthy_container_ips)
     if network.is_internal is not None:
         body["i"] = network.is_internal
+    if network.is_shared_by_default:
+        body["d"] = True
     return pack(body)
 
 
@@ -381,6 +400,7 @@ def decode_network(value: bytes) -> NetworkEntry:
             ),
             _decode_addresses(body.get("u", []), "unhealthy IPs"),
             expect_bool(body["i"], "whether a network is internal") if "i" in body else None,
+            is_shared_by_default=expect_bool(body.get("d", False), "whether a network is shared by default"),
         )
     except LocalError as exc:
         raise WireError(str(exc)) from exc

@@ -1,6 +1,6 @@
 """What a user asks for when creating a network, in the same terms for every runtime. No I/O."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from weave.errors import LocalError
@@ -23,6 +23,10 @@ class NetworkOptions:
     wants_dedicated_subnet: bool | None = None
     """None if the user left the choice to weave."""
     is_host_scoped: bool = False
+
+    def is_shared_by_default(self, dedicated_subnets: Collection[IPNetwork]) -> bool:
+        """Return whether a network uses the common subnet without the option `subnet=common`."""
+        return not dedicated_subnets and self.wants_dedicated_subnet is not False
 
 
 @dataclass(frozen=True, slots=True)

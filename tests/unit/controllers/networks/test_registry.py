@@ -177,3 +177,18 @@ async def test_networks_are_listed_with_their_hosts(autojump_clock: MockClock) -
         {"Name": "app", "Subnets": [str(BACK)], "Scope": "host", "Hosts": ["h1"]},
         {"Name": "shop", "Subnets": [str(FRONT)], "Scope": "global", "Hosts": [OTHERS[0], "h1"]},
     ]
+
+
+@pytest.mark.parametrize(("key", "runtime"), [("id", "docker"), ("podman/db", "podman")])
+async def test_a_second_shared_network_gets_the_command_that_isolates_it(key: str, runtime: str) -> None:
+    networks = made(MemoryStore())
+    await networks.put(key, NetworkEntry("db", (), is_shared_by_default=NetworkOptions().is_shared_by_default(())))
+    networks.apply_network_gossip([entry(OTHERS[0], "db"), entry(OTHERS[1], "shop", FRONT)])
+    assert not networks.component.warnings()
+    networks.apply_network_gossip([entry(OTHERS[1], "proxy")])
+    [warning] = warning_texts(networks.component)
+    assert f"{runtime} network create -d weave --opt subnet=own db`" in warning
+    assert_replayed("networks-shared", WARNING, networks.component.warnings())
+    intended = NetworkOptions(wants_dedicated_subnet=False)
+    await networks.put(key, NetworkEntry("db", (), is_shared_by_default=intended.is_shared_by_default(())))
+    assert not networks.component.warnings()

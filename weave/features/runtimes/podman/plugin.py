@@ -133,9 +133,15 @@ class NetavarkPlugin:
         return (*subnets, *allocator.choose_subnets(remainder))
 
     def _build_network_entry(self, network: PodmanNetwork, subnets: Sequence[IPNetwork]) -> NetworkEntry:
-        name = self._network_controller.registry.cluster_wide_network_name(network.name, parse_options(network.options))
+        options = parse_options(network.options)
+        name = self._network_controller.registry.cluster_wide_network_name(network.name, options)
         dedicated = self._network_controller.subnet_allocator.exclude_shared_subnets(subnets)
-        return NetworkEntry(name, dedicated, is_internal=network.is_internal)
+        return NetworkEntry(
+            name,
+            dedicated,
+            is_internal=network.is_internal,
+            is_shared_by_default=options.is_shared_by_default(dedicated),
+        )
 
     # -- containers ---------------------------------------------------------------------------------------------------
 

@@ -167,13 +167,15 @@ class NetworkProvisioner:
         services = {
             container.compose_service_digests for container in containers if network.name in container.network_names
         }
+        dedicated = self._subnet_allocator.exclude_shared_subnets(network.subnets)
         await self._network_registry.put(
             network.network_id,
             NetworkEntry(
                 self._cluster_wide_name(network),
-                self._subnet_allocator.exclude_shared_subnets(network.subnets),
+                dedicated,
                 compose_service_digests=tuple(sorted(service for service in services if service is not None)),
                 is_internal=network.is_internal,
+                is_shared_by_default=parse_options(network.options).is_shared_by_default(dedicated),
             ),
         )
 
