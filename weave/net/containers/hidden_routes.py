@@ -6,13 +6,14 @@ a temporary table while Docker adds the interface. That table has priority, so t
 before it moves the routes back, they stay in the temporary table and keep working.
 """
 
+import errno
 from collections.abc import Iterable, Sequence
 
 from weave.model.addresses import IPNetwork
 from weave.net.containers.default_route import RTM_DELROUTE, modified_route_message
 from weave.netlink import messages
 from weave.netlink.codec import Message, u32
-from weave.netlink.connection import Netlink
+from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_INET, AF_INET6, NLM_F_CREATE, NLM_F_EXCL, RT_TABLE_MAIN, RTA_TABLE, RTM_NEWROUTE
 from weave.netlink.replies import read_route
 from weave.nft.routing import HIDDEN_ROUTES_PRIORITY, HIDDEN_ROUTES_TABLE
@@ -51,8 +52,10 @@ def restore_routes() -> None:
 
 def _move_routes(container_netlink: Netlink, steps: Sequence[tuple[Message, Message]]) -> None:
     """Add each route to its new routing table, then delete it from the old table."""
-    container_netlink.run([added for added, _ in steps], PURPOSE)
-    container_netlink.run([deleted for _, deleted in steps], PURPOSE)
+    for batch in ([added for added, _ in steps], [deleted for _, deleted in steps]):
+        for error in container_netlink.run_collecting_errors(batch):
+            if error.code not in (errno.EEXIST, errno.ESRCH):  # a reconciler has just added or deleted the route
+                raise NetlinkFailure(PURPOSE, error.code, error.reason)
 
 
 def plan_move_to_temporary_table(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:

@@ -181,3 +181,11 @@ def test_a_container_leaves_the_ports_of_another_network_on_a_shared_external_ip
     assert pools_left_to_host(sharing, [subnet], NetworkMap()) == {
         Frontend(EXTERNAL_IP, "udp", port): Pool((), is_left_to_host=True) for port in ports
     }
+
+
+def test_each_service_ip_of_a_network_has_the_backends_of_all_its_subnets() -> None:
+    networks = NetworkMap({V4: "shop", SECOND: "shop"}, {V4: (SECOND,), SECOND: (V4,)})
+    pools = pools_for_container(SHOP, [V4], networks, BACKENDS, ALL)
+    for address in (*(own.ip for own in SHOP.addresses), EXTERNAL_IP):
+        backends = pools[Frontend(address, "tcp", 80)].active_backends
+        assert [backend.address for backend in backends] == [WEB1, WEB2, ELSEWHERE]
