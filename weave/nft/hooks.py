@@ -167,6 +167,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(POLICY, "stage-host", -10),
         BaseChain(SERVICES, "filter_input", 0),
         BaseChain(VIP_DNAT, "filter_input", 0),
+        BaseChain(HOST_PORTS, "filter_input", 0),
         BaseChain(FORWARDER, "filter_input", 0),
         BaseChain(REPLY_SOURCE, "learn_clients", 0),  # only in containers
         BaseChain(POLICY, "receiving", 300),  # after the host's firewall and NAT
@@ -203,6 +204,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(PUBLISHED, "dnat_output", -105, "nat"),
         BaseChain(DNS, "output", -100, "nat"),
         BaseChain(SERVICES, "dnat_output", -100, "nat"),
+        BaseChain(HOST_PORTS, "dnat_output", -98, "nat"),  # after Docker, netavark and kube-proxy, whose ports win
         BaseChain(GUARD, "redirects", -10),
         BaseChain(GUARD, "pin_output", -10),
         BaseChain(LINKS, "output", -10),

@@ -310,7 +310,7 @@ LAN_PROBE = PacketMark(
         hooks.VIP_DNAT: ("dnat_prerouting", "filter_input", "filter_forward", "dnat_output", "filter_output"),
         hooks.INBOUND: ("dnat_prerouting", "filter_forward"),
         hooks.SERVICES: ("dnat_prerouting", "filter_forward", "dnat_output", "filter_output"),
-        hooks.HOST_PORTS: ("dnat_prerouting",),
+        hooks.HOST_PORTS: ("dnat_prerouting", "dnat_output"),
     },
     other_users="sockets of `weave check`",
     field_mask=ALL_BITS,
@@ -365,13 +365,13 @@ CT_MAY_RETRY = ConntrackMark(
         hooks.VIP_DNAT: ("dnat_prerouting", "dnat_output"),
         hooks.INBOUND: ("dnat_prerouting",),
         hooks.SERVICES: ("dnat_prerouting", "dnat_output"),
-        hooks.HOST_PORTS: ("dnat_prerouting",),
+        hooks.HOST_PORTS: ("dnat_prerouting", "dnat_output"),
     },
     read_by={
         hooks.SERVICES: ("filter_input", "filter_forward"),
         hooks.VIP_DNAT: ("filter_input", "filter_forward"),
         hooks.INBOUND: ("filter_forward",),
-        hooks.HOST_PORTS: ("filter_forward",),
+        hooks.HOST_PORTS: ("filter_input", "filter_forward"),
     },
 )
 CT_MASQUERADED = ConntrackMark(

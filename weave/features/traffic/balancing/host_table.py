@@ -35,6 +35,7 @@ class LoadBalancerTable:
         self._frontend_table = FrontendTable(name)
         self._pending_changes: dict[Frontend, HashSlotAssignment | None] = {}
         """The changes that wait for `nft` to load the table."""
+        self._listeners = frozenset[Frontend]()
         self._has_adopted_kernel_table = False
         self._has_desired_frontends = False
         self._is_table_deletion_pending = False
@@ -79,6 +80,12 @@ class LoadBalancerTable:
             self._managed_table.update_elements(
                 element_transaction([], [NftSetElement(NFPROTO_INET, self._name.name, *key) for key in keys])
             )
+
+    async def set_listeners(self, listeners: frozenset[Frontend]) -> None:
+        """Leave the host's own connections to these published ports to local sockets."""
+        if listeners != self._listeners:
+            self._listeners = listeners
+            await self._managed_table.apply()
 
     def restore_after(self, other: ManagedTable) -> None:
         """After `nft flush ruleset`, restore `other` before this table."""
@@ -156,7 +163,9 @@ class LoadBalancerTable:
             self._frontend_table.apply(self._pending_changes)
             self._pending_changes = {}
             self._is_table_deletion_pending |= had_frontends and not self.frontends
-        return [build_table(self._name, self.frontends, is_rootless=is_in_user_namespace())] if self.frontends else []
+        if not self.frontends:
+            return []
+        return [build_table(self._name, self.frontends, is_rootless=is_in_user_namespace(), listeners=self._listeners)]
 
 
 def read_frontends(kernel: Nftables, name: TableName) -> Assignments | None:

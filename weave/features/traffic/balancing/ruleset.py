@@ -14,6 +14,7 @@
     slot_ports4, slot_ports6  address . protocol . port . slot : backend port, if the backends' ports differ
     range_*                   slot : backend address, for one port range
     ids4, ids6, ids_range_*   the keys of `slots` or `range_*` : backend ID, only for sticky pools
+    listeners4, listeners6    address . protocol . port of the local sockets that win a published port
     affinity                  hash of client, frontend address and affinity group : backend ID; the rules fill this map
 
 The chain `balance` tries a slot number for each pool size and selection method (see `slots`), until a map matches. The
@@ -33,7 +34,7 @@ Only port ranges, source restrictions, frontends that a container leaves to its 
 add rules. Other changes only update elements (see `frontend_table`).
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from weave.features.traffic.balancing.pools import Frontend
 from weave.features.traffic.balancing.slots import (
@@ -103,6 +104,7 @@ def build_table(
     is_filled: bool = True,
     is_rootless: bool = False,
     is_in_container: bool = False,
+    listeners: Collection[Frontend] = (),
 ) -> Table:
     """Return the nftables table that load-balances the frontends in `frontends`.
 
@@ -126,6 +128,7 @@ def build_table(
         for set_name, kind in (*_nft_set_types(special), *(_backend_id_map_types(special) if has_affinity else ()))
     ]
     sets += [*_refused_connection_sets(), *([AFFINITY] if has_affinity else [])]
+    sets += _listener_sets(listeners) if name == HOST_PORTS else ()
     waiting = []
     if name in (INBOUND, VIP_DNAT):
         waiting = _expand_for_ip_versions("{ip} daddr @incoming{v} tcp flags & syn == 0 drop")
@@ -159,6 +162,12 @@ def build_table(
         *([Chain("no_backend", [_SKIP_PROBE, *left_to_host, *_NO_BACKEND[name]])] if name in _NO_BACKEND else ()),
     ]
     return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in base_chains.items())])
+
+
+def _listener_sets(listeners: Collection[Frontend]) -> Iterator[NftSet]:
+    for version in IP:
+        keys = (f"{ip} . {protocol} . {port}" for ip, protocol, port, _ in listeners if ip.version == version)
+        yield NftSet(f"listeners{version}", f"type ipv{version}_addr . inet_proto . inet_service;", frozenset(keys))
 
 
 def _refused_connection_sets() -> Iterator[NftSet]:
@@ -262,6 +271,13 @@ _BASE_CHAINS = {
             *(f'socket transparent {flag} accept comment "a local socket wins"' for flag in (0, 1)),
             *_DNAT,
         ],
+        "dnat_output": [
+            "meta l4proto != { tcp, udp } accept",
+            # At this hook, `socket` matches the client's socket. So the router lists the listeners.
+            *_expand_for_ip_versions("{ip} daddr . meta l4proto . th dport @listeners{v} accept"),
+            *_DNAT,
+        ],
+        "filter_input": [_RETRY],
         "filter_forward": [_RETRY],
     },
     VIP_DNAT: {

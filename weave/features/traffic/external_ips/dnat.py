@@ -215,6 +215,10 @@ class DnatController:
             self._publishing_hosts = hosts
             self.reconciler.trigger()
 
+    async def set_host_listeners(self, listeners: frozenset[Frontend]) -> None:
+        """Set the published ports at which a socket of this host listens."""
+        await self._host_port_table.set_listeners(listeners)
+
     def _add_backends_to_return_path(self, pools: Pools) -> None:
         """Add new backends at once: another host may DNAT to them before `nft` has updated the return path here."""
         path = self._desired_return_path

@@ -13,6 +13,7 @@ to the possible ingress hosts (`relay`). The client's next packet then reveals t
 A container that has no network in common with a service is an external client of the service, and its own host is the
 ingress host (a *hairpin* connection). That host exempts the connection from network isolation, and always SNATs it:
 the backend has no route to the client's network, and an IP on Docker's gateway bridge is unique only on one host.
+A container's connection to a port that its host publishes is a hairpin connection too.
 
 With br_netfilter, the bridged frames of these connections get their own conntrack zone. Otherwise a connection would be
 tracked twice if the backend's host became the owner, and NAT would change its port.
@@ -203,7 +204,10 @@ def _snat_table(path: ReturnPathConfig) -> Table:
         postrouting += [
             f"ct status dnat ct original {ip} daddr @vips{version} {ip} daddr @masqueraded{version} {snat.statement}",
             f"ct status dnat ct original {ip} daddr @vips{version} goto to_backend{version}",
-            *(f"{match} goto to_backend{version}" for match in _published_port_matches(path, version)),
+            *(
+                f'oifname "{path.bridge}" {match} goto to_backend{version}'
+                for match in _published_port_matches(path, version)
+            ),
             f"ct status & dnat == 0 tcp flags & syn == 0 {ip} daddr != {internal} jump reverse_nat{version}",
             f"{_IS_MARKED} {ip} daddr {internal} snat {ip} to {ip} saddr",
         ]
@@ -213,10 +217,10 @@ def _snat_table(path: ReturnPathConfig) -> Table:
         [
             *chains,
             base_chain(VIP_SNAT, "snat_postrouting", postrouting),
-            base_chain(VIP_SNAT, "mark_hairpin", [*_hairpin_rules(path.bridge)]),
+            base_chain(VIP_SNAT, "mark_hairpin", [*_hairpin_rules(path)]),
             Chain("set_mark", VIA_PUBLISHED_PORT.claim_rules("")),
             marker_chain(),
-            base_chain(VIP_SNAT, "mark_snat", [*_snat_marker_rules(path.bridge)]),
+            base_chain(VIP_SNAT, "mark_snat", [*_snat_marker_rules(path)]),
             base_chain(VIP_SNAT, "set_zone", [*_zone_rules(path.bridge)]),
             *(_rp_filter_bypass_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
         ],
@@ -233,18 +237,26 @@ def _published_port_matches(path: ReturnPathConfig, version: int) -> Iterator[st
     addresses = ", ".join(map(str, sorted({frontend.address for frontend in local})))
     for protocol, ports in sorted({(frontend.protocol, frontend.port_range_text) for frontend in local}):
         yield (
-            f'ct status dnat oifname "{path.bridge}" ct original {IP[version]} daddr {{ {addresses} }} '
+            f"ct status dnat ct original {IP[version]} daddr {{ {addresses} }} "
             f"meta l4proto {protocol} ct original proto-dst {ports}"
         )
 
 
-def _hairpin_rules(bridge: str) -> Iterator[str]:
-    """Yield the rules that exempt the containers' connections to external IPs from network isolation."""
+def _hairpin_matches(path: ReturnPathConfig, version: int) -> Iterator[str]:
+    """Yield the matches for the connections of containers that this host treats as those of external clients."""
+    ip = IP[version]
+    yield f"ct original {ip} daddr @hairpin_vips{version}"
+    for match in _published_port_matches(path, version):
+        yield f"{match} ct reply {ip} saddr @backend_ips{version}"  # Docker may have won the port
+
+
+def _hairpin_rules(path: ReturnPathConfig) -> Iterator[str]:
+    """Yield the rules that exempt hairpin connections from network isolation."""
     yield "ct status & dnat == 0 accept"
     for version, ip in IP.items():
-        to_vip = f"ct original {ip} daddr @hairpin_vips{version}"
-        yield f'iifname "{DOCKER_GATEWAY}" {to_vip} goto set_mark'
-        yield f'iifname "{bridge}" ct original {ip} saddr @internal{version} {to_vip} goto set_mark'
+        for match in _hairpin_matches(path, version):
+            yield f'iifname "{DOCKER_GATEWAY}" {match} goto set_mark'
+            yield f'iifname "{path.bridge}" ct original {ip} saddr @internal{version} {match} goto set_mark'
 
 
 def _zone_rules(bridge: str) -> Iterator[str]:
@@ -254,11 +266,12 @@ def _zone_rules(bridge: str) -> Iterator[str]:
         yield f"{ip} daddr @backend_ips{version} {SET_HANDOVER_ZONE}"
 
 
-def _snat_marker_rules(bridge: str) -> Iterator[str]:
+def _snat_marker_rules(path: ReturnPathConfig) -> Iterator[str]:
     """Yield the rules that mark the requests of SNATed clients, except those of this host's own processes."""
-    for version, ip in IP.items():
-        is_hairpin = f"{_IS_HAIRPIN} ct original {ip} daddr @hairpin_vips{version}"
-        yield f"{is_hairpin} {IS_SNATED} goto {MARKER_CHAIN}"
+    bridge = path.bridge
+    for version in IP:
+        for match in _hairpin_matches(path, version):
+            yield f"{_IS_HAIRPIN} {match} {IS_SNATED} goto {MARKER_CHAIN}"
     yield mark_forwarded_rule(bridge)
     for version, ip in IP.items():
         to_masqueraded = f'{IS_SNATED} ct status dnat {ip} daddr @masqueraded{version} oifname "{bridge}"'

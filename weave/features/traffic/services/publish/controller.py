@@ -5,7 +5,8 @@
                                                  reply routes in the container (`services.replies`)
 
 There is no election and no ARP: the addresses are the host's. A publishing host polls its addresses and its listeners.
-The kernel lets a listener win without the router; the poll only reports the listener, and moves the open UDP flows.
+The kernel lets a listener win without the router; the poll reports the listener, moves the open UDP flows, and gives
+the listener the connections of the host's own processes.
 """
 
 import logging
@@ -37,6 +38,7 @@ from weave.features.traffic.services.publish.ports import (
     check_ports_available,
     find_unavailable_ports,
     find_winning_listeners,
+    list_listener_frontends,
     reserved_ports,
 )
 from weave.features.traffic.services.state import ServiceState
@@ -232,6 +234,7 @@ class PortPublisher:
             for spec in specs
         }
         sockets = [listener for pairs in winners.values() for _, listener in pairs]
+        await self._dnat.set_host_listeners(list_listener_frontends(sockets, addresses))
         await self._move_udp_flows(frozenset(sock.port for sock in sockets if sock.protocol == IPPROTO_UDP), addresses)
         if (inodes := {sock.inode for sock in sockets}) - self._users_by_inode.keys():
             self._users_by_inode = await trio.to_thread.run_sync(describe_socket_users, inodes, abandon_on_cancel=True)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from weave.api.errors import Conflict
 from weave.api.services import Protocol, ServicePort, ServiceSpec
 from weave.features.traffic.balancing.hosts import UsableBackendHosts
-from weave.features.traffic.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool
+from weave.features.traffic.balancing.pools import PROTOCOL_NUMBERS, PROTOCOLS, Frontend, Pool
 from weave.features.traffic.services.balancing import ingress_pools
 from weave.features.traffic.services.definitions.networks import Backends
 from weave.features.traffic.services.gossip import Service
@@ -89,6 +89,15 @@ def find_winning_listeners(
         used = ServicePort(listener.port, listener.port, protocol)
         if any(map(used.first_common_port, ports)) and any(map(listener.receives, addresses)):
             yield used, listener
+
+
+def list_listener_frontends(listeners: Iterable[Listener], addresses: Collection[IPAddress]) -> frozenset[Frontend]:
+    """Return each of the host's addresses and ports at which one of the listeners receives packets."""
+    return frozenset(
+        Frontend(address, PROTOCOLS[listener.protocol], listener.port)
+        for listener in listeners
+        for address in filter(listener.receives, addresses)
+    )
 
 
 @dataclass(slots=True)
