@@ -101,6 +101,8 @@ class SitesReport(TypedDict):
     Sites: list[SiteReport]
     Proxies: list[ProxyReport]
     Allowed: list[str]
+    Shared: NotRequired[dict[str, list[str]]]
+    """The projects that share each host name."""
     Domains: list[DomainReport]
     Findings: list[SiteFindingReport]
 

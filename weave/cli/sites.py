@@ -57,6 +57,8 @@ def _render_sites(report: SitesReport) -> Iterator[str]:
         yield f"proxy: {proxy['Workload']} ({proxy['Type']}), {where}, reads {proxy['Source']}"
     if report["Allowed"]:
         yield f"allowed: {', '.join(report['Allowed'])}"
+    for name, projects in report.get("Shared", {}).items():
+        yield f"shared: {name} by {', '.join(projects)}"
     for entry in report["Domains"]:
         lan = f", port {LAN_DNS_PORT} answers {', '.join(entry['LAN'])}" if entry["LAN"] else ""
         upstreams = f", public records from {', '.join(entry['Upstreams'])}" if entry.get("Upstreams") else ""
@@ -112,6 +114,24 @@ def allow(workload: str, undo: bool) -> None:
         router_client().request_or_raise("DELETE", "sites", "allow", query={"name": workload})
     else:
         router_client().request_or_raise("PUT", "sites", "allow", body={"name": workload})
+
+
+@sites.command(epilog="Example: weave sites share app.example.com app login")
+@click.argument("host_name", metavar="HOSTNAME")
+@click.argument("projects", metavar="PROJECT...", nargs=-1)
+@click.option("--undo", is_flag=True, help="Withdraw the grant from all projects.")
+def share(host_name: str, projects: Sequence[str], undo: bool) -> None:
+    """Let several projects route one host name, such as an application and its login server.
+
+    Traefik's priorities then decide among their routers. The projects replace those of an earlier grant.
+    """
+    name = host_name.lower().removesuffix(".")
+    if undo:
+        router_client().request_or_raise("DELETE", "sites", "share", query={"name": name})
+    elif len(set(projects)) < 2:
+        raise click.UsageError("name at least two projects; to list them, run `weave sites`")
+    else:
+        router_client().request_or_raise("PUT", "sites", "share", body={"name": name, "projects": list(projects)})
 
 
 @sites.command(epilog="Example: weave sites drain photos-web-1")

@@ -63,6 +63,8 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("DELETE", "/sites/allow?name=git/gitea", None, 204, ""),
     ("PUT", "/sites/domain", {"name": "example.com", "lan": ["192.0.2.0/24"]}, 204, ""),
     ("DELETE", "/sites/domain?name=example.com", None, 204, ""),
+    ("PUT", "/sites/share", {"name": "a.example.com", "projects": ["app", "login"]}, 204, ""),
+    ("DELETE", "/sites/share?name=a.example.com", None, 204, ""),
     ("POST", "/sites/drain", {"name": "web1"}, 200, '{"ContainerID": "web1"}'),
     ("POST", "/sites/release", {"name": "shop"}, 200, "shop.example.com"),
     ("GET", "/own-name", None, 200, "[]"),

@@ -45,6 +45,7 @@ ARGUMENTS = {
     "service drain": "shop web",
     "service rm": "shop",
     "sites allow": "git/gitea",
+    "sites share": "app.example.com app login",
     "sites domain add": "example.com",
     "sites domain rm": "example.com",
     "sites drain": "web",

@@ -421,6 +421,8 @@ async def test_a_boot_without_the_rules_of_weave_npc(tmp_path: Path, monkeypatch
 # -- sites ------------------------------------------------------------------------------------------------------------
 
 OTHER_LOGIN = {**LOGIN, "http.middlewares.login.basicauth.users": "b:hash"}
+UDP_ROUTER = {"udp.routers.x.entrypoints": "dns"}
+OUTPOST = {"http.routers.x.rule": "PathPrefix(`/outpost.goauthentik.io/`)"}
 BACK_NETWORK = ((ip_interface("10.40.1.2/24"), "shop_default"),)
 
 
@@ -430,6 +432,8 @@ BACK_NETWORK = ((ip_interface("10.40.1.2/24"), "shop_default"),)
         case("site-label-invalid", WARNING, member(2, "shop", {"weave.site": "a..example.com"})),
         case("site-not-allowed", WARNING, member(2, "shop", {"http.routers.x.service": "api@internal"})),
         case("site-name-taken", WARNING, member(2, "shop", SITE), member(3, "blog", SITE)),
+        case("site-entry-point-taken", WARNING, member(2, "shop", UDP_ROUTER), member(3, "blog", UDP_ROUTER)),
+        case("site-rule-narrowed", WARNING, member(2, "shop", SITE), member(3, "blog", OUTPOST)),
         case("site-object-renamed", OK, member(2, "shop", LOGIN), member(3, "blog", OTHER_LOGIN)),
         case("site-definitions-differ", WARNING, member(2, "shop", LOGIN), member(3, "shop", OTHER_LOGIN)),
         case("site-reference-missing", WARNING, member(2, "shop", {"http.routers.web.middlewares": "login"})),
@@ -453,6 +457,17 @@ class SiteHost(sites.Host):
 
 async def listen_on_loopback(*_args: object) -> socket.socket:
     return socket.create_server(("127.0.0.1", 0))
+
+
+async def test_a_caddy_that_does_not_load_its_file(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    host = SiteHost(tmp_path)
+    await start_component_tasks(nursery, host.sites.components)
+    await host.sites.add_proxy("proxy", "caddy")
+    await host.start(1, "proxy", {})
+    await trio.sleep(FIRST_POLL_S)
+    assert_replayed("site-proxy-outdated", WARNING, host.warnings())
 
 
 async def test_a_proxy_that_is_missing_or_never_polls(

@@ -18,7 +18,20 @@ SITE_NAME_TAKEN = FindingType(
     "site-name-taken",
     "sites",
     "container {container} does not get {name}, which belongs to the project {owner}",
-    remedy="use another name, or stop that project's containers and run `weave sites release {owner}`",
+    remedy="to serve both projects, run `weave sites share {name} {projects}`; to move the name, stop that project's "
+    "containers and run `weave sites release {owner}`",
+)
+SITE_ENTRY_POINT_TAKEN = FindingType(
+    "site-entry-point-taken",
+    "sites",
+    "container {container} does not get the entry point {name}, because the project {owner} has it",
+    remedy="use another entry point, or stop that project's containers and run `weave sites release {owner}`",
+)
+SITE_RULE_NARROWED = FindingType(
+    "site-rule-narrowed",
+    "sites",
+    "the {router} of container {container} does not get the requests for {name} that belong to the project {owner}",
+    remedy="if the router needs them, run `weave sites share {name} {projects}`; otherwise narrow its rule",
 )
 SITE_OBJECT_RENAMED = FindingType(
     "site-object-renamed",
@@ -87,6 +100,12 @@ SITE_PROXY_SILENT = FindingType(
     "sites",
     "the proxy {container} has never requested its configuration",
     remedy="start Traefik with --providers.http.endpoint={url}",
+)
+SITE_PROXY_OUTDATED = FindingType(
+    "site-proxy-outdated",
+    "sites",
+    "the proxy {container} on {nickname} serves an old configuration: it does not load the current Caddyfile",
+    remedy="correct the error in Caddy's log, and restart the container; Caddy needs --watch, which ends at an error",
 )
 SITE_UPSTREAM_UNRESPONSIVE = FindingType(
     "site-upstream-unresponsive",

@@ -30,7 +30,9 @@ from weave.controllers.runtime_table import RuntimeDirectory
 from weave.dns.limits import MAX_UPSTREAMS
 from weave.dns.own_domains import qualify_own_name
 from weave.errors import LocalError
+from weave.features.traffic.sites.caddy_monitor import CaddyMonitor
 from weave.features.traffic.sites.caddyfiles import CaddyfileWriter, caddyfile_path
+from weave.features.traffic.sites.documents import add_revision_site, revision_of
 from weave.features.traffic.sites.gossip import Arguments, SettingKind
 from weave.features.traffic.sites.names import LanDnsServer, find_public_addresses, resolve_sites
 from weave.features.traffic.sites.provider import ProviderServer
@@ -100,6 +102,8 @@ class SiteController:
             else None
         )
         self.publisher = build_publisher(self.settings)
+        self._caddy_monitor = CaddyMonitor()
+        self._caddy_monitor.on_changed.subscribe(self.publisher.set_outdated_proxies)
         self._reconcilers = [
             Reconciler(name, reconcile, impact=impact, debounce_s=DEBOUNCE_S)
             for name, reconcile, impact in (
@@ -122,7 +126,7 @@ class SiteController:
         dns_tasks = () if self._lan_dns is None else (self._lan_dns.run,)
         component = Component(
             name="sites",
-            tasks=(self._provider.run, *dns_tasks, self.publisher.run, self._run),
+            tasks=(self._provider.run, *dns_tasks, self.publisher.run, self._caddy_monitor.reconciler.run, self._run),
             wait_until_published=self.publisher.has_published.wait,
             on_containers_changed=self._handle_attachments_changed,
             report_rows=lambda: {"Sites": self.view().sites.rows},
@@ -243,6 +247,7 @@ class SiteController:
     def _handle_attachments_changed(self) -> None:
         self.publisher.read_containers()
         self._traefiks.trigger()
+        self._caddies.trigger()
 
     def _handle_settings_changed(self) -> None:
         self._settings = None
@@ -271,9 +276,19 @@ class SiteController:
             await self._provider.set_proxies({row.container: row.netns for row in rows if row.netns is not None})
 
     async def _update_caddyfiles(self) -> None:
-        caddies = self.view().local_proxies(ProxyType.CADDY, ProxyType.CADDY_HTTP)
-        if not self._should_keep_routes(caddies):
-            self._caddyfiles.write(self.view().caddyfiles())
+        view = self.view()
+        caddies = view.local_proxies(ProxyType.CADDY, ProxyType.CADDY_HTTP)
+        if self._should_keep_routes(caddies):
+            return
+        texts = view.caddyfiles()
+        self._caddyfiles.write({workload: add_revision_site(text) for workload, text in texts.items()})
+        self._caddy_monitor.expect(
+            {
+                row.container: (row.netns, revision_of(texts[view.table.proxies[caddies[row.container]]]))
+                for row in self._attachments()
+                if row.container in caddies and row.netns is not None
+            }
+        )
 
     def _should_keep_routes(self, proxies: Iterable[str]) -> bool:
         """Return whether a proxy has routes from the previous router process, and no peer has synced with this one."""
@@ -352,6 +367,7 @@ class SiteController:
             "Sites": view.sites.rows,
             "Proxies": [self._describe_proxy(*proxy) for proxy in view.settings.proxies.items()],
             "Allowed": sorted(view.settings.allowed),
+            "Shared": {name: list(projects) for name, projects in view.settings.shares.items()},
             "Domains": [
                 {"Name": name, "LAN": [*map(str, lan)], "Upstreams": [*map(str, view.settings.upstreams.get(name, ()))]}
                 for name, lan in view.settings.domains.items()
@@ -400,5 +416,12 @@ class SiteController:
                 codes.SITE_PROXY_SILENT.finding(container=traefiks[key].container.name, url=PROVIDER_URL)
                 for key in silent
                 if key in traefiks
+            ),
+            *(
+                codes.SITE_PROXY_OUTDATED.finding(
+                    container=proxy.container.name, nickname=self._networks.find_nickname(proxy.peer)
+                )
+                for proxy in view.table.proxies
+                if proxy.container.is_outdated and proxy.peer in view.table.hosts.serving
             ),
         ]

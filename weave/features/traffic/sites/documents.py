@@ -1,12 +1,14 @@
 """Render the site table for one proxy: as Traefik's dynamic configuration, or as a Caddyfile. No I/O.
 
 A Caddyfile gets only validated host names, IPs and ports, so no label can add a directive. Without
-`stream_close_delay`, each change of any site would close the WebSockets of all sites.
+`stream_close_delay`, each change of any site would close the WebSockets of all sites. There is no `fail_duration`:
+Caddy counts a cancelled upload as a failure, so any visitor could take the containers of a site out of service.
 """
 
 import json
+from hashlib import blake2s
 
-from weave.api.sites import ProxyType
+from weave.api.sites import PROVIDER_PORT, ProxyType
 from weave.features.traffic.sites.state import Memberships
 from weave.features.traffic.sites.table import Definition, SiteTable
 from weave.features.traffic.sites.traefik.labels import Options
@@ -20,9 +22,18 @@ import /etc/caddy/*.caddy
 (weave_upstream) {
 	lb_policy round_robin
 	lb_try_duration 5s
-	fail_duration 5s
 	stream_close_delay 24h
+	transport http {
+		dial_timeout 1500ms
+	}
 }
+"""
+_REVISION_SITE = """
+# The router reads here which revision of this file Caddy has loaded.
+http://127.0.0.1:{port} {{
+	bind 127.0.0.1
+	respond {revision}
+}}
 """
 
 
@@ -75,3 +86,13 @@ def render_caddyfile(table: SiteTable, memberships: Memberships, proxy_type: Pro
             handler = f"reverse_proxy {upstreams} {{\n\t\timport weave_upstream\n\t}}" if upstreams else "respond 503"
             blocks[host_name] = f"\n{scheme}://{host_name} {{\n\t{handler}\n}}\n"
     return CADDYFILE_HEADER + "".join(blocks[host_name] for host_name in sorted(blocks))
+
+
+def revision_of(caddyfile: str) -> str:
+    """Return the revision of a result of `render_caddyfile`."""
+    return blake2s(caddyfile.encode(), digest_size=8).hexdigest()
+
+
+def add_revision_site(caddyfile: str) -> str:
+    """Return a Caddyfile with the site that `caddy_monitor` polls."""
+    return caddyfile + _REVISION_SITE.format(port=PROVIDER_PORT, revision=revision_of(caddyfile))

@@ -5,7 +5,7 @@ channel `sites` (durable)    key    KIND NAME; see `SettingKind`
 channel `site_containers`    key    the container's id
                              value  map {"n": name, "p": project, "s": Compose service, "t": creation time, "h": state,
                                     "a": [address, network] rows, "e": lowest exposed port, "l": [key, value] rows,
-                                    "x": whether the labels exceed the limit}
+                                    "x": whether the labels exceed the limit, "o": true for an outdated proxy}
 """
 
 import re
@@ -36,6 +36,7 @@ MAX_LABEL_BYTES = 16 << 10
 MAX_ADDRESSES = 32
 MAX_ARGUMENTS = 16
 MAX_NAME = 255
+_PROJECT = re.compile(r"[\w.-]+", re.ASCII)
 _WORKLOAD = r"[A-Za-z0-9][\w.-]{0,99}(/\w[\w.-]{0,99})?"
 
 
@@ -46,6 +47,8 @@ class SettingKind(StrEnum):
     """The name is a workload, and the argument its `ProxyType`."""
     ALLOW = "allow"
     """The name is a workload."""
+    SHARE = "share"
+    """The name is a host name, and the arguments are the projects that may all route it."""
     DOMAIN = "domain"
     """The name is a domain, and the arguments are the subnets that may query it."""
     UPSTREAM = "upstream"
@@ -53,7 +56,7 @@ class SettingKind(StrEnum):
     DRAIN = "drain"
     """The name is a container's id."""
     CLAIM = "claim"
-    """The name is a host name or an object of Traefik, and the argument the project that owns it."""
+    """The name is a host name, some of its paths or an object of Traefik, and the argument the project that owns it."""
     RESERVE = "reserve"
     """The name is a host name and a workload; see `weave.features.traffic.sites.reservations`."""
 
@@ -80,6 +83,8 @@ class SiteContainer:
     lowest_port: int = 0
     labels: tuple[tuple[str, str], ...] = field(default=(), repr=False)
     has_too_many_labels: bool = False
+    is_outdated: bool = False
+    """The container is a proxy that does not load its current configuration."""
 
     @property
     def workload(self) -> str:
@@ -93,6 +98,8 @@ def _decode_setting_key(key: bytes) -> SettingKey:
         raise WireError(f"{name[:80]!r} is not a workload; write PROJECT/SERVICE, or the name of a container")
     if kind == SettingKind.DOMAIN and (not name or normalise_host_name(name) != name):
         raise WireError(f"{name[:80]!r} is not a domain; write it like home.example.com")
+    if kind == SettingKind.SHARE and (not name or normalise_host_name(name) != name):
+        raise WireError(f"{name[:80]!r} is not a host name; write it like app.example.com")
     return expect_str(kind, "the kind of a setting"), expect_str(name, "the name of a setting", max_len=2 * MAX_NAME)
 
 
@@ -110,6 +117,8 @@ def _decode_setting(key: SettingKey, value: bytes) -> VersionedValue[Arguments]:
     arguments = tuple(expect_str(text, "an argument") for text in texts)
     if key[0] == SettingKind.PROXY and arguments[0] not in tuple(ProxyType):
         raise WireError(f"the type of a proxy must be one of {', '.join(ProxyType)}")
+    if key[0] == SettingKind.SHARE and (len(set(arguments)) < 2 or not all(map(_PROJECT.fullmatch, arguments))):
+        raise WireError("name at least two projects, without their services; to list them, run `weave sites`")
     try:
         if key[0] == SettingKind.UPSTREAM:
             arguments = tuple(str(parse_address(text)) for text in arguments)
@@ -132,6 +141,8 @@ def _encode_container(container: SiteContainer) -> bytes:
         "l": [[text.encode(errors="replace") for text in label] for label in container.labels],
         "x": container.has_too_many_labels,
     }
+    if container.is_outdated:
+        body["o"] = True
     return pack(body)
 
 
@@ -149,6 +160,7 @@ def _decode_container(container_id: str, value: bytes) -> SiteContainer:
             expect_int(body.get("e"), "a port", 0, 65535),
             tuple(map(_decode_label, expect_list(body.get("l"), "labels", max_len=MAX_LABELS))),
             expect_bool(body.get("x"), "the mark of too many labels"),
+            is_outdated=expect_bool(body.get("o", False), "the mark of an outdated proxy"),
         )
     except (LocalError, ValueError) as exc:
         raise WireError(f"a container of a site is invalid: {exc}") from exc

@@ -15,6 +15,7 @@ from weave.api.services import ServiceReport
 from weave.api.sites import LAN_DNS_PORT, normalise_host_name
 from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.dns.labels import labels_of
+from weave.features.traffic.sites.ownership import host_name_of
 from weave.features.traffic.sites.report import SiteList
 from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import SiteTable
@@ -64,7 +65,7 @@ def resolve_sites(
         return frozenset[IPAddress]().union(*(public.get(address, ()) for address in own))
 
     of_all_proxies = addresses_of({proxy for proxy in table.proxies if proxy.peer in table.hosts.serving})
-    names = dict.fromkeys(settings.claims if settings.proxies else (), of_all_proxies)
+    names = dict.fromkeys(map(host_name_of, settings.claims) if settings.proxies else (), of_all_proxies)
     names |= {name: addresses_of(proxies) for name, proxies in sites.proxies_by_host_name.items() if proxies}
     return {
         name: addresses

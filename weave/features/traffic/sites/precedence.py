@@ -68,7 +68,7 @@ def find_preceding_routers(
             # The catch-all router of another workload, such as an error page, protects nothing of this site.
             is_related = router.name.protocol == "http" and (is_named or member in replicas or port is not None)
             if is_related and match_unrouted_paths([router.rule], host_name) is not True:
-                yield PrecedingRouter(member, _ALL_PATHS if _has_tls_options(router) else router.rule, has_middlewares)
+                yield PrecedingRouter(member, _ALL_PATHS if router.has_tls_options else router.rule, has_middlewares)
 
 
 def plan_reservations(
@@ -112,6 +112,15 @@ def can_outrank(router: ProxyObject, site: ProxyObject) -> bool:
     return router.priority >= site.priority and match_unrouted_paths([router.rule], host_name) is not True
 
 
+def shadows(router: ProxyObject, other: ProxyObject, host_name: str) -> bool:
+    """Return whether an HTTP router leaves another router no path of a host name, on any entry point."""
+    own_entry_points, entry_points = (set(candidate.options.get("entrypoints", ())) for candidate in (router, other))
+    covers_entry_points = not own_entry_points or (bool(entry_points) and entry_points <= own_entry_points)
+    return (
+        covers_entry_points and router.priority > other.priority and not match_unrouted_paths([router.rule], host_name)
+    )
+
+
 def _workload_of(member: Member) -> str:
     """Return a container's workload, shortened to fit into the name of a setting."""
     return member.container.workload[:MAX_NAME]
@@ -119,9 +128,3 @@ def _workload_of(member: Member) -> str:
 
 def _find_port(router: ProxyObject, port_by_service: Mapping[ObjectName, int]) -> int | None:
     return next((port_by_service[name] for name in router.references() if name in port_by_service), None)
-
-
-def _has_tls_options(router: ProxyObject) -> bool:
-    """Return whether a router has TLS options, such as mTLS. Traefik drops them if a router for the name lacks them."""
-    tls = router.options.get("tls")
-    return isinstance(tls, dict) and bool(tls.get("options"))

@@ -4,6 +4,7 @@ A runtime that does not answer changes nothing: its attached containers keep the
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import replace
 
 import trio
 
@@ -53,6 +54,7 @@ class ContainerPublisher:
         self._list_drained = list_drained
         self._wait_until_synced = wait_until_synced
         self._running: dict[str, ContainerDetails] = {}
+        self._outdated_proxies = frozenset[str]()
         self._runtime_deadline = 0.0
         self._inventory = Reconciler(
             "site-labels", self._read_runtimes, impact="the labels of sites are outdated", debounce_s=DEBOUNCE_S
@@ -65,6 +67,11 @@ class ContainerPublisher:
     def read_containers(self) -> None:
         """Read the containers again, because an attachment or a setting has changed."""
         self._inventory.trigger()
+        self.reconciler.trigger()
+
+    def set_outdated_proxies(self, containers: frozenset[str]) -> None:
+        """Publish which proxies do not load their configuration."""
+        self._outdated_proxies = containers
         self.reconciler.trigger()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -95,6 +102,7 @@ class ContainerPublisher:
         secondary_ips = self._find_secondary_ips(endpoint.addresses for endpoint in endpoints)
         running = self._running.values() if settings.proxies else ()
         entries = select_site_containers(running, endpoints, secondary_ips, settings, self._list_drained())
+        entries |= {key: replace(entries[key], is_outdated=True) for key in entries.keys() & self._outdated_proxies}
         for container in sorted(entries.keys() | self._replica.containers.published_by(self._local_peer).keys()):
             self._replica.container_writer.publish(container, entries.get(container))
         self.has_published.set()

@@ -19,6 +19,8 @@ _UPSTREAM = ArgumentSpec("upstream", ArgumentType.TEXTS, "The resolvers for its 
 _CONTAINER = ArgumentSpec("name", ArgumentType.TEXT, "A container's name or ID.", "photos-web-1", required=True)
 _UNDO = ArgumentSpec("undo", ArgumentType.FLAG, "Send requests to the container again.", example=True)
 _PROJECT = ArgumentSpec("name", ArgumentType.TEXT, "The project.", "photos", required=True)
+_HOST_NAME = ArgumentSpec("name", ArgumentType.TEXT, "The host name.", "app.example.com", required=True)
+_PROJECTS = ArgumentSpec("projects", ArgumentType.TEXTS, "The projects.", ("app", "login"), required=True)
 
 
 def _name(call: ApiCall) -> str:
@@ -36,6 +38,11 @@ async def _add_proxy(start: Start, call: ApiCall) -> ApiReply:
 
 async def _allow(start: Start, call: ApiCall) -> ApiReply:
     await (await start()).put(SettingKind.ALLOW, _name(call))
+    return DONE
+
+
+async def _share(start: Start, call: ApiCall) -> ApiReply:
+    await (await start()).put(SettingKind.SHARE, _name(call), tuple(sorted(set(call.list_argument("projects")))))
     return DONE
 
 
@@ -68,6 +75,7 @@ def api_operations(start: Start, is_used: Callable[[], bool]) -> tuple[Operation
     operation = partial(Operation, openapi_tag="sites", timeout_s=WAIT_DEADLINE_S)
     add_domain, remove_domain = partial(_add_domain, start), partial(_remove_domain, start)
     remove_proxy, disallow = (partial(_remove, kind, start) for kind in (SettingKind.PROXY, SettingKind.ALLOW))
+    unshare = partial(_remove, SettingKind.SHARE, start)
     return (
         operation("GET", "/sites", "List the sites", partial(_list_sites, start, is_used), "the sites and settings"),
         operation("PUT", "/sites/proxy", "Add a proxy", partial(_add_proxy, start), "the proxy", (_WORKLOAD, _TYPE)),
@@ -76,6 +84,8 @@ def api_operations(start: Start, is_used: Callable[[], bool]) -> tuple[Operation
         operation("DELETE", "/sites/allow", "Withdraw a permission", disallow, "nothing", (_WORKLOAD,)),
         operation("PUT", "/sites/domain", "Add a domain", add_domain, "nothing", (_DOMAIN, _LAN, _UPSTREAM)),
         operation("DELETE", "/sites/domain", "Remove a domain", remove_domain, "nothing", (_DOMAIN,)),
+        operation("PUT", "/sites/share", "Share a name", partial(_share, start), "nothing", (_HOST_NAME, _PROJECTS)),
+        operation("DELETE", "/sites/share", "Stop sharing a name", unshare, "nothing", (_HOST_NAME,)),
         operation("POST", "/sites/drain", "Drain a container", partial(_drain, start), "its ID", (_CONTAINER, _UNDO)),
         operation("POST", "/sites/release", "Release names", partial(_release, start), "the names", (_PROJECT,)),
     )

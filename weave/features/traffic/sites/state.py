@@ -36,6 +36,8 @@ class SiteSettings:
     claims: Mapping[str, str] = field(default_factory=dict)
     """The project that owns each host name and each object."""
     reservations: tuple[Reservation, ...] = ()
+    shares: Mapping[str, Arguments] = field(default_factory=dict)
+    """The projects that share each host name."""
 
     @classmethod
     def from_entries(cls, entries: Mapping[SettingKey, Arguments]) -> "SiteSettings":
@@ -51,6 +53,7 @@ class SiteSettings:
             frozenset(kinds[SettingKind.DRAIN]),
             {name: arguments[0] for name, arguments in kinds[SettingKind.CLAIM].items()},
             tuple(Reservation.from_setting(*entry) for entry in kinds[SettingKind.RESERVE].items()),
+            shares=kinds[SettingKind.SHARE],
         )
 
     def proxy_workload_of(self, container: SiteContainer) -> str | None:

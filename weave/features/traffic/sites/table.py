@@ -2,7 +2,7 @@
 
 A claim records the first project that has used a name. Other projects cannot take the name over:
 
-    a host name                       their routers for that name are left out
+    a host name                       their routers for that name are left out (see `ownership`)
     any host name (`PathPrefix`)      their rules exclude the name
     a router, service or middleware   their own definition becomes NAME.PROJECT, which no label can define
 
@@ -14,11 +14,13 @@ Within a project, the oldest container that is up defines an object, and all con
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from typing import Any
 
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
-from weave.api.sites import BackendState, ProxyType, normalise_host_name
+from weave.api.sites import BackendState, ProxyType
+from weave.features.traffic.sites.ownership import Ownership, claim_for
 from weave.features.traffic.sites.precedence import (
     PrecedingRouter,
     ReservationPlan,
@@ -26,6 +28,7 @@ from weave.features.traffic.sites.precedence import (
     find_preceding_routers,
     find_replica_with_extra_router,
     plan_reservations,
+    shadows,
 )
 from weave.features.traffic.sites.reservations import Reservation
 from weave.features.traffic.sites.state import Member, ServingHosts, SiteSettings
@@ -39,8 +42,16 @@ from weave.features.traffic.sites.traefik.objects import (
     Server,
     guess_container_host_names,
 )
-from weave.features.traffic.sites.traefik.rules import exclude_host_names, intersect_paths, match_unrouted_paths
+from weave.features.traffic.sites.traefik.rules import (
+    intersect_paths,
+    match_other_host_names,
+    match_unrouted_paths,
+    may_match_host_name,
+)
 from weave.model.networks import NetworkMap
+
+MAX_NARROWING_FINDINGS = 8
+"""The findings for one catch-all router, which may lose every host name of the network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +69,12 @@ class Problem:
         """Build the problem with a finding that names the container."""
         container = member.container
         finding = kind.finding(container=container.name, workload=container.workload, **fields)
-        rejections = (codes.SITE_LABEL_INVALID, codes.SITE_NOT_ALLOWED, codes.SITE_NAME_TAKEN)
+        rejections = (
+            codes.SITE_LABEL_INVALID,
+            codes.SITE_NOT_ALLOWED,
+            codes.SITE_NAME_TAKEN,
+            codes.SITE_ENTRY_POINT_TAKEN,
+        )
         return cls(member, frozenset(host_names), finding, kind in rejections)
 
 
@@ -113,11 +129,14 @@ def build_table(
     """Return the table for the containers of all hosts."""
     oldest_first = sorted(members, key=lambda m: (m.container.created_at, m.container.container_id, m.peer))
     builder = _TableBuilder(settings, SiteTable(hosts, networks))
+    for member in oldest_first:
+        builder.claim_host_names(member)
     admitted = {member: builder.admit(member) for member in oldest_first}
     private_names = builder.find_private_names(admitted)
     for member in sorted(admitted, key=lambda member: hosts.state_of(member) is not BackendState.UP):
         for proxy_object in admitted[member]:
             builder.define(member, proxy_object, private_names.get(member.container.project, {}))
+    builder.protect_other_projects()
     builder.restrict_site_labels(oldest_first)
     builder.check_references()
     return builder.table
@@ -134,18 +153,53 @@ def _private_name(name: ObjectName, project: str) -> ObjectName:
 
 def _narrow_rule(router: ProxyObject, rule: str) -> ProxyObject:
     """Return the router with another rule, and its present priority."""
-    options = {"rule": rule, "rulesyntax": "v3", "priority": str(router.priority)}
+    options = {"rule": rule, "priority": str(router.priority)}
     return replace(router, options=router.options | options)
+
+
+def _add_condition(router: Definition, condition: str) -> None:
+    rule = router.proxy_object.options["rule"].strip()
+    router.proxy_object = _narrow_rule(router.proxy_object, f"({rule}) && {condition}")
 
 
 class _TableBuilder:
     def __init__(self, settings: SiteSettings, table: SiteTable) -> None:
         self.table = table
         self._settings = settings
-        self._owners = dict(settings.claims)
+        self._ownership = Ownership(settings.claims, settings.shares)
+        self._owners = self._ownership.owners
+        self._http_routers: dict[str, list[Definition]] = {}
+        """The HTTP routers that name each host name."""
         self._reservations: dict[tuple[str, str], list[Reservation]] = {}
         for reservation in settings.reservations:
             self._reservations.setdefault((reservation.project, reservation.host_name), []).append(reservation)
+
+    def claim_host_names(self, member: Member) -> None:
+        """Claim the host names and paths for which a container's routers need no grant."""
+        project = member.container.project
+        for router in member.objects:
+            if (
+                router.rule.host_names
+                and not self._missing_permission(member, router)
+                and not self._find_taken_names(router, project)
+            ):
+                for name in sorted(router.rule.host_names):
+                    if not self._ownership.list_rivals(router, name, project):
+                        self._claim(claim_for(router, name), member)
+
+    def _claim(self, name: str, member: Member) -> None:
+        if self._ownership.claim(name, member.container.project):
+            self.table.used_claims.setdefault(name, member)
+
+    def _missing_permission(self, member: Member, proxy_object: ProxyObject) -> str:
+        return "" if self._settings.is_allowed(member.container) else proxy_object.privilege()
+
+    def _find_taken_names(self, router: ProxyObject, project: str) -> dict[str, list[str]]:
+        """Return the host names that a router may not use, each with the projects that have it."""
+        rivals = {name: self._ownership.list_rivals(router, name, project) for name in sorted(router.rule.host_names)}
+        return {
+            name: others for name, others in rivals.items() if not self._ownership.is_shared(name, project, *others)
+        }
 
     def admit(self, member: Member) -> list[ProxyObject]:
         """Return the objects that a container may define, and claim their names."""
@@ -157,22 +211,24 @@ class _TableBuilder:
             )
         admitted = [proxy_object for proxy_object in member.objects if self._is_admitted(member, proxy_object)]
         for proxy_object in admitted:
-            for name in (*sorted(proxy_object.rule.host_names), str(proxy_object.name)):
-                if self._owners.setdefault(name, member.container.project) == member.container.project:
-                    self.table.used_claims.setdefault(name, member)
+            self._claim(str(proxy_object.name), member)
         return admitted
 
     def _is_admitted(self, member: Member, proxy_object: ProxyObject) -> bool:
         project = member.container.project
         host_names = proxy_object.rule.host_names
-        if not self._settings.is_allowed(member.container) and (reason := proxy_object.privilege()):
+        if reason := self._missing_permission(member, proxy_object):
             affected = host_names if proxy_object.name.kind == ROUTERS else _host_names_of(member)
             names = affected or [str(proxy_object.name)]
             self._report(codes.SITE_NOT_ALLOWED, member, names, name=proxy_object.name, reason=reason)
             return False
-        taken = sorted(name for name in host_names if self._owners.get(name, project) != project)
-        if taken:
-            self._report(codes.SITE_NAME_TAKEN, member, host_names, name=taken[0], owner=self._owners[taken[0]])
+        taken = self._find_taken_names(proxy_object, project)
+        for name, rivals in taken.items():
+            if proxy_object.name.protocol == "udp":
+                self._report(codes.SITE_ENTRY_POINT_TAKEN, member, host_names, name=name, owner=rivals[0])
+            else:
+                projects = self._ownership.format_share(name, project, *rivals)
+                self._report(codes.SITE_NAME_TAKEN, member, host_names, name=name, owner=rivals[0], projects=projects)
         return not taken
 
     def find_private_names(self, admitted: Mapping[Member, Sequence[ProxyObject]]) -> dict[str, dict[ObjectName, str]]:
@@ -204,9 +260,10 @@ class _TableBuilder:
         return {name: private_name.name}
 
     def _keep_claimed_private_name(self, member: Member, name: ObjectName) -> dict[ObjectName, str]:
-        private_name = _private_name(name, member.container.project)
-        is_claimed = self._settings.claims.get(str(private_name)) == member.container.project
-        return {name: private_name.name} if is_claimed else {}
+        project = member.container.project
+        private_name = _private_name(name, project)
+        is_claimed = self._settings.claims.get(str(private_name)) == project
+        return {name: private_name.name} if is_claimed and self._owners.get(str(name)) != project else {}
 
     def _is_copy_of_owned_middleware(self, proxy_object: ProxyObject) -> bool:
         author = self.table.used_claims.get(str(proxy_object.name))
@@ -221,12 +278,6 @@ class _TableBuilder:
         if private_names:
             renamed = replace(proxy_object, name=name._replace(name=private_names.get(name, name.name)))
             proxy_object = renamed.with_references(lambda reference: private_names.get(reference, reference.name))
-        if (
-            name.kind == ROUTERS
-            and not proxy_object.rule.is_confined
-            and not self._settings.is_allowed(member.container)
-        ):
-            proxy_object = self._exclude_foreign_host_names(proxy_object, member.container.project)
         definition = self.table.definitions.setdefault(proxy_object.name, Definition(proxy_object, {}))
         is_same = definition.proxy_object.options == proxy_object.options
         if is_same or name.kind == SERVICES:
@@ -235,9 +286,55 @@ class _TableBuilder:
             other = definition.author.container.name
             self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), name=name, other=other)
 
-    def _exclude_foreign_host_names(self, router: ProxyObject, project: str) -> ProxyObject:
-        foreign = [name for name, owner in self._owners.items() if owner != project and normalise_host_name(name)]
-        return _narrow_rule(router, exclude_host_names(router.options["rule"], foreign)) if foreign else router
+    def protect_other_projects(self) -> None:
+        """Narrow the HTTP routers that would take the requests of other projects."""
+        routers = [router for router in self.table.routers() if router.proxy_object.name.protocol == "http"]
+        for router in routers:
+            for host_name in router.proxy_object.rule.host_names:
+                self._http_routers.setdefault(host_name, []).append(router)
+        for router in routers:
+            host_names = router.proxy_object.rule.host_names
+            if not router.proxy_object.rule.is_confined and not self._settings.is_allowed(router.author.container):
+                host_names = frozenset(self._http_routers.keys() - self._exclude_foreign_host_names(router))
+            for host_name in sorted(host_names):
+                self._exclude_foreign_paths(router, host_name)
+
+    def _exclude_foreign_host_names(self, router: Definition) -> Iterable[str]:
+        """Close the host names of other projects to a catch-all router, and return them."""
+        catch_all = router.proxy_object
+        foreign = self._ownership.list_foreign_host_names(router.author.container.project)
+        if foreign:
+            _add_condition(router, match_other_host_names(foreign))
+        lost = [
+            name
+            for name in foreign
+            if may_match_host_name(catch_all.rule, name)
+            and not any(shadows(other.proxy_object, catch_all, name) for other in self._http_routers.get(name, ()))
+        ]
+        for name in lost[:MAX_NARROWING_FINDINGS]:
+            self._report_narrowed(router, name, foreign[name])
+        return foreign
+
+    def _exclude_foreign_paths(self, router: Definition, host_name: str) -> None:
+        """Keep a router from outranking the path routes that other projects have claimed in a host name."""
+        project = router.author.container.project
+        for other in self._http_routers[host_name]:
+            owner, path_route = other.author.container.project, other.proxy_object
+            if (
+                self._ownership.is_shared(host_name, project, owner)
+                or router.proxy_object.priority < path_route.priority
+            ):
+                continue
+            claim = claim_for(path_route, host_name)
+            if claim != host_name and self._owners.get(claim) == owner:
+                other_paths = match_unrouted_paths([path_route.rule], host_name)
+                _add_condition(router, f"({match_other_host_names([host_name])} || {other_paths})")
+                self._report_narrowed(router, host_name, [owner])
+
+    def _report_narrowed(self, router: Definition, host_name: str, owners: Sequence[str]) -> None:
+        projects = self._ownership.format_share(host_name, router.author.container.project, *owners)
+        fields = {"router": router.proxy_object.name, "name": host_name, "owner": owners[0], "projects": projects}
+        self._report(codes.SITE_RULE_NARROWED, router.author, [host_name], **fields)
 
     def restrict_site_labels(self, members: Iterable[Member]) -> None:
         """Keep each router of `weave.site` from bypassing the Traefik routers of its project."""
@@ -294,14 +391,26 @@ class _TableBuilder:
         if ProxyType.TRAEFIK not in self._settings.proxies.values():
             return
         project = site.author.container.project
+        [host_name] = site.proxy_object.rule.host_names
         outranking = (
             router.author
             for router in (() if site.is_suppressed else catch_alls)
             if not any(preceding.rule is router.proxy_object.rule for preceding in routers)
-            and (router.author.container.project == project or self._settings.is_allowed(router.author.container))
+            and (
+                self._ownership.is_shared(host_name, project, router.author.container.project)
+                or self._settings.is_allowed(router.author.container)
+            )
             and can_outrank(router.proxy_object, site.proxy_object)
         )
-        if other := find_replica_with_extra_router(routers, site.servers) or next(outranking, None):
+        foreign_logins = (
+            router.author
+            for router in self._http_routers[host_name]
+            if router.author.container.project != project
+            and (router.proxy_object.options.get(MIDDLEWARES) or claim_for(router.proxy_object, host_name) == host_name)
+        )
+        if other := find_replica_with_extra_router(routers, site.servers) or next(
+            chain(outranking, foreign_logins), None
+        ):
             self._report_site(codes.SITE_ROUTER_ON_OTHER_CONTAINER, site, other=other.container.name)
 
     def _report_site(self, kind: FindingType, site: Definition, **fields: object) -> None:

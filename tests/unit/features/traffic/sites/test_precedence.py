@@ -48,7 +48,7 @@ def test_a_router_for_the_whole_name_suppresses_the_label(labels: dict[str, str]
         (f"{ADMIN} || Host(`b.test`)", "!PathPrefix(`/admin`)"),
         ("Path(`/a`, `/b`)", "(!Path(`/a`) && !Path(`/b`))"),
         (f"{ADMIN} && !Path(`/admin/ping`)", "(!PathPrefix(`/admin`) || Path(`/admin/ping`))"),
-        ("HostRegexp(`^a.test$`)", r"(!HostRegexp(`^a.test$`) && !HostRegexp(`\.$`))"),
+        ("HostRegexp(`^a.test$`)", r"(!HostRegexp(`^a.test$`) && HostRegexp(`[^.]$`))"),
     ],
 )
 def test_the_label_serves_only_the_paths_without_a_router(rule: str, remainder: str) -> None:
@@ -109,7 +109,7 @@ def test_a_router_that_reserves_nothing_is_reported(workload: str, labels: dict[
     project, service = workload.split("/")
     other = member(2, project, labels, service=service)
     table = table_of(member(1, "shop", SITE), other, allowed=frozenset({"sso/gate"}))
-    assert bool(table.problems) is is_reported
+    assert ("site-router-on-other-container" in codes_of(table)) is is_reported
     if is_reported:
         assert_replayed("site-router-on-other-container", WARNING, [problem.finding for problem in table.problems])
 

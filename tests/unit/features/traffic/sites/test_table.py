@@ -84,7 +84,9 @@ def test_an_identical_middleware_is_shared_and_outlasts_its_owner() -> None:
 def test_a_rule_for_any_host_name_excludes_those_of_other_projects() -> None:
     table = table_of(member(1, "shop", SITE), member(2, "blog", {"http.routers.x.rule": "Path(`/`)"}))
     router = config_of(table)["http"]["routers"]["x"]
-    assert (router["rule"], router["priority"]) == (r"(Path(`/`)) && !HostRegexp(`(?i)^(a\.example\.com)\.?$`)", "9")
+    names = r"(?i:a\.example\.com)\.?"
+    rule = f"(Path(`/`)) && !HostRegexp(`^{names}$`) && !HostRegexp(`{{name:{names}}}`)"
+    assert router == {"rule": rule, "priority": "9", "service": "web-blog"}
 
 
 @pytest.mark.parametrize(
@@ -160,6 +162,10 @@ def test_caddy_gets_only_the_site_label() -> None:
         True,
         False,
     )
+
+
+def test_a_failed_request_does_not_take_a_container_out_of_caddy() -> None:
+    assert "fail_duration" not in render_caddyfile(table_of(member(1, "shop", SITE)), MEMBERSHIPS, ProxyType.CADDY)
 
 
 def test_sites_resolve_to_the_host_of_the_proxy_and_only_in_the_named_domains() -> None:

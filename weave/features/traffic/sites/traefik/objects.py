@@ -73,6 +73,12 @@ class ProxyObject:
         """Return the priority of an HTTP router. The default is the rule's length."""
         return int(self.options.get("priority", 0)) or len(self.options["rule"].encode())
 
+    @property
+    def has_tls_options(self) -> bool:
+        """Return whether a router has TLS options, such as mTLS. Traefik drops them unless a name's routers agree."""
+        tls = self.options.get("tls")
+        return isinstance(tls, dict) and bool(tls.get("options"))
+
     def references(self) -> list[ObjectName]:
         """Return the services and middlewares that this object uses. Those of other providers have an `@`."""
         names: list[ObjectName] = []

@@ -5,6 +5,8 @@
 
 A rule is *confined* if it matches no request for another host name. Any matcher that this module does not know, such as
 `HostRegexp` or `PathPrefix`, may match every host name.
+
+Traefik 2 rejects a document with the option `ruleSyntax`. So a rule that weave writes must be safe in both syntaxes.
 """
 
 import re
@@ -21,6 +23,7 @@ _PATH_MATCHERS = {name.lower(): name for name in ("Path", "PathPrefix", "PathReg
 _VERSION_DEPENDENT = re.compile(r'\{[^0-9]|^".*\\')
 """Matches a quoted argument that may be a template of Traefik 2, or that has an escape sequence."""
 _TOKEN = re.compile(r'`[^`]*`|"(?:[^"\\\n]|\\.)*"|&&|\|\||[A-Za-z]+|\S')
+_LITERAL_RUN = re.compile(r"(?:[a-z0-9-]|\\\.)+")
 _HOST_CALL = re.compile(r"""\bhost(?:sni)?\(\s*[`"']([^`"']*)""", re.IGNORECASE)
 
 
@@ -55,13 +58,39 @@ def guess_host_names(text: str) -> frozenset[str]:
     return frozenset(filter(None, map(normalise_host_name, _HOST_CALL.findall(text))))
 
 
-def exclude_host_names(text: str, host_names: Iterable[str]) -> str:
-    """Return an HTTP rule that matches like `text`, except for these host names.
+def match_other_host_names(host_names: Iterable[str]) -> str:
+    """Return an HTTP rule for all host names except these. Each version of Traefik reads one matcher as a literal.
 
     `!Host()` would not do, because Traefik applies a router's TLS options to every name in a `Host` matcher.
     """
     alternatives = "|".join(name.replace(".", r"\.") for name in sorted(host_names))
-    return rf"({text.strip()}) && !HostRegexp(`(?i)^({alternatives})\.?$`)"
+    expression = rf"(?i:{alternatives})\.?"
+    return f"!HostRegexp(`^{expression}$`) && !HostRegexp(`{{name:{expression}}}`)"
+
+
+def has_negation(rule: Rule) -> bool:
+    """Return whether any part of a rule is negated."""
+    return rule.operator == NOT or any(map(has_negation, rule.operands))
+
+
+def may_match_host_name(rule: Rule, host_name: str) -> bool:
+    """Return whether a rule may match some request for a host name."""
+    if rule.operator in (AND, OR):
+        results = (may_match_host_name(operand, host_name) for operand in rule.operands)
+        return all(results) if rule.operator == AND else any(results)
+    if rule.operator == "hostregexp":
+        return any(_has_literal_ends(host_name, quoted[1:-1].lower()) for quoted in rule.arguments)
+    return match_unrouted_paths([rule], host_name) is not True
+
+
+def _has_literal_ends(host_name: str, expression: str) -> bool:
+    """Return whether a name has the text at both ends of an expression. To run the expression could take hours."""
+    body = expression.removeprefix("^").removesuffix("$")
+    for run in () if "|" in body else _LITERAL_RUN.finditer(body):
+        text = run[0].replace("\\", "")[1:-1]  # the first character may end an escape, and the last may be optional
+        if (run.start() == 0 or run.end() == len(body)) and text not in host_name:
+            return False
+    return True
 
 
 def match_unrouted_paths(rules: Iterable[Rule], host_name: str) -> str | bool:
@@ -97,7 +126,7 @@ def _matcher_condition(matcher: str, quoted: str, host_name: str, *, result: boo
     if matcher == "host" and (name := normalise_host_name(argument)):
         return (name == host_name) == result
     if matcher == "hostregexp" and not result:  # unlike an expression, `Host` ignores a trailing dot
-        return rf"(!HostRegexp({quoted}) && !HostRegexp(`\.$`))"
+        return f"(!HostRegexp({quoted}) && HostRegexp(`[^.]$`))"  # never true in the syntax of Traefik 2
     if (matcher, argument) == ("pathprefix", "/"):
         return result
     return matcher in _PATH_MATCHERS and f"{'' if result else NOT}{_PATH_MATCHERS[matcher]}({quoted})"

@@ -1,0 +1,102 @@
+"""Several projects in one host name."""
+
+import pytest
+
+from tests.unit.features.traffic.sites.builders import codes_of, config_of, member, table_of
+from weave.features.traffic.sites.table import SiteTable
+
+HOST = "Host(`app.test`)"
+APP = {"http.routers.app.rule": HOST}
+RULE = "http.routers.outpost.rule"
+OUTPOST = {RULE: f"{HOST} && PathPrefix(`/outpost/`)"}
+SHARES = {"app.test": ("app", "login")}
+
+
+def rules_of(table: SiteTable) -> dict[str, str]:
+    return {name: router["rule"] for name, router in config_of(table)["http"].get("routers", {}).items()}
+
+
+def claims_of(table: SiteTable) -> dict[str, str]:
+    return {name: user.container.project for name, user in table.used_claims.items()}
+
+
+def test_a_path_route_leaves_the_host_name_to_the_application_also_after_it_is_recreated() -> None:
+    first = table_of(member(1, "login", OUTPOST), member(2, "app", APP))
+    for table in (first, table_of(member(3, "login", OUTPOST), member(2, "app", APP), claims=claims_of(first))):
+        assert (rules_of(table), codes_of(table)) == ({"app": HOST, "outpost": OUTPOST[RULE]}, [])
+
+
+def test_a_path_route_cannot_grow_into_the_site_of_another_project() -> None:
+    claims = claims_of(table_of(member(1, "login", OUTPOST), member(2, "app", APP)))
+    table = table_of(member(1, "login", {RULE: f"{HOST} && Path(`/admin`)"}), member(2, "app", APP), claims=claims)
+    assert (rules_of(table), codes_of(table)) == ({"app": HOST}, ["site-name-taken"])
+
+
+@pytest.mark.parametrize("labels", [OUTPOST, {RULE: "PathPrefix(`/outpost/`)"}])
+def test_a_path_of_a_running_site_needs_the_grant_that_the_finding_prints(labels: dict[str, str]) -> None:
+    members = member(1, "app", APP), member(2, "login", labels)
+    shared = table_of(*members, shares=SHARES)
+    assert (rules_of(shared)["outpost"], codes_of(shared)) == (labels[RULE], [])
+    withdrawn = table_of(*members, claims=claims_of(shared))
+    assert rules_of(withdrawn).get("outpost") != labels[RULE]
+    assert "`weave sites share app.test app login`" in withdrawn.problems[0].finding.remedy
+
+
+def test_neither_a_permission_nor_the_grant_of_other_projects_shares_a_name() -> None:
+    table = table_of(member(1, "app", APP), member(2, "blog", OUTPOST), shares=SHARES, allowed=frozenset({"blog/web"}))
+    assert rules_of(table) == {"app": HOST}
+    assert "share app.test app blog login`" in table.problems[0].finding.remedy
+
+
+def test_a_priority_does_not_take_the_path_of_another_project() -> None:
+    table = table_of(member(1, "login", OUTPOST), member(2, "app", APP | {"http.routers.app.priority": "999"}))
+    assert rules_of(table)["app"].endswith("|| !PathPrefix(`/outpost/`))")
+    assert (codes_of(table), "rulesyntax" in str(config_of(table))) == (["site-rule-narrowed"], False)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (OUTPOST, {"tcp.routers.app.rule": "HostSNI(`app.test`)"}),
+        (OUTPOST, {"http.routers.app.rule": f"{HOST} && PathPrefix(`/outpost/start`)"}),
+        (OUTPOST, APP | {"http.routers.app.tls.options": "mtls@file"}),
+        (OUTPOST | {"http.routers.outpost.tls.options": "mtls@file"}, APP),
+        ({RULE: f"{HOST} && PathPrefix(`/`)"}, APP),
+        ({RULE: f"{HOST} && !PathPrefix(`/admin`)"}, APP),
+        ({RULE: f"{HOST} && ClientIP(`192.168.1.0/24`)"}, APP),
+    ],
+)
+def test_other_routers_do_not_split_a_host_name(first: dict[str, str], second: dict[str, str]) -> None:
+    table = table_of(member(1, "login", first), member(2, "app", second))
+    assert (len(table.routers()), codes_of(table)) == (1, ["site-name-taken"])
+
+
+@pytest.mark.parametrize(
+    ("rule", "priority", "entry_point", "is_reported"),
+    [
+        ("HostRegexp(`.+`)", "99", "websecure", True),
+        (r"HostRegexp(`^\w+\.test$`)", "99", "websecure", True),
+        ("HostRegexp(`.+`)", "1", "web", True),
+        ("HostRegexp(`.+`)", "1", "websecure", False),
+        (r"HostRegexp(`^.+\.blog\.test$`)", "99", "websecure", False),
+    ],
+)
+def test_a_catch_all_that_loses_requests_is_reported(
+    rule: str, priority: str, entry_point: str, is_reported: bool
+) -> None:
+    labels = {RULE: rule, "http.routers.outpost.priority": priority, "http.routers.outpost.entrypoints": entry_point}
+    table = table_of(member(1, "app", APP | {"http.routers.app.entrypoints": "websecure"}), member(2, "blog", labels))
+    assert codes_of(table) == ["site-rule-narrowed"] * is_reported
+
+
+def test_the_login_of_another_project_in_front_of_a_site_label_is_reported() -> None:
+    table = table_of(member(1, "app", {"weave.site": "app.test"}), member(2, "login", {RULE: HOST}), shares=SHARES)
+    assert codes_of(table) == ["site-router-on-other-container"]
+
+
+def test_a_middleware_moves_to_another_project_with_one_release() -> None:
+    user = member(1, "app", APP | {"http.routers.app.middlewares": "auth"})
+    new = member(2, "new", {"http.middlewares.auth.basicauth.users": "b:hash"})
+    released = claims_of(table_of(user, new, claims={"HTTP middleware auth": "old"}))
+    table = table_of(user, new, claims=released)
+    assert (list(config_of(table)["http"]["middlewares"]), codes_of(table)) == (["auth"], [])
