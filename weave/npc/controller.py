@@ -27,6 +27,7 @@ from weave.model.addresses import IPAddress
 from weave.model.withheld_labels import traefik_keys
 from weave.nft.runner import passes_dry_run
 from weave.npc.denials import DenialLog, DeniedAttempt
+from weave.npc.destination_watch import DestinationWatcher
 from weave.npc.domains.addresses import LearnedAddressCache
 from weave.npc.domains.journal import LearnedAddressJournal
 from weave.npc.domains.learner import DomainLearner
@@ -41,6 +42,7 @@ from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.port_release import release_unrelated_ports
 from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
+from weave.npc.policy.domain_backends import find_domain_frontends
 from weave.npc.policy.fail_closed import FailClosedRewriter
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.model import ClusterSnapshot, Protocol
@@ -116,6 +118,7 @@ class PolicyController:
     router_watcher: RouterEndpointWatcher = field(init=False)
     set_watcher: NetworkSetWatcher = field(init=False)
     domain_learner: DomainLearner = field(init=False)
+    destination_watcher: DestinationWatcher = field(init=False)
     http_proxy: HttpProxy = field(init=False)
     _selector_keys: tuple[ClusterSnapshot | None, frozenset[str]] = (None, frozenset())
     """The last policies, and the keys of Traefik's labels that they name."""
@@ -171,6 +174,9 @@ class PolicyController:
             addresses,
             LearnedAddressJournal(self.learned_addresses_file, addresses),
         )
+        self.destination_watcher = DestinationWatcher(
+            self.router_socket, self.domain_learner.learn_router_answers, self._trigger_reconcile
+        )
         self.http_proxy = HttpProxy(
             self.http_proxy_directory,
             self.options.bridge,
@@ -200,6 +206,7 @@ class PolicyController:
             if self.pod_source is PodSource.CONTAINERS:
                 nursery.start_soon(self._port_releaser.run)
                 nursery.start_soon(self.set_watcher.run)
+                nursery.start_soon(self.destination_watcher.run)
             if self._can_log_denials:
                 nursery.start_soon(self._log_denials)
             await self._ruleset_reconciler.run()
@@ -276,8 +283,13 @@ class PolicyController:
         self._ruleset_reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.reconcile_durations.compile_s))
 
     async def _wait_for_proxy_rules(self, resolved: Sequence[tuple[str, IPAddress]]) -> None:
-        """Wait until the HTTP proxy has loaded the rules for newly resolved IP addresses."""
-        proxied = [(name, address) for name, address in resolved if name in self._domains_with_http_rules]
+        """Wait until the HTTP rules and the rules for backends are loaded for newly resolved IP addresses."""
+        frontends = {frontend.address for frontend in self.destination_watcher.frontends}
+        proxied = [
+            (name, address)
+            for name, address in resolved
+            if name in self._domains_with_http_rules or address in frontends
+        ]
         while any(
             self.compiler_input is None or address not in self.compiler_input.cluster.addresses_by_domain.get(name, ())
             for name, address in proxied
@@ -388,18 +400,25 @@ class PolicyController:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""
         placed = self._place_pods(endpoints)
         self.domain_learner.set_policies(placed.cluster)
-        return replace(
-            placed,
-            cluster=replace(
-                self._unknown_label_rewriter.add_deny_rules(placed.cluster),
-                addresses_by_domain=self.domain_learner.address_cache.addresses_by_pattern,
-                cluster_identity=self.endpoint_store.cluster_identity,
-                joined_cluster_endpoints=self.endpoint_store.joined_cluster_endpoints,
-            ),
+        cluster = replace(
+            self._unknown_label_rewriter.add_deny_rules(placed.cluster),
+            cluster_identity=self.endpoint_store.cluster_identity,
+            joined_cluster_endpoints=self.endpoint_store.joined_cluster_endpoints,
         )
+        return self._add_domain_addresses(replace(placed, cluster=cluster))
+
+    def _add_domain_addresses(self, placed: CompilerInput) -> CompilerInput:
+        addresses = self.domain_learner.address_cache.addresses_by_pattern
+        frontends = find_domain_frontends(addresses, self.destination_watcher.frontends)
+        cluster = replace(placed.cluster, addresses_by_domain=addresses, frontends_by_domain=frontends)
+        return replace(placed, cluster=cluster)
 
     async def _compile(self, endpoints: Sequence[NetworkEndpoint]) -> tuple[CompilerInput, PolicyRuleset]:
         placed = self._build_compiler_input(endpoints)
+        domains = self.domain_learner.address_cache.patterns
+        if self.pod_source is PodSource.CONTAINERS and domains != self.destination_watcher.domains:
+            await self.destination_watcher.set_domains(domains)
+            placed = self._add_domain_addresses(placed)
         plan = compile_http_rules(placed.cluster, placed.local_pods)
         self._domains_with_http_rules = plan.egress_domains
         steering = await self.http_proxy.load_rules(

@@ -411,6 +411,7 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
             "resolvers": list(map(str, cluster.host_dns.resolvers)),
         },
         "domains": {name: sorted(map(str, addresses)) for name, addresses in cluster.addresses_by_domain.items()},
+        "frontends": [frontend.to_json() for frontend in controller.destination_watcher.frontends],
     }
 
 

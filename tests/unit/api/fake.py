@@ -207,6 +207,14 @@ class FakeEgress:
         return list(self.made.values())
 
 
+class FakeDestinations:
+    def report(self, patterns: Sequence[str]) -> dict[str, object]:
+        return {"version": "1", "names": {name: [] for name in patterns}, "frontends": [], "complete": True}
+
+    async def wait_for_change(self, version: str) -> None:
+        pass
+
+
 class FakeSites:
     """Stands in for the controller of the feature."""
 
@@ -520,6 +528,7 @@ class FakeControl:
         """Return the operations of every feature. A feature that has no fake gets None for its controllers."""
         fakes = {
             "clusters": (None, self.cluster_name, self.create_invitation),
+            "destinations": (FakeDestinations(),),
             "egress": (self.egress,),
             "flows": (self.flows,),
             "load_balancers": (self.load_balancers,),

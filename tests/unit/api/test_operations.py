@@ -56,6 +56,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("POST", "/service/shop/drain", {"container": "web1"}, 404, "there is no service shop"),
     ("POST", "/service/shop/drain", {}, 400, "the request needs container"),
     ("DELETE", "/service/shop", None, 404, "there is no service shop"),
+    ("POST", "/destinations", {"domains": ["a.test"], "after": "0"}, 200, '"names": {"a.test"'),
     ("GET", "/sites", None, 200, '{"Sites": []'),
     ("PUT", "/sites/proxy", {"name": "edge/traefik"}, 200, '"Type": "traefik"'),
     ("DELETE", "/sites/proxy?name=edge/traefik", None, 204, ""),

@@ -40,7 +40,9 @@ def query_npc(path: str, *arguments: str, **query: str) -> dict[str, object]:
 
 def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     """Return the pods, namespaces and policies that the running controller has loaded."""
+    from weave.api.destinations import ServiceFrontend
     from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
+    from weave.npc.policy.domain_backends import find_domain_frontends
     from weave.npc.policy.manifests import build_snapshot, parse_manifest
     from weave.npc.policy.model import HostDns, PolicyOrigin
     from weave.npc.policy.origins import add_network_policies
@@ -64,10 +66,14 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     containers = state.get("containers")
     if isinstance(containers, dict) and containers:
         cluster = restore_containers(cluster, containers)
+    learned = {name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()}
+    rows = state.get("frontends")  # earlier releases omit it
+    frontends = [ServiceFrontend.from_json(row) for row in rows] if isinstance(rows, list) else []
     foreign = state.get("foreign_addresses")
     return replace(
         UnknownLabelRewriter().add_deny_rules(_prefer_weave_ips(cluster, foreign if isinstance(foreign, list) else [])),
-        addresses_by_domain={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
+        addresses_by_domain=learned,
+        frontends_by_domain=find_domain_frontends(learned, frontends),
         cluster_identity=parse_cluster_identity(state),
         joined_cluster_endpoints=parse_joined_cluster_endpoints(state)[1] or (),
         host_dns=HostDns(*servers),

@@ -82,6 +82,11 @@ class LearnedAddressCache:
     def __len__(self) -> int:
         return len(self._expiry_by_record)
 
+    @property
+    def patterns(self) -> tuple[str, ...]:
+        """Return the names and wildcards of the policies."""
+        return tuple(self._co_occurring_patterns)
+
     def records(self) -> Iterator[LearnedAddress]:
         """Yield all records, including those that no pattern matches at the moment."""
         return (LearnedAddress(*key, expires_at) for key, expires_at in self._expiry_by_record.items())

@@ -11,7 +11,7 @@ crash, the diversion expires within `nft_text.DELAYING_S`. No new addresses are 
 import errno
 import logging
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from socket import AF_INET, AF_INET6
@@ -30,7 +30,7 @@ from weave.nft.marks import RESENT
 from weave.nft.routing import NAME_REPLIES
 from weave.npc.domains.addresses import LearnedAddressCache, Patterns, collect_domain_patterns
 from weave.npc.domains.journal import LearnedAddressJournal, uptime
-from weave.npc.domains.message import parse_dns_reply
+from weave.npc.domains.message import DnsResolution, parse_dns_reply
 from weave.npc.domains.packets import UDP, ParsedPacket, parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler
 from weave.npc.kernel.enforcer import RulesetEnforcer
@@ -148,6 +148,17 @@ class DomainLearner:
         ):
             self._last_seen_policies = (cluster.policies, cluster.cluster_policies)
             self.address_cache.set_policy_peer_patterns(collect_domain_patterns(cluster))
+
+    def learn_router_answers(self, resolutions: Iterable[DnsResolution]) -> None:
+        """Allow the IPs with which the router answers queries inside containers."""
+        if self._learn(resolutions):
+            self.on_addresses_changed()
+
+    def _learn(self, resolutions: Iterable[DnsResolution]) -> list[tuple[str, IPAddress]]:
+        """Cache and store addresses; return each pattern with an address that is new for it."""
+        changes = [self.address_cache.learn(resolution, uptime()) for resolution in resolutions]
+        self.journal.append(record for change in changes for record in change.new_or_renewed_records)
+        return [pair for change in changes for pair in change.new_pattern_ip_pairs]
 
     def start_if_dns_diverted(self, rules: PolicyRuleset) -> None:
         """Start reading DNS replies if the ruleset diverts them."""
@@ -268,11 +279,7 @@ class DomainLearner:
     def _forward_reply(self, packet: ParsedPacket, sender: DnsReplySender, nursery: trio.Nursery) -> None:
         """Forward a DNS reply after its addresses are in the nftables sets, preserving the order of replies."""
         messages = [packet.payload] if packet.protocol == UDP else self._tcp_reassembler.feed(packet)
-        fresh: list[tuple[str, IPAddress]] = []
-        for resolution in filter(None, map(parse_dns_reply, messages)):
-            learned = self.address_cache.learn(resolution, uptime())
-            self.journal.append(learned.new_or_renewed_records)
-            fresh += learned.new_pattern_ip_pairs
+        fresh = self._learn(filter(None, map(parse_dns_reply, messages)))
         self._has_unreported_addresses = self._has_unreported_addresses or bool(fresh)
         if (not fresh and not self._pending_dns_reply_count) or self._pending_dns_reply_count >= MAX_WAITING:
             sender.send(packet)

@@ -66,7 +66,7 @@ def _read_answers(message: bytes, offset: int, count: int) -> _DnsAnswerRecords:
         if kind in ADDRESS_TYPES:
             size, make = ADDRESS_TYPES[kind]
             address = make(message[offset : offset + size])
-            if length == size and _is_learnable_address(address):
+            if length == size and is_learnable_address(address):
                 parsed.addresses.setdefault(owner, []).append(address)
         elif kind == CNAME:
             parsed.cname_targets[owner] = _read_name(message, offset)[0]
@@ -86,7 +86,7 @@ def _follow_cname_chain(answers: _DnsAnswerRecords, name: str) -> list[IPAddress
     return addresses
 
 
-def _is_learnable_address(address: IPAddress) -> bool:
+def is_learnable_address(address: IPAddress) -> bool:
     """Return whether a domain name rule may allow an address. Link-local addresses (cloud metadata) never qualify."""
     return not (address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified)
 

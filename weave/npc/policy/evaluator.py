@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
+from weave.npc.policy.domain_backends import enumerate_rules
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
     OriginPolicies,
@@ -177,7 +178,7 @@ def _evaluate_tier(
     subject, peer = _subject_and_peer(connection, direction)
     assert subject.pod is not None
     for policy in tier:
-        for index, rule in enumerate(tier_rules_of(policy, direction)):
+        for index, rule in enumerate_rules(tier_rules_of(policy, direction)):
             action = _matching_rule_action(policies, rule, subject.pod, peer, connection)
             if action is not None:
                 return StageResult(
@@ -221,7 +222,7 @@ def _evaluate_network_policies(
     subject, peer = _subject_and_peer(connection, direction)
     assert subject.pod is not None
     for policy in selecting.network_policies:
-        for index, rule in enumerate(rules_of(policy, direction) or ()):
+        for index, rule in enumerate_rules(rules_of(policy, direction) or ()):
             is_peer = _matches_any_peer(policies, rule, policy.namespace, subject.pod, peer)
             if is_peer and _allows_port_and_request(rule, connection):
                 return StageResult(

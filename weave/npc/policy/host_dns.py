@@ -95,6 +95,7 @@ def _is_dns_allow_rule(rule: PolicyRule | TierRule) -> bool:
     is_allow = isinstance(rule, PolicyRule) or rule.action is TierAction.ACCEPT
     return (
         is_allow
+        and not rule.is_implied
         and rule.ports is not None
         and all(isinstance(port, PortRange) and port.first == port.last == DNS_PORT for port in rule.ports)
     )

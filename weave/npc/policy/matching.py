@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from weave.model.addresses import IPAddress
+from weave.npc.policy.domain_backends import add_implied_peers
 from weave.npc.policy.domains import matches_domain
-from weave.npc.policy.host_dns import allow_host_resolvers
 from weave.npc.policy.joined import joined_cluster_addresses, may_select_other_clusters, to_local_cluster_peers
 from weave.npc.policy.model import (
     ECHO_REQUEST,
@@ -128,14 +128,16 @@ class PolicyIndex:
     def _policies_by_namespace(self) -> Mapping[str, Sequence[NetworkPolicy]]:
         by_namespace: dict[str, list[NetworkPolicy]] = {}
         for policy in sorted(self.snapshot.policies.values(), key=lambda policy: policy.name):
-            by_namespace.setdefault(policy.namespace, []).append(allow_host_resolvers(policy, self.snapshot.host_dns))
+            by_namespace.setdefault(policy.namespace, []).append(add_implied_peers(policy, self.snapshot))
         return by_namespace
 
     @cached_property
     def _policies_by_tier(self) -> Mapping[Tier, Sequence[ClusterPolicy]]:
         ordered = sorted(self.snapshot.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
-        dns = self.snapshot.host_dns
-        return {tier: [allow_host_resolvers(policy, dns) for policy in ordered if policy.tier is tier] for tier in Tier}
+        return {
+            tier: [add_implied_peers(policy, self.snapshot) for policy in ordered if policy.tier is tier]
+            for tier in Tier
+        }
 
     @cached_property
     def _pods_by_address(self) -> Mapping[IPAddress, Pod]:

@@ -7,10 +7,11 @@ it matches nothing in an allow rule and everything in a deny rule.
 Semantics: `networking.k8s.io/v1` NetworkPolicy, and ClusterNetworkPolicy of `policy.networking.k8s.io/v1alpha2`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
+from weave.api.destinations import ServiceFrontend
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.bridge_services import BridgeServices
 from weave.model.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels, compose_service_of, namespace_and_pod_name
@@ -383,6 +384,8 @@ class PolicyRule:
     """The only HTTP requests and TLS connections allowed; None allows any content. The tuple is never empty."""
     field_path: str = ""
     """The rule's path in the manifest, for display; empty if it follows from the rule's index."""
+    is_implied: bool = False
+    """The rule is not in the manifest; it extends the preceding rule (`weave.npc.policy.domain_backends`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -441,6 +444,8 @@ class TierRule:
     """None matches all ports and protocols, including ICMP. The tuple is never empty."""
     field_path: str = ""
     """The rule's path in the manifest, for display; empty if it follows from the rule's index."""
+    is_implied: bool = False
+    """The rule is not in the manifest; it extends the preceding rule (`weave.npc.policy.domain_backends`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -549,3 +554,5 @@ class ClusterSnapshot:
     cluster_identity: ClusterIdentity = ClusterIdentity()
     joined_cluster_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
     host_dns: HostDns = HostDns()
+    frontends_by_domain: Mapping[str, Sequence[ServiceFrontend]] = field(default_factory=dict)
+    """The services at the addresses of `addresses_by_domain`."""

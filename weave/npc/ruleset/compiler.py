@@ -14,7 +14,8 @@ from dataclasses import dataclass, field, replace
 
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
-from weave.npc.policy.host_dns import allow_host_resolvers, has_dns_rule, has_domain_rule, list_trusted_dns_servers
+from weave.npc.policy.domain_backends import FrontendsByDomain, add_implied_peers
+from weave.npc.policy.host_dns import has_dns_rule, has_domain_rule, list_trusted_dns_servers
 from weave.npc.policy.matching import OriginPolicies, split_by_origin
 from weave.npc.policy.model import (
     ClusterIdentity,
@@ -170,6 +171,7 @@ class RulesetCompiler:
         self._cluster_identity = ClusterIdentity()
         self._sets: Mapping[str, PolicySet] = {}
         self._policy_index_cache_key: tuple[object, ...] = ()
+        self._frontends_by_domain: FrontendsByDomain = {}
         self._policies_by_namespace: dict[str, list[NetworkPolicy]] = {}
         self._policies_by_tier: dict[Tier, list[ClusterPolicy]] = {}
         self._resolver_sets: dict[str, PolicySet] | None = None
@@ -268,18 +270,21 @@ class RulesetCompiler:
     def _reindex_policies(self, cluster: ClusterSnapshot) -> None:
         """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
         state = (cluster.policies, cluster.cluster_policies, cluster.namespaces, cluster.host_dns)
-        if self._policy_index_cache_key and all(
-            old is new for old, new in zip(self._policy_index_cache_key, state, strict=True)
+        if (
+            self._policy_index_cache_key
+            and cluster.frontends_by_domain == self._frontends_by_domain
+            and all(old is new for old, new in zip(self._policy_index_cache_key, state, strict=True))
         ):
             return
         self._policy_index_cache_key = state
+        self._frontends_by_domain = cluster.frontends_by_domain
         self._cached_local_pods = {}
         self._policies_by_namespace = {}
         for key in sorted(cluster.policies, key=lambda key: (key.namespace, key.name)):
-            policy = allow_host_resolvers(cluster.policies[key], cluster.host_dns)
+            policy = add_implied_peers(cluster.policies[key], cluster)
             self._policies_by_namespace.setdefault(key.namespace, []).append(policy)
         ordered = sorted(
-            (allow_host_resolvers(policy, cluster.host_dns) for policy in cluster.cluster_policies.values()),
+            (add_implied_peers(policy, cluster) for policy in cluster.cluster_policies.values()),
             key=lambda policy: (policy.priority, policy.name),
         )
         self._resolver_sets = None

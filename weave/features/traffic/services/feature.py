@@ -5,6 +5,7 @@ from functools import partial
 from weave.controllers.component import Feature
 from weave.controllers.replicated import GossipTable, ReplicatedMap
 from weave.controllers.router_core import RouterCore
+from weave.dns import RecordStore
 from weave.features.traffic.external_ips.dnat import DnatController
 from weave.features.traffic.services import routes
 from weave.features.traffic.services.backends.backend_controller import BackendController
@@ -15,6 +16,8 @@ from weave.features.traffic.services.controller import ServiceController
 from weave.features.traffic.services.definitions.commands import ServiceCommands
 from weave.features.traffic.services.definitions.placement import ServiceMemberFinder
 from weave.features.traffic.services.definitions.registry import ServiceRegistry
+from weave.features.traffic.services.destinations import routes as destination_routes
+from weave.features.traffic.services.destinations.reader import DestinationReader
 from weave.features.traffic.services.dns_names import ServiceNameRegistrar
 from weave.features.traffic.services.external_ips import ExternalIpController
 from weave.features.traffic.services.gossip import BACKENDS, DEFINITIONS
@@ -44,6 +47,8 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
     publisher = _build_publisher(core, state, dnat)
     tables = _build_tables(core, state, backends.tracker, publisher, vips.controller, dnat)
     services = _build_controller(core, state, backends, tables, vips.controller)
+    records = core.name_registrar.record_store if core.name_registrar.is_enabled else RecordStore(me=core.local_peer)
+    destinations = DestinationReader(records, core.endpoint_publisher, state, tables, publisher)
     backends.on_selected.subscribe(lambda *_: replies.set_backends(select_backends(backends.tracker.list_backends())))
     tables.before_update.subscribe(lambda _names: replies.mark_synced())
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: replies.reconciler.trigger())
@@ -63,7 +68,10 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
         name="services",
         controller=services,
         parts=(replies.component, publisher.component, services.component, services.status.component),
-        api_operations=routes.api_operations(services.commands, services.status),
+        api_operations=(
+            *routes.api_operations(services.commands, services.status),
+            *destination_routes.api_operations(destinations),
+        ),
         wait_until_published=wait_until_published,
     )
 

@@ -177,6 +177,11 @@ class ServiceTableController:
                 ) from exc
         await self._vips.wait_for_owners(() if service is None else service.external_ips)
 
+    @property
+    def is_ready(self) -> bool:
+        """Return whether `wait_until_ready` would return at once."""
+        return self._is_ready.is_set()
+
     async def wait_until_ready(self) -> None:
         """Wait until all local backends are health-checked and the load balancer tables have been reconciled once."""
         await self._is_ready.wait()

@@ -311,6 +311,7 @@ class _TableBuilder:
             if may_match_host_name(catch_all.rule, name)
             and not any(shadows(other.proxy_object, catch_all, name) for other in self._http_routers.get(name, ()))
         ]
+        lost.sort(key=lambda name: name not in self._http_routers)  # running sites first
         for name in lost[:MAX_NARROWING_FINDINGS]:
             self._report_narrowed(router, name, foreign[name])
         return foreign

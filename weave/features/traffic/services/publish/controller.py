@@ -144,6 +144,10 @@ class PortPublisher:
         with trio.move_on_after(CONFIRMATION_TIMEOUT_S):
             await poll_until(lambda: all(report["State"] != "pending" for report in self.reports(spec)))
 
+    def addresses_by_service(self) -> dict[str, frozenset[IPAddress]]:
+        """Return this host's addresses for each service that it publishes."""
+        return dict.fromkeys(self._unavailable_ports, self._own_addresses)
+
     def reports(self, spec: ServiceSpec) -> list[PublishReport]:
         """Return the state of a service on each host that should publish it."""
         return [self._report(spec, host) for host in spec.publish_hosts]

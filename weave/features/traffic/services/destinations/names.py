@@ -1,0 +1,48 @@
+"""List the answers that weave gives containers for the names of a domain name rule. No I/O."""
+
+import re
+from collections.abc import Collection, Iterable
+
+from weave.dns import RecordStore
+from weave.dns.labels import Labels, labels_of
+from weave.model.addresses import IPAddress
+
+_UP_TO_LAST_WILDCARD = re.compile(r"^.*[*?][^.]*")
+
+
+def resolve_patterns(
+    store: RecordStore, patterns: Iterable[str], networks: Collection[str]
+) -> dict[str, set[IPAddress]]:
+    """Return the IPs of the names that the patterns may match, for a client in any of the networks.
+
+    A pattern counts as a name too, because a wildcard record may cover it.
+    """
+    names, parents = set[Labels](), set[Labels]()
+    for pattern in patterns:
+        names.add(labels_of(pattern))
+        if wildcard := _UP_TO_LAST_WILDCARD.match(pattern):
+            parents.add(labels_of(pattern[wildcard.end() :]))
+    if parents:
+        names.update(name for name in _list_names(store) if any(name[n + 1 :] in parents for n in range(len(name))))
+    answers = {name: _resolve(store, name, networks) for name in sorted(names)}
+    return {b".".join(name).decode(): addresses for name, addresses in answers.items() if addresses}
+
+
+def _list_names(store: RecordStore) -> set[Labels]:
+    qualified = {labels_of(entry.fqdn) for entry, _ in store.list_resolvable_entries()}
+    return {
+        *store.own_names.added,
+        *store.own_names.sites,
+        *qualified,
+        *(name[: -len(store.apex)] for name in qualified),
+    }
+
+
+def _resolve(store: RecordStore, name: Labels, networks: Collection[str]) -> set[IPAddress]:
+    is_qualified = name[-len(store.apex) :] == store.apex
+    qualified = name if is_qualified else name + store.apex
+    addresses = set[IPAddress]()
+    for network in networks:
+        matches = store.resolve_in_networks(qualified, [network], None if is_qualified else [network])
+        addresses.update([match.address for match in matches] or store.resolve_own_name(name, [network]) or ())
+    return addresses
