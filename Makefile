@@ -160,6 +160,7 @@ test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts; the tutorial 
 
 proxies: setup
 	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)
+	@scripts/conda.sh build/traefik2 traefik=2.11.2
 	@scripts/conda.sh build/caddy caddy=2.11.2
 
 test-nomad: setup  ## names and policies with a real Nomad on two hosts (needs root and micromamba)

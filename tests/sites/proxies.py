@@ -18,6 +18,7 @@ from weave.lab.names import SWITCH
 DOCKER_VERSION = "28"
 """Traefik's Docker provider needs a newer API than that of Debian 12's Docker."""
 TRAEFIK = PROJECT / "build/traefik/bin/traefik"
+TRAEFIK_2 = PROJECT / "build/traefik2/bin/traefik"
 CADDY = PROJECT / "build/caddy/bin/caddy"
 TRAEFIK_OPTIONS = (
     "--global.checknewversion=false",
@@ -57,10 +58,12 @@ def start(runtime: Runtime, name: str, workload: str, labels: Mapping[str, str],
     runtime.run("run", "-d", "--stop-signal=KILL", f"--name={name}", "--network=proxy", *command)
 
 
-def start_traefik(runtime: Runtime, name: str, workload: str, options: tuple[str, ...], *flags: str) -> None:
+def start_traefik(
+    runtime: Runtime, name: str, workload: str, options: tuple[str, ...], *flags: str, program: Path = TRAEFIK
+) -> None:
     """Start a Traefik in the network `proxy`."""
-    assert TRAEFIK.exists(), "Traefik is not installed; run `make test-sites`"
-    container = (f"--name={name}", "--network=proxy", *label_options(workload, {}), *options, *mount_program(TRAEFIK))
+    assert program.exists(), "Traefik is not installed; run `make test-sites`"
+    container = (f"--name={name}", "--network=proxy", *label_options(workload, {}), *options, *mount_program(program))
     runtime.run("run", "-d", "--stop-signal=KILL", *container, IMAGE, "traefik", *TRAEFIK_OPTIONS, *flags)
 
 

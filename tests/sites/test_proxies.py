@@ -16,6 +16,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any
@@ -25,7 +26,7 @@ import pytest
 from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
 from tests.lab.world import LAB, Box
 from tests.programs import PROJECT
-from tests.sites import proxies
+from tests.sites import projects, proxies
 from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, expect_within, read_traefik_api, request, start
 from weave.api.severity import WARNING
@@ -40,6 +41,8 @@ EXTERNAL_IP = "198.51.100.50"
 TRAEFIKS = ("198.51.100.1", "198.51.100.2")
 CADDY = "198.51.100.2:8080"
 PHOTOS = "photos.home.example.com"
+OUTDATED = "site-proxy-outdated"
+"""Caddy may have this finding for a moment on a busy machine."""
 PHOTOS_LABELS = {"weave.site": f"{PHOTOS} 80"}
 PHOTOS_PROJECT = Path(__file__).with_name("photos.yaml")
 
@@ -86,6 +89,10 @@ def lab() -> Iterator[DockerHosts]:
 
 def sites(lab: DockerHosts, host: str = "h1") -> dict[str, Any]:
     return dict(lab.net.lab.client(host).request_json("GET", "sites"))
+
+
+def list_finding_codes(lab: DockerHosts) -> set[str]:
+    return {row["Finding"]["Code"] for row in sites(lab)["Findings"]}
 
 
 def expect(lab: DockerHosts, server: str, host_name: str, body: str) -> None:
@@ -183,12 +190,51 @@ def test_traefik_gets_the_same_objects_as_from_its_docker_provider(lab: DockerHo
     try:
         lab.net.until(list_differences, {}.__eq__, "the providers differ", SETTLE_S)
         print(f"{len(LABEL_SETS)} label sets, {len(read_both()[1])} equal objects")
-        assert sites(lab)["Findings"] == []
+        assert not list_finding_codes(lab) - {OUTDATED}
         outputs = [lab.net.weave("h1", "report"), lab.net.weave("h1", "sites", "--json"), lab.net.log("h1")]
         assert not [text for text in outputs if HASH[12:20] in text or "traefik.http." in text]
     finally:
         docker.run("rm", "-f", "reference", *names)
     lab.net.until(lambda: read_traefik_api(docker, "traefik1"), lambda api: not comparable(api, "http"), "routes stay")
+
+
+def compare_answers(lab: DockerHosts, domain: str, reference: str, servers: tuple[str, ...]) -> None:
+    """Require that the site is protected at first, and answers as the reference does after the findings' commands."""
+
+    def expect_answers(server: str, answers: dict[tuple[str, str], str]) -> None:
+        def request_all() -> dict[tuple[str, str], str]:
+            return {(name, path): request(lab.net, server, f"{name}.{domain}", path=path) for name, path in answers}
+
+        lab.net.until(request_all, answers.__eq__, f"{server} gives other answers", SETTLE_S)
+
+    expect_answers(reference, projects.ANSWERS)
+    protected = {("admin", projects.OUTPOST_PATH): "401 Unauthorized"}
+    protected["app", projects.OUTPOST_PATH] = "login" if domain == "login-first" else "app"
+    for server in servers:
+        expect_answers(server, projects.ANSWERS | protected)
+    for command in set(re.findall(rf"`weave (sites share \w+\.{domain} [^`]+)`", str(sites(lab)["Findings"]))):
+        lab.net.weave("h3", *command.split())
+    for server in servers:
+        expect_answers(server, projects.ANSWERS)
+
+
+def test_several_projects_answer_as_with_the_docker_provider_in_both_start_orders(lab: DockerHosts) -> None:
+    docker = lab.docker["h1"]
+    reference = (f"--volume={docker.socket}:/var/run/docker.sock", "-p8081:80")
+    proxies.start_traefik(docker, "reference", "", reference, "--providers.docker.exposedbydefault=false")
+    lab.net.lab.client("h1").request_or_raise("PUT", "sites", "proxy", body={"name": "old"})
+    try:
+        proxies.start_traefik(docker, "old", "", ("-p8082:80",), *proxies.WEAVE_PROVIDER, program=proxies.TRAEFIK_2)
+        for domain, order in {"login-first": projects.PROJECTS, "login-last": reversed(projects.PROJECTS)}.items():
+            for project in order:
+                start(docker, project, f"{project}/web", projects.labels_of(project, domain), "--expose=80")
+                wait_for_state(lab, project, "up")
+            compare_answers(lab, domain, f"{TRAEFIKS[0]}:8081", (TRAEFIKS[1], f"{TRAEFIKS[0]}:8082"))
+            docker.run("rm", "-f", *projects.PROJECTS)
+            lab.net.until(lambda: sites(lab)["Sites"], [].__eq__, "the sites stay", SETTLE_S)
+    finally:
+        docker.call("rm", "-f", "reference", "old", *projects.PROJECTS)
+        lab.net.lab.client("h1").request_or_raise("DELETE", "sites", "proxy", query={"name": "old"})
 
 
 def test_a_new_container_on_another_host_is_served_by_both_kinds_of_proxy(lab: DockerHosts) -> None:
@@ -265,8 +311,8 @@ def test_bad_labels_and_other_projects_do_not_disturb_a_site(lab: DockerHosts) -
         expect(lab, EXTERNAL_IP, "other.test", "any")
         wait_for_state(lab, "far", "isolated")
         assert {request(lab.net, server, PHOTOS) for server in (EXTERNAL_IP, CADDY) * 4} == {"photos1"}
-        codes = {row["Finding"]["Code"] for row in sites(lab)["Findings"]}
-        assert codes == {"site-label-invalid", "site-name-taken", "site-no-shared-network"}
+        codes = list_finding_codes(lab) - {OUTDATED}
+        assert codes == {"site-label-invalid", "site-name-taken", "site-no-shared-network", "site-rule-narrowed"}
         done = lab.net.lab.execute("h2", "weave", "check", "typo.test")
         assert (done.returncode, "container typo: the label" in done.stdout) == (1, True)
     finally:
@@ -373,6 +419,54 @@ def test_a_laptop_opens_a_site_through_dnsmasq(lab: DockerHosts, tmp_path: Path)
     assert EXTERNAL_IP in lab.docker["h3"].call("exec", "photos1", "nslookup", "-type=a", PHOTOS).stdout
     pi_hole = ("run", "--rm", IMAGE, "nslookup", "-type=a", f"-port={LAN_DNS_PORT}", PHOTOS, "198.51.100.3")
     assert EXTERNAL_IP in lab.docker["h3"].call(*pi_hole).stdout
+
+
+def test_a_host_and_its_containers_reach_its_published_port_and_the_names_of_a_rule(
+    lab: DockerHosts, tmp_path: Path
+) -> None:
+    """h1 publishes port 8000 of a container on h3. A client on h1 may connect only to some names."""
+    net, docker, host_ip = lab.net, lab.docker["h1"], TRAEFIKS[0]
+    ensure_photos(lab, "h3", "photos1")
+    net.weave("h1", "sites", "domain", "add", "home.example.com")
+    net.weave("h1", "service", "add", "album", "8000:80", "--of=photos/web", "--publish=h1")
+    start(docker, "agent", "agent/web", {"weave.egress": f"{PHOTOS}:80, vps.example.com:8000"})
+    net.weave("h1", "dns", "add", host_ip, "-h", "vps.example.com")
+
+    def fetch(url: str, timeout_s: int = 5) -> str:
+        return docker.call("exec", "agent", "timeout", str(timeout_s), "wget", "-qO-", url).stdout
+
+    def fetch_on_host() -> str:
+        return net.lab.execute("h1", "curl", "-sm5", "--noproxy", "*", f"{host_ip}:8000").stdout
+
+    try:
+        for url in (PHOTOS, "vps.example.com:8000"):
+            net.until(partial(fetch, url), "photos1".__eq__, f"{url} is blocked", SETTLE_S)
+        assert not fetch("traefik1:8080/api/version", timeout_s=1)
+        net.until(fetch_on_host, "photos1".__eq__, "the host does not reach its port", SETTLE_S)
+        with Box(namespace(net.lab.name, "h1")).running("busybox", "httpd", "-f", "-p", "8000", "-h", str(tmp_path)):
+            net.until(fetch_on_host, lambda page: "404" in page, "the host's listener does not win", SETTLE_S)
+    finally:
+        docker.call("rm", "-f", "agent")
+        net.weave("h1", "service", "rm", "album")
+
+
+@pytest.mark.exhaustive
+@pytest.mark.variant
+def test_another_host_reports_a_caddy_that_has_stopped_watching(lab: DockerHosts) -> None:
+    docker = lab.docker["h2"]
+    docker.run("exec", "caddy", "sh", "-c", "mkdir -p /etc/caddy; echo 'a.test {' > /etc/caddy/own.caddy")
+    lab.net.until(
+        lambda: docker.call("logs", "caddy").stderr, lambda log: "unable to load" in log, "no error", SETTLE_S
+    )
+    docker.run("exec", "caddy", "sh", "-c", "echo '# corrected' > /etc/caddy/own.caddy")
+    start(docker, "late", "late/web", {"weave.site": "late.test 80"})
+    try:
+        lab.net.until(lambda: OUTDATED in list_finding_codes(lab), bool, "there is no finding", SETTLE_S)
+        docker.run("restart", "caddy")
+        expect(lab, CADDY, "late.test", "late")
+        lab.net.until(lambda: OUTDATED not in list_finding_codes(lab), bool, "the finding stays", SETTLE_S)
+    finally:
+        docker.run("rm", "-f", "late")
 
 
 def test_a_change_of_another_site_keeps_the_websockets_through_caddy(lab: DockerHosts) -> None:
