@@ -88,7 +88,7 @@ class NetworkController:
         self._publish_unhealthy_container_ips()
 
     def _publish_unhealthy_container_ips(self) -> None:
-        """Publish the IPs that DNS omits: those of unhealthy containers, and temporary IPs, which clients may cache."""
+        """Publish the IPs that DNS omits: those of unhealthy containers, and the previous IPs of restarted ones."""
         containers = self._runtime_inventory.unhealthy_containers
         endpoints = (
             self._endpoint_publisher.local_endpoints()
@@ -98,7 +98,7 @@ class NetworkController:
         unhealthy = [
             address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses
         ]
-        temporary = self.previous_addresses.find_temporary_ips(
+        secondary = self.previous_addresses.find_secondary_ips(
             endpoint.addresses for endpoint in endpoints if len(endpoint.addresses) > 1
         )
-        self.registry.publish_unhealthy_container_ips(list(dict.fromkeys([*unhealthy, *temporary])))
+        self.registry.publish_unhealthy_container_ips(list(dict.fromkeys([*unhealthy, *sorted(secondary, key=str)])))

@@ -2,6 +2,9 @@
 
 The IPs of a stopped Docker container are *reserved*: IPAM allocates them to no other container. All other previous IPs
 are only *preferred*, because their containers may never return.
+
+A Docker container that starts together with others may get a *temporary* IP as its primary IP. Docker and DNS name that
+IP, so clients cache it. The container keeps its reserved IP and its last temporary IP as secondary addresses.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -22,6 +25,9 @@ from weave.wire import expect_list, expect_str, pack, unpack
 
 RESERVED_TABLE = "router.docker.last"
 PREFERRED_TABLE = "router.preferred_addresses"
+TEMPORARY_TABLE = "router.docker.temporary"
+CROWDED_FRACTION = 0.25
+"""The share of a pool that previous IPs may fill before the temporary IPs of stopped containers are given up."""
 MAX_PREFERRED = 1024
 """The number of container names with preferred IPs. `run --rm` uses a new name each time."""
 CLAIM_TIMEOUT_S = 2.0
@@ -37,6 +43,7 @@ class PreviousAddressStore:
         self, store: Store, address_manager: AddressManager, registry: NetworkRegistry, subnets: SubnetAllocator
     ) -> None:
         self.reserved_ips_by_name: AddressesByName = {}
+        self.temporary_ips_by_name: AddressesByName = {}
         self.preferred_ips_by_name: AddressesByName = {}
         """The latest container comes last."""
         self._store = store
@@ -48,6 +55,7 @@ class PreviousAddressStore:
     async def load_stored_addresses(self) -> None:
         """Load the previous IPs after a restart of the router."""
         self.reserved_ips_by_name = _decode_rows(await self._store.read(RESERVED_TABLE))
+        self.temporary_ips_by_name = _decode_rows(await self._store.read(TEMPORARY_TABLE))
         self.preferred_ips_by_name = _decode_rows(await self._store.read(PREFERRED_TABLE))
         self._update_ipam_exclusions()
 
@@ -58,9 +66,34 @@ class PreviousAddressStore:
             await self._store.commit([_encode_row(RESERVED_TABLE, name, addresses)])
             self._update_ipam_exclusions()
 
+    async def update_temporary_ips(
+        self, name: str, *, add: Sequence[IPAddress] = (), remove: Collection[IPAddress] = ()
+    ) -> None:
+        """Change the temporary IPs of a container. IPAM allocates these IPs to no other container."""
+        before = self.temporary_ips_by_name.pop(name, ())
+        after = tuple(dict.fromkeys(address for address in (*before, *add) if address not in remove))
+        if after:
+            self.temporary_ips_by_name[name] = after
+        if after != before:
+            self._update_ipam_exclusions()
+            row = _encode_row(TEMPORARY_TABLE, name, after) if after else Delete(TEMPORARY_TABLE, name.encode())
+            await self._store.commit([row])
+
+    async def release_temporary_ips_if_crowded(self, pool: IPNetwork, used: Collection[IPAddress]) -> None:
+        """Give up the unused temporary IPs in a small pool, which has no room for three IPs for each container."""
+        in_pool = {address for address in self._list_reserved_ips() if address in pool}
+        if len(in_pool) > pool.num_addresses * CROWDED_FRACTION:
+            for name in sorted(self.temporary_ips_by_name):
+                await self.update_temporary_ips(name, remove=in_pool.difference(used))
+
+    def list_previous_ips(self, name: str) -> list[IPAddress]:
+        """Return the IPs that are kept for a container. Its last primary IP comes first in each subnet."""
+        return [*self.temporary_ips_by_name.get(name, ()), *self.reserved_ips_by_name.get(name, ())]
+
     async def release_reserved_ips(self, name: str) -> None:
         """Turn the reserved IPs of a removed container into preferred IPs."""
         await self.record_preferred_ips(name, self.reserved_ips_by_name.get(name, ()))
+        await self.update_temporary_ips(name, remove=self.list_previous_ips(name))
         await self._store.commit([Delete(RESERVED_TABLE, name.encode())])
         self.reserved_ips_by_name.pop(name, None)
         self._update_ipam_exclusions()
@@ -88,25 +121,19 @@ class PreviousAddressStore:
             if address not in taken and self._subnet_allocator.find_subnet(address) == subnet
         }
 
-    def find_temporary_ips(self, interfaces: Iterable[Collection[IPInterface]]) -> list[IPAddress]:
-        """Return the IPs that end at the next restart, because their interface has a reserved IP in the same subnet."""
-        return list(dict.fromkeys(temporary for temporary, _ in self._pair_temporary_and_reserved_ips(interfaces)))
-
     def find_secondary_ips(self, interfaces: Iterable[Collection[IPInterface]]) -> set[IPAddress]:
-        """Return the reserved IPs that are secondary addresses, because their interface has a temporary primary IP."""
-        return {reserved for _, reserved in self._pair_temporary_and_reserved_ips(interfaces)}
+        """Return the previous IPs of the interfaces that have a temporary primary IP in the same subnet.
 
-    def _pair_temporary_and_reserved_ips(
-        self, interfaces: Iterable[Collection[IPInterface]]
-    ) -> list[tuple[IPAddress, IPAddress]]:
-        """Return each pair of an unreserved IP and a reserved IP that share an interface and a subnet."""
-        reserved = set[IPAddress]().union(*self.reserved_ips_by_name.values())
-        return [
-            (first.ip, second.ip)
+        Older releases record no temporary IPs. So an IP that is not recorded also precedes a reserved IP.
+        """
+        ranks = {address: 1 for addresses in self.temporary_ips_by_name.values() for address in addresses}
+        ranks |= {address: -1 for addresses in self.reserved_ips_by_name.values() for address in addresses}
+        return {
+            second.ip
             for addresses in interfaces
             for first, second in permutations(addresses, 2)
-            if second.ip in reserved and first.ip not in reserved and first.network == second.network
-        ]
+            if ranks.get(first.ip, 0) > ranks.get(second.ip, 0) and first.network == second.network
+        }
 
     async def reallocate_previous_ip(self, owner_id: str, address: IPAddress, subnet: IPNetwork) -> IPInterface | None:
         """Allocate a previous IP again; return None if the IP is in use."""
@@ -116,7 +143,9 @@ class PreviousAddressStore:
         return None
 
     def _list_reserved_ips(self) -> set[IPAddress]:
-        return {*self._registry.static_ips()}.union(*self.reserved_ips_by_name.values())
+        return {*self._registry.static_ips()}.union(
+            *self.reserved_ips_by_name.values(), *self.temporary_ips_by_name.values()
+        )
 
     def _update_ipam_exclusions(self) -> None:
         """Exclude the dedicated subnets, the static IPs and the reserved IPs from dynamic allocation."""

@@ -10,7 +10,7 @@ with no subnets, so that hosts detect when they disagree on whether it has a ded
 A network with the option `scope=host` is published as `NAME@PEER`, so that it merges with no other network.
 
 key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed` for the host's static IPs;
-       `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and temporary primary IPs
+       `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and previous IPs
 value  map {"n": name, "s": subnets, "f": static IPs, "u": unhealthy IPs, "i": whether the network is internal,
        "p": [Compose service, digests of its configuration, repository, image and command] rows};
        "d": true if the network is shared by default; unknown keys are ignored

@@ -101,7 +101,31 @@ async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_ne
         assert {f"{address}/26" for address in reserved} == {*previous.values()}
         home.runtime_inventory.set_unhealthy_containers("docker", frozenset())
         resolved = home.record_store.resolve_in_networks((b"web", *home.record_store.apex), [""])
-        assert {answer.address for answer in resolved} == {*reserved}, "DNS returns an IP that the next restart removes"
+        assert {str(answer.address) for answer in resolved} == {"10.32.0.70", "10.32.0.130"}, "Docker names these IPs"
+
+
+@pytest.mark.parametrize(("pool", "kept_count"), [(POOL, 1), (f"{POOL} 10.32.0.64/30", 0)], ids=["large", "crowded"])
+async def test_repeated_restarts_keep_the_first_and_the_last_ip(
+    pool: str, kept_count: int, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async def answer(*_args: object, **_options: object) -> dict[str, object]:
+        await trio.lowlevel.checkpoint()
+        return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": os.getpid()}, "NetworkSettings": {}}
+
+    async with running_driver() as (home, engine, driver):
+        engine.containers, engine.networks[""] = [listed("web")], {}
+        monkeypatch.setattr(sandboxes, "_run_in_netns", answer)
+        monkeypatch.setattr(engine, "inspect", answer)
+        store, primaries = driver._network_controller.previous_addresses, []
+        for _ in range(4):
+            primaries.append(parse_ip_interface((await join(driver, pool=pool))[0]).ip)
+            await trio.sleep(3)
+            await store.load_stored_addresses()
+            secondary = store.find_secondary_ips(row.addresses for row in home.containers.attachments())
+            assert secondary == {primaries[0], *primaries[-1 - kept_count :]} - {primaries[-1]}
+            await leave(driver)
+        engine.locked = {"web"}
+        assert (await join(driver, pool=pool))[0] == f"{primaries[-1]}/24", "a start on its own changes the IP"
 
 
 @pytest.mark.parametrize(("previous", "reserved"), [((), "10.32.0.7"), (("10.32.0.5",), "10.32.0.5")])

@@ -152,6 +152,8 @@ class DockerIpamDriver:
                 "Address": f"{self._reserve_auxiliary_address(parse_address(requested), subnet)}/{subnet.prefixlen}"
             }
         start = await self._infer_container_ip_config(subnet, is_static=bool(requested))
+        if start.previous_address is None:
+            await self._previous_address_store.release_temporary_ips_if_crowded(part, self._get_container_ips())
         static_ip = parse_address(requested) if requested else None
         with self._allocation_timeouts.explain(subnet, [part if static_ip is None else ip_network(static_ip)]):
             allocated = (
@@ -191,8 +193,8 @@ class DockerIpamDriver:
         used = {*self._get_container_ips(), *(held.ip for _, held in self.provisional_allocations())}
         last = {
             name: address
-            for name, addresses in self._previous_address_store.reserved_ips_by_name.items()
-            for address in reversed(addresses)
+            for name in self._previous_address_store.reserved_ips_by_name
+            for address in reversed(self._previous_address_store.list_previous_ips(name))
             if self._subnet_allocator.find_subnet(address) == subnet and address not in used
         }
         is_common = subnet in self._address_manager.default_subnets
@@ -271,11 +273,22 @@ class DockerIpamDriver:
         prefixes = {self._subnet_allocator.find_subnet(address.ip): address.network.prefixlen for address in interface}
         return [
             parse_ip_interface(f"{address}/{prefixes[self._subnet_allocator.find_subnet(address)]}")
-            for address in self._previous_address_store.reserved_ips_by_name.get(name, ())
+            for address in self._previous_address_store.list_previous_ips(name)
             if name not in self._containers_with_static_ip
             and self._subnet_allocator.find_subnet(address) in prefixes
             and address not in used
         ]
+
+    async def record_temporary_ips(
+        self, name: str, interface: Collection[IPInterface], previous: Collection[IPInterface]
+    ) -> None:
+        """Record which of Docker's IPs of an interface are temporary, before the interface gets its previous IPs."""
+        subnets = {address.network for address in previous}
+        await self._previous_address_store.update_temporary_ips(
+            name,
+            add=[address.ip for address in interface if address.network in subnets],
+            remove=[address.ip for address in previous],
+        )
 
     async def save_addresses_for_restart(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
@@ -293,6 +306,10 @@ class DockerIpamDriver:
                 )
                 requested += candidates[:1]
         await self._previous_address_store.reserve_ips(name, tuple(requested))
+        unreserved = {address.ip for addresses in interfaces for address in addresses}.difference(requested)
+        await self._previous_address_store.update_temporary_ips(
+            name, remove={*self._previous_address_store.list_previous_ips(name)} - unreserved
+        )
 
     async def reserve_missing_ips(self, name: str, addresses: Collection[IPAddress]) -> None:
         """Reserve one of a running container's IPs in each subnet in which the container has no reserved IP.
@@ -329,8 +346,9 @@ class DockerIpamDriver:
     async def sync_ip_reservations(self, containers: Collection[DockerContainerInfo]) -> None:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
-        for name in sorted(self._previous_address_store.reserved_ips_by_name.keys() - names):
-            await self._previous_address_store.release_reserved_ips(name)
+        store = self._previous_address_store
+        for name in sorted({*store.reserved_ips_by_name, *store.temporary_ips_by_name} - names):
+            await store.release_reserved_ips(name)
         self._containers_with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
         in_range = tuple(

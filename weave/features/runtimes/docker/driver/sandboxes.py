@@ -200,7 +200,9 @@ class SandboxTracker:
         return replace(sandbox.attach_specs[endpoint], netns=netns, fqdns=fqdns)
 
     async def _add_previous_addresses(self, sandbox: Sandbox, spec: AttachSpec, running: ContainerAttachment) -> None:
-        for address in self._ipam_driver.reusable_previous_addresses(sandbox.container_name, running.addresses):
+        previous = self._ipam_driver.reusable_previous_addresses(sandbox.container_name, running.addresses)
+        await self._ipam_driver.record_temporary_ips(sandbox.container_name, running.addresses, previous)
+        for address in previous:
             with suppress(Conflict):  # another host has assigned the address
                 await self._attachment_manager.attach(replace(spec, address_requests=(StaticIpRequest(address),)))
 
