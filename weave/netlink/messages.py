@@ -254,6 +254,13 @@ def add_address(index: int, interface: IPInterface) -> Message:
     return _address_message(nl.RTM_NEWADDR, nl.NLM_F_CREATE | nl.NLM_F_EXCL, index, interface)
 
 
+def deprecate_address(index: int, interface: IPInterface) -> Message:
+    """Give an IPv6 address a preferred lifetime of 0, so that the kernel avoids it as a source address."""
+    message = _address_message(nl.RTM_NEWADDR, nl.NLM_F_REPLACE, index, interface)
+    lifetimes = bytes(4) + b"\xff" * 4 + bytes(8)  # preferred, valid (forever), and two timestamps
+    return message._replace(body=message.body + codec.attribute(nl.IFA_CACHEINFO, lifetimes))
+
+
 def delete_address(index: int, interface: IPInterface) -> Message:
     """Remove an address."""
     return _address_message(nl.RTM_DELADDR, 0, index, interface)

@@ -71,6 +71,7 @@ VIP_RETURN_PATH = TableName("bridge", "weave_outside")
 HOST_PORTS = TableName("inet", "weave_host_ports")
 REPLY_SOURCE = TableName("inet", "weave_reply_source", TableOwner.CONTAINER)
 FORMER_REPLY_SOURCE = TableName("inet", "weave_replies", TableOwner.CONTAINER)
+PRIMARY_IP = TableName("inet", "weave_primary", TableOwner.CONTAINER)
 UPLINKS = TableName("inet", "weave_uplinks")
 RELAYS = {4: TableName("ip", "weave_relay"), 6: TableName("ip6", "weave_relay")}
 PUBLISHED = TableName("inet", "weave_published")
@@ -159,6 +160,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(VIP_SNAT, "restore_source", 11),
         BaseChain(EGRESS, "mark_outbound", 20),  # after firewalld's reverse path filter
         BaseChain(UPLINKS, "mark_replies", 20),  # after firewalld's reverse path filter, which would follow the mark
+        BaseChain(PRIMARY_IP, "dnat_prerouting", 180, "nat"),  # only in containers; after the container's own DNAT
         BaseChain(DNS_PORT_REWRITE, "after_dnat_prerouting", 190, "nat"),  # all NAT chains run as one hook, at -100
     ),
     "inet input": (
@@ -169,7 +171,8 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(VIP_DNAT, "filter_input", 0),
         BaseChain(HOST_PORTS, "filter_input", 0),
         BaseChain(FORWARDER, "filter_input", 0),
-        BaseChain(REPLY_SOURCE, "learn_clients", 0),  # only in containers
+        BaseChain(PRIMARY_IP, "reject_unbound", 200),  # only in containers; after the container's firewall
+        BaseChain(REPLY_SOURCE, "learn_clients", 210),  # only in containers; a rejected client is not learned
         BaseChain(POLICY, "receiving", 300),  # after the host's firewall and NAT
         BaseChain(DNS_PORT_REWRITE, "queries", 1000),  # after all firewalls
         BaseChain(GUARD, "unmark_input", 1100),
@@ -199,6 +202,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(DNS_PORT_REWRITE, "before_dnat_output", -190, "nat"),
         BaseChain(UPLINKS, "mark_output", -145, "route"),
         BaseChain(EGRESS, "mark_output", -145, "route"),
+        BaseChain(PRIMARY_IP, "mark_replies", -140, "route"),  # only in containers
         BaseChain(VIP_DNAT, "dnat_output", -110, "nat"),
         BaseChain(FORWARDER, "dnat_health_check", -110, "nat"),
         BaseChain(PUBLISHED, "dnat_output", -105, "nat"),
@@ -228,6 +232,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(NAT, "snat_inbound", 95, "nat"),  # before a VPN masquerades to an IP of the wrong container network
         BaseChain(PROXY, "leaving", 100, "nat"),
         BaseChain(NAT, "source_nat", 105, "nat"),  # after the host's own SNAT rules
+        BaseChain(PRIMARY_IP, "snat_vpn_clients", 180, "nat"),  # only in containers; after the container's own SNAT
         BaseChain(EGRESS, "check_source", 200),  # after NAT
         BaseChain(VIA, "drop_routed", 200),  # after NAT
         BaseChain(VIP_SNAT, "mark_snat", 210),  # after NAT

@@ -164,13 +164,14 @@ VIA_PUBLISHED_PORT = PacketMark(
     "VIA_PUBLISHED_PORT",
     VALID_BIT | 0x100,
     "between containers through a published port or an external IP; exempt from network isolation",
-    set_by={hooks.PUBLISHED: ("mark_hairpin",), hooks.VIP_SNAT: ("mark_hairpin",)},
+    set_by={hooks.PUBLISHED: ("mark_hairpin",), hooks.VIP_SNAT: ("mark_hairpin",), hooks.PRIMARY_IP: ("mark_replies",)},
     read_by={
         hooks.BRIDGED_ISOLATION: ("forward",),
         hooks.GUARD: ("forward",),
         hooks.ROUTED_ISOLATION: ("forward",),
         hooks.VIP_SNAT: ("snat_postrouting", "mark_snat"),
     },
+    other_users="an ip rule in backends, for the replies of Docker's published ports",
 )
 FROM_HOST = PacketMark(
     "FROM_HOST",

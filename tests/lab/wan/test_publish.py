@@ -82,7 +82,7 @@ class Mail:
         return {line for line in lines if line.startswith("table") or not ("fe80:" in line or "docker0" in line)}
 
     def container_state(self) -> str:
-        return self.output("smtp", "sh -c 'ip rule; ip -4 route show table all; nft list tables'")
+        return self.output("smtp", "sh -c 'ip rule; ip -4 route show table all; nft list tables | sort'")
 
 
 @pytest.fixture(scope="module")
@@ -103,6 +103,7 @@ def mail(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mail]:
     with made.running("smtp", f"{SMTP_SERVER} 2>{made.smtp_log}"):
         for host in DOCKER_HOSTS:
             made.expect(host, "nft list ruleset", subnet)
+        wan.until(made.container_state, lambda state: "weave_primary" in state, "the container has no NAT table")
         before = {host: made.host_state(host) for host in ("vps", "home1")}, made.container_state()
         for host, command in wan.documented_commands(RECIPE):
             assert not wan.run(host, command).stderr

@@ -2,12 +2,15 @@
 
 from ipaddress import ip_address, ip_interface, ip_network
 
+from weave.api.control import ContainerAttachment
 from weave.cni.netavark import PortMapping
 from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
 from weave.controllers.networks.lan_guard import lan_guard_table
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.policy.policy_set.hold.ruleset import hold_table
 from weave.features.policy.policy_set.hold.state import HeldAddress
+from weave.features.runtimes.docker.primary_ip.ruleset import primary_ip_table
+from weave.features.runtimes.docker.primary_ip.state import ContainerNat
 from weave.features.runtimes.podman.ruleset import published_ports_table
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.traffic.balancing.ruleset import build_table
@@ -104,6 +107,12 @@ TABLES = [
         for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT, hooks.HOST_PORTS)
     ),
     reply_source_table([PublishedAddress(ip_interface(address), MAC, address, UDP_PORTS) for address in (FIRST, SIX)]),
+    primary_ip_table(
+        ContainerNat(
+            ContainerAttachment("web", "ethwe0", MAC, (), 1376), MAC, SNAT, {SECOND: FIRST}, [*SNAT.values(), SECOND]
+        ),
+        1,
+    ),
     *return_path_tables(
         ReturnPathConfig(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}), published_frontends=PUBLISHED)
     ),

@@ -192,6 +192,8 @@ class ManagedNamespaces:
             await netns.run(self._scope.after_table_deleted)
         if state.after_table_created is not None and any(table.name not in schemas for table in state.tables):
             await netns.run(state.after_table_created)
+        if state.after_table_loaded is not None and outdated:
+            await netns.run(state.after_table_loaded)
 
     def _add_routing(
         self, netns: ContainerNamespace, state: NamespaceState

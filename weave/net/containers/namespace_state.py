@@ -62,6 +62,8 @@ class NamespaceState:
     loose_rp_filter_ifindexes: Sequence[int] = ()
     after_table_created: Callable[[], None] | None = None
     """Runs in the namespace, to delete the conntrack entries that would bypass the new table. Blocking."""
+    after_table_loaded: Callable[[], None] | None = None
+    """The same, but it also runs after a table was replaced."""
     cache_s: float = 0.0
     """How long a sync may skip the namespace, while its attachments are unchanged."""
 

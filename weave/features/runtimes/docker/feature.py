@@ -19,6 +19,7 @@ def build(
     if core.settings.docker_socket is None:
         return Feature(name="Docker", controller=None)
     from weave.features.runtimes.docker.controller import build_docker_integration
+    from weave.features.runtimes.docker.primary_ip.controller import PrimaryIpController
 
     docker = build_docker_integration(
         core.settings.docker_socket,
@@ -35,4 +36,12 @@ def build(
         gateways=lambda: core.exposure.exposed_ips_with_masquerade,
         define_service=partial(services.commands.add, from_label=True),
     )
-    return Feature(name="Docker", stage=Stage.AFTER_LINKS, controller=docker, parts=(docker.component,))
+    primary_ips = PrimaryIpController(
+        core.containers.attachments,
+        core.foreign_interfaces,
+        core.networks,
+        masquerades_vpn_clients=not core.settings.no_source_guard,  # without the guard, users route their clients
+    )
+    return Feature(
+        name="Docker", stage=Stage.AFTER_LINKS, controller=docker, parts=(docker.component, primary_ips.component)
+    )

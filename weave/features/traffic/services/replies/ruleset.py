@@ -4,6 +4,7 @@ A backend sees the client's IP, so its replies would follow its default route. I
 `docker_gwbridge`; other containers have no default route. So a backend gets these rules:
 
     6788    from BACKEND_IP to CONTAINER_RANGE lookup main
+    6788    from BACKEND_IP fwmark VIA_PUBLISHED_PORT lookup main        Docker's own ports, after DNAT to BACKEND_IP
     6789    from BACKEND_IP ipproto PROTOCOL sport PORT lookup TABLE     also for ICMP, which reports a closed UDP port
     32788   ipproto udp sport PORT lookup TABLE                          only reached without a default route
     TABLE:  default via BRIDGE_IP dev INTERFACE onlink
@@ -28,6 +29,7 @@ from weave.netlink.constants import RT_TABLE_MAIN
 from weave.netlink.policy_routing import SocketRule
 from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import REPLY_SOURCE
+from weave.nft.marks import VIA_PUBLISHED_PORT
 from weave.nft.routing import (
     FIRST_REPLY_TABLE,
     FORMER_REPLY_PRIORITIES,
@@ -68,6 +70,8 @@ def reply_rules(backends: Sequence[PublishedAddress], container_ranges: Collecti
         ranges = [network for network in container_ranges if network.version == version]
         for network in ranges if any(is_subnet_of(subnet, network) for network in ranges) else [*ranges, subnet]:
             yield SocketRule(version, OVERLAY_PRIORITY, RT_TABLE_MAIN, source, network)
+        mark = VIA_PUBLISHED_PORT.value
+        yield SocketRule(version, OVERLAY_PRIORITY, RT_TABLE_MAIN, source, fwmark=mark, fwmask=mark)
         yield SocketRule(version, REPLY_PRIORITY, table, source, protocol=_ICMP[version])
         for protocol, first, last in sorted(backend.ports):
             ports = (first, last) if last < MAX_PORT else None  # the range of an ip rule cannot include the last port

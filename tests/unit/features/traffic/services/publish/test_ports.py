@@ -86,5 +86,5 @@ def test_the_reply_rules_are_read_back_as_they_were_written() -> None:
     backend = PublishedAddress(ip_interface("10.42.7.2/24"), "", ip_address("10.42.7.1"), ports)
     rules = [*reply_rules([backend], [ip_network("10.32.0.0/12")])]
     assert [read_socket_rule(4, add_socket_rule(rule).body) for rule in rules] == rules
-    assert [rule.source_ports for rule in rules] == [None, None, (25, 25), None, (65000, 65534)]
+    assert [rule.source_ports for rule in rules] == [None, None, None, (25, 25), None, (65000, 65534)]
     assert reply_source_table([replace(backend, ports=frozenset({("tcp", 25, 25)}))]) is None

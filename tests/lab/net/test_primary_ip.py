@@ -1,0 +1,156 @@
+"""The NAT in a Docker container, with both IP families. The container is also the backend of a service.
+
+host (.1, and the client) ── eth0  container  ethwe0 ── peer (.1)
+"""
+
+import socket
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from ipaddress import ip_address, ip_interface, ip_network
+
+import pytest
+import trio
+
+from weave.api.control import ContainerAttachment
+from weave.api.services import ServicePort
+from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
+from weave.features.runtimes.docker.primary_ip.controller import build_namespace_state
+from weave.features.runtimes.docker.primary_ip.state import plan_nat
+from weave.features.traffic.services.replies.controller import ReplyRouteController
+from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
+from weave.net.host.namespace import run_in_netns
+from weave.nft.hooks import PRIMARY_IP
+
+from .hosts import DEADLINE_S, LAB, Place, Underlay, underlay
+
+pytestmark = LAB
+WEAVE_MAC, GATEWAY_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
+PORT = 3000
+PREFIXES = {4: ("10.42.7.", "172.18.0.", "192.0.2.9", 24), 6: ("fd00:42::", "fd00:18::", "2001:db8::9", 64)}
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    net: Underlay
+    host: Place
+    container: Place
+    peer: Place
+    weave: str
+    """The prefix of the weave subnet. The primary IP ends in 2, the previous IP in 3, and another network's in 4."""
+    gateway: str
+    client: str
+    length: int
+
+    def bind(self, place: Place, address: str, port: int = 0, kind: int = socket.SOCK_DGRAM) -> socket.socket:
+        family = socket.AF_INET6 if ":" in self.client else socket.AF_INET
+        sock = self.net.stack.enter_context(run_in_netns(place.descriptor, lambda: socket.socket(family, kind)))
+        sock.settimeout(DEADLINE_S)
+        sock.bind((address, port))
+        return sock
+
+    def call_published_port(self, kind: int = socket.SOCK_DGRAM) -> socket.socket:
+        client = self.bind(self.host, self.client, kind=kind)
+        client.connect((f"{self.gateway}2", PORT))
+        return client
+
+    async def apply(self) -> None:
+        bridge, primary, previous, other = (ip_interface(f"{self.weave}{last}/{self.length}") for last in (1, 2, 3, 4))
+        attachment = ContainerAttachment("app", "ethwe0", WEAVE_MAC, (primary, previous), 1376, self.container.path)
+        gateway = ForeignInterface("app", "eth0", GATEWAY_MAC, (ip_address(f"{self.gateway}2"),), 1, DOCKER_GATEWAY, ())
+        nat = plan_nat(
+            [attachment, replace(attachment, interface="ethweb0", addresses=(other,))], gateway, [previous.ip], ()
+        )
+
+        async def desired(netns: ContainerNamespace) -> NamespaceState:
+            return build_namespace_state(nat, netns, masquerades_vpn_clients=True)
+
+        await ManagedNamespaces(NamespaceScope(tables=[PRIMARY_IP])).apply([attachment], desired)
+        replies = ReplyRouteController([ip_network("10.32.0.0/12")], lambda: [bridge], tuple)
+        replies.set_backends([(attachment, primary.ip, [ServicePort(PORT, PORT), ServicePort(PORT, PORT, "udp")])])
+        replies.mark_synced()
+        await replies.reconciler.reconcile_now()
+
+
+@pytest.fixture(params=PREFIXES)
+def site(request: pytest.FixtureRequest) -> Iterator[Site]:
+    weave, gateway, client, length = PREFIXES[request.param]
+    with underlay() as net:
+        host, container, peer = places = net.place(), net.place(), net.place()
+        for place in places:
+            place.run("sh", "-ec", "ip link set lo up; sysctl -w net.ipv6.conf.default.accept_dad=0")
+        scripts = {
+            container: f"""sysctl -w net.ipv4.conf.all.rp_filter=1 net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
+                ip link add eth0 up address {GATEWAY_MAC} type veth peer name port netns {host.path}
+                ip link add ethwe0 up address {WEAVE_MAC} type veth peer name port netns {peer.path}
+                for last in 2 3; do ip address add {weave}$last/{length} dev ethwe0 nodad; done
+                ip address add {weave}4 dev lo nodad
+                ip address add {gateway}2/{length} dev eth0 nodad; ip route add default via {gateway}1
+                nft 'table inet docker {{ chain input {{ type filter hook input priority 0; ct state new; }}; }}'""",
+            host: f"""ip link set port up; ip address add {gateway}1/{length} dev port nodad
+                ip address add {client} dev port nodad; ip route add default via {gateway}2""",
+            peer: f"""ip link set port up; ip address add {weave}1/{length} dev port nodad
+                ip route add default via {weave}2""",
+        }
+        for place, script in scripts.items():
+            place.run("sh", "-ec", script)
+        yield Site(net, host, container, peer, weave, gateway, client, length)
+
+
+def exchange(client: socket.socket, server: socket.socket) -> str:
+    """Send a datagram in each direction, and return the source that the server has seen."""
+    client.send(b"query")
+    source = server.recvfrom(9)[1]
+    server.sendto(b"reply", source)
+    assert client.recv(9) == b"reply"
+    return str(source[0])
+
+
+def assert_refused(client: socket.socket) -> None:
+    client.send(b"query")
+    with pytest.raises(ConnectionRefusedError):
+        client.recv(9)
+
+
+def test_a_published_port_reaches_the_primary_ip_unless_a_server_has_the_port(site: Site) -> None:
+    trio.run(site.apply)
+    with pytest.raises(ConnectionRefusedError):
+        site.call_published_port(socket.SOCK_STREAM)
+    for address in (f"{site.weave}4", f"{site.weave}2", f"{site.gateway}2"):
+        server = site.bind(site.container, address, PORT, socket.SOCK_STREAM)
+        server.listen()
+        site.call_published_port(socket.SOCK_STREAM)
+        connection, source = server.accept()
+        connection.close()
+        assert source[0] == site.client
+
+
+def test_a_udp_flow_that_precedes_a_wildcard_server_gets_its_replies(site: Site) -> None:
+    trio.run(site.apply)
+    assert_refused(client := site.call_published_port())
+    assert exchange(client, site.bind(site.container, "", PORT)) == site.client
+
+
+def test_udp_flows_that_precede_the_table_reach_the_primary_ip(site: Site) -> None:
+    server, neighbour = site.bind(site.container, f"{site.weave}2", PORT), site.bind(site.peer, "")
+    neighbour.connect((f"{site.weave}3", PORT))
+    assert_refused(neighbour)
+    assert_refused(client := site.call_published_port())
+    trio.run(site.apply)
+    assert [exchange(client, server), exchange(neighbour, server)] == [site.client, f"{site.weave}1"]
+
+
+def test_a_wildcard_udp_server_answers_at_the_primary_ip_and_at_the_previous_ip(site: Site) -> None:
+    trio.run(site.apply)
+    server = site.bind(site.container, "", 53)
+    for last in (2, 3):
+        neighbour = site.bind(site.peer, "")
+        neighbour.connect((f"{site.weave}{last}", 53))
+        exchange(neighbour, server)
+
+
+def test_packets_from_another_network_are_not_masqueraded(site: Site) -> None:
+    trio.run(site.apply)
+    client = site.bind(site.host, site.client)
+    client.connect((f"{site.weave}1", PORT))
+    assert exchange(client, site.bind(site.peer, "", PORT)) == site.client

@@ -1,0 +1,38 @@
+"""Which of a container's IPs gets the connections to its other IPs."""
+
+from ipaddress import ip_address, ip_interface
+
+import pytest
+
+from weave.api.control import ContainerAttachment
+from weave.features.runtimes.docker.primary_ip.state import plan_nat
+from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+
+GATEWAY = ForeignInterface("web", "eth0", "", (ip_address("172.18.0.2"),), 7, DOCKER_GATEWAY, ())
+
+
+def attachment(interface: str, network: str, *addresses: str) -> ContainerAttachment:
+    return ContainerAttachment("web", interface, "", tuple(map(ip_interface, addresses)), 1376, network_name=network)
+
+
+@pytest.mark.parametrize(
+    ("interface", "internal", "primary"),
+    [("ethweb0", [], "back"), ("ethweb0", ["back"], "front"), ("ethwe-1a2b-0", [], "front")],
+    ids=["by name", "internal", "connected later"],
+)
+def test_the_primary_network_is_chosen_as_by_docker(interface: str, internal: list[str], primary: str) -> None:
+    attachments = [attachment("ethwe0", "front"), attachment(interface, "back")]
+    assert plan_nat(attachments, GATEWAY, (), internal).primary_attachment.network_name == primary
+
+
+def test_a_previous_ip_stays_in_its_network() -> None:
+    attachments = [
+        attachment("ethwe0", "a", "10.42.7.2/24", "10.42.7.3/24"),
+        attachment("ethweb0", "b", "10.42.8.2/24", "fd00::2/64", "fd00::3/64"),
+    ]
+    targets = plan_nat(attachments, GATEWAY, [ip_address("10.42.7.3"), ip_address("fd00::2")], ()).dnat_targets
+    assert {str(ip): str(primary) for ip, primary in targets.items()} == {
+        "172.18.0.2": "10.42.7.2",
+        "10.42.7.3": "10.42.7.2",
+        "fd00::2": "fd00::3",
+    }

@@ -1,0 +1,68 @@
+"""Derive the NAT that a Docker container needs from its interfaces. No I/O.
+
+On a bridge network, one IP has the container's host name, its published ports and its default route. On weave, the
+*primary IP* has only the host name. The rest is on `docker_gwbridge`.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
+from weave.model.addresses import IPAddress
+from weave.model.foreign_interfaces import ForeignInterface
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerNat:
+    """The NAT of one container."""
+
+    primary_attachment: ContainerAttachment
+    gateway_mac: str
+    """The MAC of the interface on `docker_gwbridge`; empty if there is none."""
+    primary_by_gateway_ip: Mapping[IPAddress, IPAddress]
+    primary_by_previous_ip: Mapping[IPAddress, IPAddress]
+    all_primary_ips: Sequence[IPAddress] = ()
+    """The primary IP in each network, by rank. Any of them can come first in `/etc/hosts`."""
+
+    @property
+    def dnat_targets(self) -> dict[IPAddress, IPAddress]:
+        """Return the primary IP for each other IP of the container."""
+        return {**self.primary_by_gateway_ip, **self.primary_by_previous_ip}
+
+
+def plan_nat(
+    attachments: Sequence[ContainerAttachment],
+    gateway: ForeignInterface | None,
+    previous_ips: Collection[IPAddress],
+    internal_networks: Collection[str],
+) -> ContainerNat:
+    """Return the NAT of the container that has these weave interfaces, and this interface on `docker_gwbridge`."""
+    ranked = sorted(attachments, key=lambda attachment: _rank(attachment, internal_networks))
+    primary = ranked[0]
+    by_previous_ip: dict[IPAddress, IPAddress] = {}
+    for attachment in ranked:
+        ips = [address.ip for address in attachment.addresses if address.ip in previous_ips]
+        by_previous_ip |= _map_to_primary_ips(ips, attachment, previous_ips)
+    if gateway is None:
+        return ContainerNat(primary, "", {}, by_previous_ip)
+    return ContainerNat(
+        primary,
+        gateway.mac,
+        _map_to_primary_ips(gateway.addresses, primary, previous_ips),
+        by_previous_ip,
+        [address.ip for attachment in ranked for address in attachment.addresses if address.ip not in previous_ips],
+    )
+
+
+def _rank(attachment: ContainerAttachment, internal_networks: Collection[str]) -> tuple[bool, bool, str, str]:
+    """Order the networks as Docker does for published ports. A running server does not bind a later network's IP."""
+    is_connected_later = attachment.interface.startswith(f"{DEFAULT_INTERFACE}-")
+    name = attachment.network_name
+    return name in internal_networks, is_connected_later, name, attachment.interface
+
+
+def _map_to_primary_ips(
+    ips: Sequence[IPAddress], attachment: ContainerAttachment, previous_ips: Collection[IPAddress]
+) -> dict[IPAddress, IPAddress]:
+    primary_ips = {address.version: address.ip for address in attachment.addresses if address.ip not in previous_ips}
+    return {ip: primary_ips[ip.version] for ip in ips if ip.version in primary_ips}
