@@ -84,10 +84,13 @@ class DockerIntegration:
         """Return the tasks that the router runs for Docker."""
         return Component(
             name="Docker",
-            on_containers_changed=self.bridge_services.reconciler.trigger,
+            on_containers_changed=self._on_containers_changed,
             tasks=(self.run, self.guard_forwarding),
             warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings),
         )
+
+    def _on_containers_changed(self) -> None:
+        self.bridge_services.reconciler.trigger()
 
     async def remove_networks(self, *, force: bool, including_gateway: bool = False) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
