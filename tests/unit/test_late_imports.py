@@ -24,7 +24,7 @@ UNUSED = (
     "weave.diagnosis.service",
     "weave.features.runtimes.docker.controller",
     "weave.features.runtimes.podman.controller",
-    "weave.features.runtimes.podman.ports",
+    "weave.features.runtimes.published_ports.controller",
     "weave.features.policy.policy_rollback.controller",
     "weave.features.revocation.controller",
     "weave.net.crypt.cleanup",

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from shlex import quote
 
-from weave.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.model.addresses import IPAddress, IPInterface
+from weave.nft.foreign.ruleset import FirewallRuleset
 
 DOCKER_DNS = "127.0.0.11"
 """The address at which Docker's embedded DNS server listens in each container."""

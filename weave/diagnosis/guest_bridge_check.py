@@ -8,14 +8,14 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.diagnosis.findings.host import UNUSUAL_PORT
 from weave.diagnosis.firewall import explanation
-from weave.diagnosis.firewall.evaluator import FirewallDrop, TracedPacket, find_partial_and_full_drops
 from weave.diagnosis.firewall.required_flows import forward_hooks
-from weave.diagnosis.firewall.ruleset import FirewallRuleset
-from weave.diagnosis.gather import kernel
 from weave.diagnosis.status import RouterStatus
 from weave.errors import WeaveError
 from weave.model.addresses import int_to_address
 from weave.net.host.bridges import read_host_bridges
+from weave.nft.foreign.evaluator import FirewallDrop, TracedPacket, find_partial_and_full_drops
+from weave.nft.foreign.reader import read_ruleset
+from weave.nft.foreign.ruleset import FirewallRuleset
 
 
 async def check_guest_bridges(status: RouterStatus) -> list[Finding]:
@@ -25,7 +25,7 @@ async def check_guest_bridges(status: RouterStatus) -> list[Finding]:
         in_use = sorted(bridge for bridge, port_count in host.guest_port_counts.items() if port_count > 1)
         if not (in_use and host.filtered_versions and host.weave_needs_filtering):
             return []
-        rules = await trio.to_thread.run_sync(kernel.read_ruleset)
+        rules = await trio.to_thread.run_sync(read_ruleset)
     except WeaveError as exc:
         return [codes.HOST_NOT_CHECKED.finding(status.nickname, error=exc)]
     findings = []

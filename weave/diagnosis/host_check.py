@@ -30,7 +30,7 @@ from weave.diagnosis.findings.quality import link_quality_findings
 from weave.diagnosis.findings.underlay import add_gateway_fault, tc_and_xfrm_findings
 from weave.diagnosis.gather import frames, kernel
 from weave.diagnosis.gather.names import is_query_ignored, probe_upstream, query_type_name
-from weave.diagnosis.gather.process import CommandTimeout, find_process, read_disk_facts, read_process_facts
+from weave.diagnosis.gather.process import find_process, read_disk_facts, read_process_facts
 from weave.diagnosis.gather.underlay import (
     arp_scan,
     local_underlay_macs,
@@ -46,9 +46,11 @@ from weave.diagnosis.trace.policy import NpcClient
 from weave.dns.rtypes import A
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress, ip_address, is_address
+from weave.nft.foreign.reader import read_ruleset
 from weave.nft.hooks import PORTS
 from weave.nft.kernel import host_nftables
 from weave.system.concurrency import gather
+from weave.system.readings import CommandTimeout
 
 SLEEP_S = 0.1
 """The sleep interval for measuring the scheduling latency of this process."""
@@ -248,7 +250,7 @@ async def add_upstream_firewall_cause(findings: Iterable[Finding], servers: Sequ
 
     async def explain(failure: Finding) -> Finding:
         try:
-            rules = await trio.to_thread.run_sync(kernel.read_ruleset)
+            rules = await trio.to_thread.run_sync(read_ruleset)
             routes = await trio.to_thread.run_sync(kernel.find_routes, [*map(ip_address, filter(is_address, servers))])
             if (blocked := explain_upstream_failure(failure, rules, routes)) is not failure:
                 return blocked

@@ -44,7 +44,6 @@ from weave.diagnosis.gather.probes import (
     open_probes,
     probe_large_segments,
 )
-from weave.diagnosis.gather.process import run_command
 from weave.diagnosis.gather.underlay import resolve_gateway_macs
 from weave.diagnosis.judge.path_verdict import QUALITY
 from weave.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
@@ -69,6 +68,7 @@ from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import HTTP_PROXY
 from weave.nft.marks import LAN_PROBE
 from weave.system.concurrency import gather
+from weave.system.readings import run_command
 
 TIMEOUT_S = 1.5
 """The timeout for the reply to a probe. It allows for one retransmitted SYN, as a client program does."""

@@ -12,12 +12,13 @@ from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.diagnosis.findings.host import EXTERNAL
 from weave.diagnosis.findings.runtime_bridges import RoutedContainer, runtime_bridge_findings
 from weave.diagnosis.gather import kernel
-from weave.diagnosis.gather.process import CommandTimeout
 from weave.diagnosis.policy_check import MAX_PORTS, RUNTIME_TIMEOUT_S
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.errors import WeaveError
 from weave.model.runtime_containers import PublishedPort
+from weave.nft.foreign.reader import read_ruleset
+from weave.system.readings import CommandTimeout
 
 
 class RuntimeBridgeChecker:
@@ -56,7 +57,7 @@ class RuntimeBridgeChecker:
 
 
 def _read_and_evaluate(containers_by_bridge: Mapping[str, Sequence[RoutedContainer]]) -> list[Finding]:
-    rules = kernel.read_ruleset()
+    rules = read_ruleset()
     findings: list[Finding] = []
     for bridge, containers in containers_by_bridge.items():
         host = kernel.read_host_netns_facts(bridge, containers[0].address, external=EXTERNAL[4], reads_rules=False)

@@ -39,6 +39,7 @@ from weave.features.policy.policy_set import feature as policy_set
 from weave.features.revocation import feature as revocation
 from weave.features.runtimes.docker import feature as docker
 from weave.features.runtimes.podman import feature as podman
+from weave.features.runtimes.published_ports import feature as published_ports
 from weave.features.runtimes.secondary import feature as networks
 from weave.features.traffic.bgp import feature as bgp
 from weave.features.traffic.egress import feature as egress
@@ -88,8 +89,12 @@ class RouterComponents:
             bgp.build(core, vips.controller, balancer.controller, dnat.controller, kubernetes.controller),
             policies := policy_set.build(core, guard.controller.is_npc_required),
             secondary := networks.build(core),
+            ports := published_ports.build(core),
             netavark := podman.build(
-                core, partial(balancer.controller.commands.add, from_label=True), restart_after_upgrade
+                core,
+                ports.controller,
+                partial(balancer.controller.commands.add, from_label=True),
+                restart_after_upgrade,
             ),
             joined := clusters.build(
                 core, balancer.controller, secondary.controller.pods, restart, self.create_invitation

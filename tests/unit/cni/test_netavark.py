@@ -14,7 +14,7 @@ from weave.cni.errors import CniError
 from weave.cni.reading import JsonFields
 from weave.cni.request import decode_request
 from weave.controllers.cni.spool import DIRECTORY, spool_file_name
-from weave.features.runtimes.podman.ruleset import published_ports_table
+from weave.features.runtimes.published_ports.ruleset import published_ports_table
 from weave.install.layout import PLUGIN_SCRIPT
 
 RANGE = ip_network("10.32.0.0/12")

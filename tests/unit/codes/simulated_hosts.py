@@ -40,7 +40,6 @@ from weave.diagnosis import facts
 from weave.diagnosis.facts import BridgePort, ListeningSocket, ProbeBurstResult, RouteLookup
 from weave.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
 from weave.diagnosis.findings.packets import ANSWERED, ANSWERS
-from weave.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
 from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
 from weave.diagnosis.results import HopPacketCounts
 from weave.diagnosis.service import DiagnosisService
@@ -49,6 +48,7 @@ from weave.model.addresses import IPAddress, ip_address, ip_interface, ip_networ
 from weave.model.networks import NetworkMap
 from weave.net import ContainerLinkState, NextHop
 from weave.net.host.bridges import HostBridges
+from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 from weave.wire import pack, unpack
 
 RANGE, LAN = ip_network("10.32.0.0/12"), ip_network("10.0.0.0/24")

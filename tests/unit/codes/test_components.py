@@ -64,7 +64,7 @@ from weave.features.policy.policy_set.storage import ReplicaStorage
 from weave.features.runtimes.docker.controller import DockerIntegration
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.service_labels import ServiceLabelController
-from weave.features.runtimes.podman import ports as podman_ports
+from weave.features.runtimes.published_ports import controller as podman_ports
 from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
 from weave.features.traffic.balancing.pools import Frontend, Pool
 from weave.features.traffic.egress.clients import EgressClientTracker

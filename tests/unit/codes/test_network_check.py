@@ -35,7 +35,6 @@ from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import refuse_until_restart
 from weave.diagnosis.facts import ArpReplies, DiskFacts, ProcessFacts, RouteLookup, SpoofedSource
-from weave.diagnosis.gather.process import CommandTimeout
 from weave.diagnosis.vip_check import MAX_ADDRESSES
 from weave.dns.rtypes import AAAA
 from weave.errors import EnvironmentFailure
@@ -44,6 +43,7 @@ from weave.model.addresses import ip_address
 from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 from weave.net.host.bridges import HostBridges
 from weave.netlink.replies import NetworkDevice
+from weave.system.readings import CommandTimeout
 
 MAC, OTHER_MAC = "52:54:00:00:00:01", "52:54:00:00:00:02"
 NO_PINGS = h1(ping_burst={"small_reply_count": 0, "large_reply_count": 0, "back_to_back_reply_count": 0})

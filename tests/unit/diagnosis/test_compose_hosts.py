@@ -13,7 +13,6 @@ from weave.api.severity import OK, severity_of
 from weave.diagnosis.facts import DOCKER_DNS, HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.diagnosis.findings.absent_containers import absent_container_findings
 from weave.diagnosis.findings.names import DnsResponse, dns_resolution_findings, parse_resolv_conf
-from weave.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import TraceContext
@@ -22,6 +21,7 @@ from weave.features.runtimes.docker.inventory import parse_container
 from weave.model.addresses import ip_address
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
 SOURCE, GATEWAY = ip_address("172.18.0.2"), ip_address("172.18.0.1")
 ETH0 = ForeignInterface("c0ffee", "eth0", "", (SOURCE,), 7, "docker_gwbridge", (GATEWAY,))

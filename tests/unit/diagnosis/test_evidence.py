@@ -17,9 +17,9 @@ from weave.diagnosis import host_check
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
 from weave.diagnosis.findings.network import observe_usage
 from weave.diagnosis.findings.underlay import duplicate_address_findings
-from weave.diagnosis.gather.process import CommandTimeout
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.status import EgressIp, Peer, RouterStatus, parse_status
+from weave.system.readings import CommandTimeout
 
 VIP, BACKEND = ip_address("192.0.2.50"), ip_address("10.40.0.1")
 TWO_HOSTS = parse_status(report())

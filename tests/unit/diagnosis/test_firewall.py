@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from weave.api.severity import severity_of
-from weave.diagnosis.firewall.evaluator import (
+from weave.diagnosis.firewall.explanation import build_accept_command, describe_drop
+from weave.diagnosis.firewall.required_flows import RequiredFlow, firewall_findings
+from weave.nft.foreign.evaluator import (
     FirewallDrop,
     HookPoint,
     TracedPacket,
@@ -15,14 +17,7 @@ from weave.diagnosis.firewall.evaluator import (
     find_partial_and_full_drops,
     find_rule_limiting_pings,
 )
-from weave.diagnosis.firewall.explanation import build_accept_command, describe_drop
-from weave.diagnosis.firewall.required_flows import RequiredFlow, firewall_findings
-from weave.diagnosis.firewall.ruleset import (
-    FirewallRuleset,
-    iptables_nft_families,
-    parse_iptables_save,
-    parse_nft_ruleset,
-)
+from weave.nft.foreign.ruleset import FirewallRuleset, iptables_nft_families, parse_iptables_save, parse_nft_ruleset
 
 VXLAN = TracedPacket("udp", 6784, ip_address("10.0.0.1"), ip_address("10.0.0.2"))
 INPUT = HookPoint(("ip", "inet"), "input", iif="eth0")

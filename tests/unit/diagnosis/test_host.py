@@ -13,7 +13,6 @@ from weave.api.severity import is_broken, severity_of
 from weave.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
 from weave.diagnosis.findings.host import host_findings, idle_timeout_findings, peer_nicknames_by_underlay_ip
 from weave.diagnosis.findings.offline import router_down_finding, status_without_router, unresponsive_router_finding
-from weave.diagnosis.firewall.evaluator import TracedPacket
 from weave.diagnosis.firewall.required_flows import (
     RequiredFlow,
     firewall_findings,
@@ -21,9 +20,10 @@ from weave.diagnosis.firewall.required_flows import (
     tunnel_flows,
     wireguard_flows,
 )
-from weave.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset
 from weave.diagnosis.status import Bridge, PeerLink, parse_status
 from weave.model.addresses import ip_interface
+from weave.nft.foreign.evaluator import TracedPacket
+from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset
 
 
 def conntrack(count: int) -> dict[str, str]:

@@ -23,7 +23,6 @@ from weave.api.findings import FindingType
 from weave.api.severity import severity_of
 from weave.api.virtual_servers import VirtualServer
 from weave.diagnosis.facts import HostNetnsFacts, NetnsFactsForDestination, RouteLookup
-from weave.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
 from weave.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.external_clients import find_blocking_steps, infer_verdict_for_lan_client
@@ -33,6 +32,7 @@ from weave.diagnosis.results import PathCheckResult, ProbeResult
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
 from weave.diagnosis.trace.path import PathKernelState, TracedFlow, traces_to_run_on_gateway
+from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
 
 CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
 EGRESS = TracedFlow("tcp", 443, transit_container_ip=ip_address("10.40.0.1"))

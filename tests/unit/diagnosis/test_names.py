@@ -32,13 +32,13 @@ from weave.diagnosis.findings.names import (
     search_list_findings,
     upstream_dns_findings,
 )
-from weave.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
 from weave.diagnosis.gather import kernel, names
 from weave.diagnosis.name_check import NameChecker
 from weave.diagnosis.status import parse_status
 from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
+from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
 WEAVE_DNS = "10.32.0.1"
 TEXT = """# made by docker

@@ -14,9 +14,9 @@ from weave.api.severity import BROKEN, WARNING, severity_of
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.diagnosis.findings.host import EXTERNAL
 from weave.diagnosis.findings.runtime_bridges import RoutedContainer, runtime_bridge_findings
-from weave.diagnosis.firewall.ruleset import FirewallRuleset, parse_iptables_save
 from weave.model.addresses import ip_address
 from weave.model.runtime_containers import PublishedPort
+from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
 HTTP = PublishedPort("tcp", ip_address("0.0.0.0"), 8080, 80)
 WEB = RoutedContainer("docker_gwbridge", SOURCE, GATEWAY, (HTTP,))

@@ -26,12 +26,12 @@ from weave.diagnosis.facts import (
     PermanentNeighbour,
     RouteLookup,
 )
-from weave.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save, parse_nft_ruleset
 from weave.diagnosis.status import EgressIp, parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import ANY_FLOW, PathKernelState, TraceContext, TracedFlow
 from weave.diagnosis.trace.steps import trace_steps
 from weave.net import ContainerLinkState, NextHop, Route
+from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save, parse_nft_ruleset
 
 C1, C2 = "02:00:00:00:00:01", "02:00:00:00:00:02"
 INSIDE = ContainerLinkState(

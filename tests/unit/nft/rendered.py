@@ -11,7 +11,7 @@ from weave.features.policy.policy_set.hold.ruleset import hold_table
 from weave.features.policy.policy_set.hold.state import HeldAddress
 from weave.features.runtimes.docker.primary_ip.ruleset import primary_ip_table
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat
-from weave.features.runtimes.podman.ruleset import published_ports_table
+from weave.features.runtimes.published_ports.ruleset import published_ports_table
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.traffic.balancing.ruleset import build_table
 from weave.features.traffic.balancing.slots import assign_hash_slots

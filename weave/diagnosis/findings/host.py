@@ -17,7 +17,6 @@ from weave.diagnosis.facts import (
     RouteLookup,
 )
 from weave.diagnosis.firewall import explanation
-from weave.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_rule_limiting_pings
 from weave.diagnosis.firewall.required_flows import (
     RequiredFlow,
     firewall_findings,
@@ -29,6 +28,7 @@ from weave.diagnosis.firewall.required_flows import (
 )
 from weave.diagnosis.status import PeerLink, RouterStatus
 from weave.model.addresses import IPAddress, IPNetwork, int_to_address, ip_address
+from weave.nft.foreign.evaluator import HookPoint, TracedPacket, find_rule_limiting_pings
 
 MAX_USAGE = 0.9
 FULL_USAGE = 0.99

@@ -13,7 +13,6 @@ from weave.api.findings import Finding, Qualifier
 from weave.defaults import EXTERN_OWNER_ID
 from weave.diagnosis.facts import DOCKER_DNS, RouteLookup
 from weave.diagnosis.findings.host import local_underlay_ips
-from weave.diagnosis.firewall.evaluator import TracedPacket
 from weave.diagnosis.firewall.required_flows import (
     MAX_COMMANDS,
     RequiredFlow,
@@ -21,11 +20,12 @@ from weave.diagnosis.firewall.required_flows import (
     input_hooks,
     output_hooks,
 )
-from weave.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.dns.resolv_conf import parse_name_servers
 from weave.model.addresses import IPAddress, int_to_address, ip_address, is_address
 from weave.model.labels import COMPOSE_PROJECT
+from weave.nft.foreign.evaluator import TracedPacket
+from weave.nft.foreign.ruleset import FirewallRuleset
 
 DEFAULT_NDOTS = 1
 DEFAULT_NAMESERVER = "127.0.0.1"

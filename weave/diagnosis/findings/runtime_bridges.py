@@ -15,11 +15,11 @@ from weave.api.findings import Finding, Qualifier
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup, interface_forwarding_sysctl
 from weave.diagnosis.findings.host import UNUSUAL_PORT, forwarding_findings
 from weave.diagnosis.firewall import explanation
-from weave.diagnosis.firewall.evaluator import FirewallDrop, HookPoint, TracedPacket, find_partial_and_full_drops
 from weave.diagnosis.firewall.required_flows import forward_hooks, forward_hooks_after_nat
-from weave.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.model.addresses import IPAddress, int_to_address
 from weave.model.runtime_containers import PublishedPort
+from weave.nft.foreign.evaluator import FirewallDrop, HookPoint, TracedPacket, find_partial_and_full_drops
+from weave.nft.foreign.ruleset import FirewallRuleset
 
 ANY_ADDRESS = int_to_address(4, 0)
 """The evaluator treats this address as unknown, so a rule for some external addresses causes no certain drop."""

@@ -1,8 +1,8 @@
 """Describe the firewall rule that drops a packet, and build the command that accepts the packet. No I/O."""
 
-from weave.diagnosis.firewall.evaluator import DEAD_QUEUE, NAT_VERBS, FirewallDrop, TracedPacket
-from weave.diagnosis.firewall.ruleset import LEGACY
 from weave.model.addresses import IPNetwork
+from weave.nft.foreign.evaluator import DEAD_QUEUE, NAT_VERBS, FirewallDrop, TracedPacket
+from weave.nft.foreign.ruleset import LEGACY
 
 CONNTRACK_PRIORITY = -200
 """The priority from which chains of the IP families see the state of a connection."""

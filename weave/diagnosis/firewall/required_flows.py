@@ -9,7 +9,12 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, MODE_WIREGUARD, PLAIN, LinkCondition
 from weave.diagnosis.facts import RouteLookup
 from weave.diagnosis.firewall import explanation
-from weave.diagnosis.firewall.evaluator import (
+from weave.diagnosis.status import PeerLink
+from weave.model.addresses import IPAddress, IPNetwork, int_to_address
+from weave.model.names import PeerName
+from weave.net.crypt.keys import inner_address
+from weave.net.model import WIREGUARD_DEVICE
+from weave.nft.foreign.evaluator import (
     NAT_VERBS,
     FirewallDrop,
     HookPoint,
@@ -17,12 +22,7 @@ from weave.diagnosis.firewall.evaluator import (
     find_client_specific_drop,
     find_partial_and_full_drops,
 )
-from weave.diagnosis.firewall.ruleset import FirewallRuleset
-from weave.diagnosis.status import PeerLink
-from weave.model.addresses import IPAddress, IPNetwork, int_to_address
-from weave.model.names import PeerName
-from weave.net.crypt.keys import inner_address
-from weave.net.model import WIREGUARD_DEVICE
+from weave.nft.foreign.ruleset import FirewallRuleset
 
 LIMIT = "limit"
 """The finding category for rules that drop only some packets, such as rate limits."""

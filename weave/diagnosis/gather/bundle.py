@@ -14,7 +14,7 @@ from pathlib import Path
 
 from weave import __version__
 from weave.diagnosis.gather.log import read_tail
-from weave.diagnosis.gather.process import COMMAND_TIMEOUT_S, read_text
+from weave.system.readings import COMMAND_TIMEOUT_S, read_text
 
 COMMANDS: Mapping[str, tuple[str, ...]] = {
     "addresses.txt": ("ip", "-details", "address"),

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from weave.diagnosis.gather.process import run_command
+from weave.system.readings import run_command
 
 MAX_BYTES = 16 << 10
 JOURNAL = ("journalctl", "--unit", "weave", "--lines", "40", "--output", "cat", "--no-pager", "--quiet")

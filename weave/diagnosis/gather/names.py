@@ -20,9 +20,9 @@ from weave.diagnosis.findings.names import (
     parse_hosts_file,
     parse_resolv_conf,
 )
-from weave.diagnosis.gather.process import read_text
 from weave.model.addresses import ip_address
 from weave.system.procfs import list_pids
+from weave.system.readings import read_text
 
 TIMEOUT_S, AFTER_FAILURE_S = 5.0, 0.5
 """The resolver's default timeout, which outlasts weave DNS's upstream timeout; the timeout after a failure."""

@@ -1,47 +1,16 @@
-"""Read files, the output of commands, and the state of processes and of the disk. Blocking."""
+"""Read the state of processes and of the disk. Blocking."""
 
 import os
-import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
 
 from weave.diagnosis.facts import DiskFacts, ProcessFacts
-from weave.errors import EnvironmentFailure
 from weave.system.procfs import list_pids, read_process_file
+from weave.system.readings import read_text
 
-COMMAND_TIMEOUT_S = 3.0
-"""The timeout for commands such as `nft list ruleset`. Listing 10,000 rules takes half a second."""
 POLLS, INTERVAL_S = 10, 0.05
 """The number and interval of process state polls. A process counts as stuck only if every poll shows state D."""
-
-
-class CommandTimeout(EnvironmentFailure):
-    """A command whose output the check needs did not finish in time."""
-
-
-def run_command(*command: str, timeout_s: float = COMMAND_TIMEOUT_S, must_finish: bool = False) -> str:
-    """Return the output of a command; empty if the command is not installed or fails.
-
-    With `must_finish`, a timeout raises `CommandTimeout`, so that missing output cannot pass for a clean result.
-    """
-    try:
-        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=timeout_s, check=False)
-    except subprocess.TimeoutExpired as exc:
-        if must_finish:
-            raise CommandTimeout(f"`{command[0]}` did not finish in {timeout_s:g} s") from exc
-        return ""
-    except OSError:
-        return ""
-    return done.stdout if done.returncode == 0 else ""
-
-
-def read_text(path: Path) -> str:
-    """Return the text of a file without surrounding whitespace; empty if the file cannot be read."""
-    try:
-        return path.read_text(errors="replace").strip()
-    except OSError:
-        return ""
 
 
 def read_process_facts(pid: int) -> ProcessFacts:

@@ -5,11 +5,12 @@ from contextlib import suppress
 from itertools import islice
 
 from weave.diagnosis.findings.traffic import WaitingConnection, parse_waiting_connections
-from weave.diagnosis.gather.kernel import THREAD_NET, read_counters, read_ruleset, read_sysctls
-from weave.diagnosis.gather.process import read_text, run_command
+from weave.diagnosis.gather.kernel import read_counters, read_sysctls
 from weave.netlink.conntrack import FiveTuple
+from weave.nft.foreign.reader import read_ruleset
 from weave.nft.hooks import PRIMARY_IP
 from weave.nft.kernel import Nftables
+from weave.system.readings import THREAD_NET, read_text, run_command
 from weave.system.tcp_sockets import read_tcp_sockets
 
 MAX_SOCKETS = 10_000

@@ -10,11 +10,11 @@ from struct import Struct
 from weave.diagnosis.facts import ArpReplies, GatewayArpReplies, TcAndXfrmState
 from weave.diagnosis.gather.frames import receive_frames
 from weave.diagnosis.gather.kernel import device_mtus, is_neighbour_unresolved, query_route
-from weave.diagnosis.gather.process import run_command
 from weave.model.addresses import IPAddress, ip_address, ip_network, mac_bytes
 from weave.net.host import inspection
 from weave.netlink.connection import Netlink
 from weave.netlink.xfrm import REQID
+from weave.system.readings import run_command
 
 WAIT_S = 0.4
 """The timeout for ARP replies, which normally arrive within milliseconds."""

@@ -12,15 +12,6 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL, bridge_port_findings
-from weave.diagnosis.firewall.evaluator import (
-    HookPoint,
-    TracedPacket,
-    find_unevaluated_rule,
-    is_markless_reverse_path_match,
-    is_reverse_path_match,
-    is_socket_owner_match,
-    is_source_mac_match,
-)
 from weave.diagnosis.firewall.explanation import build_mark_accept_command, describe_rule
 from weave.diagnosis.firewall.required_flows import (
     IP,
@@ -34,9 +25,18 @@ from weave.diagnosis.firewall.required_flows import (
     tunnel_flows,
     wireguard_flows,
 )
-from weave.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.diagnosis.trace.endpoints import underlay_ip_of
 from weave.diagnosis.trace.path import TraceContext
+from weave.nft.foreign.evaluator import (
+    HookPoint,
+    TracedPacket,
+    find_unevaluated_rule,
+    is_markless_reverse_path_match,
+    is_reverse_path_match,
+    is_socket_owner_match,
+    is_source_mac_match,
+)
+from weave.nft.foreign.ruleset import FirewallRuleset
 from weave.nft.hooks import EGRESS, VIP_DNAT, VIP_SNAT, priority_of
 from weave.nft.marks import RP_FILTER_MARKS
 

@@ -14,7 +14,6 @@ from weave.diagnosis.facts import (
     nsenter_prefix,
 )
 from weave.diagnosis.findings.host import hosts_by_underlay_ip
-from weave.diagnosis.firewall.evaluator import TracedPacket
 from weave.diagnosis.status import EgressIp, PeerLink, RouterStatus
 from weave.diagnosis.trace.endpoints import (
     TraceEndpoint,
@@ -28,6 +27,7 @@ from weave.errors import LocalError
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.net import ContainerLinkState, NextHop
+from weave.nft.foreign.evaluator import TracedPacket
 
 VXLAN_PORT = 6784
 

@@ -1,3 +1,1 @@
 """The router's side of the netavark plugin, which is the network driver of Podman 5."""
-
-PORTS_TABLE = "router.published_ports"

@@ -13,31 +13,31 @@ from weave.controllers.containers.runtime_labels import DefineService
 from weave.controllers.lazy import LazyFeature, late_import
 from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.controllers.router_core import RouterCore
-from weave.features.runtimes.podman import PORTS_TABLE
 from weave.features.runtimes.podman.identity import is_podman_attachment, is_podman_cni_container
+from weave.features.runtimes.published_ports.feature import PublishedPorts
 from weave.model.labels import Labels
 from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
-from weave.nft.hooks import PUBLISHED
-from weave.nft.presence import may_have_any_table
 
 if TYPE_CHECKING:
     from weave.features.runtimes.podman.plugin import NetavarkPlugin
 
 
 def build(
-    core: RouterCore, define_service: DefineService, restart: Callable[[], Awaitable[None]]
+    core: RouterCore, ports: PublishedPorts, define_service: DefineService, restart: Callable[[], Awaitable[None]]
 ) -> Feature[Callable[[RawCniRequest], Awaitable[str]]]:
     """Build the handler of netavark's requests. `restart` restarts the router after an upgrade."""
     podman = LazyFeature(
         "Podman support",
-        partial(_build_plugin, core, define_service),
+        partial(_build_plugin, core, ports, define_service),
         core.component_registry,
         has_previous_state=partial(_has_podman_state, core),
         restart=restart,
     )
 
     async def handle_request(request: RawCniRequest) -> str:
-        return await (await podman.start()).handle_request(request)
+        plugin = await podman.start()
+        await ports.lazy.start()
+        return await plugin.handle_request(request)
 
     async def read_labels(container: str) -> Labels:
         return await (await podman.start()).labels.read_labels(container)
@@ -58,22 +58,19 @@ async def _list_containers() -> list[RuntimeContainer]:
 
 
 async def _has_podman_state(core: RouterCore) -> bool:
-    """Return whether this host has a network, a gateway, a container or a published port of Podman."""
+    """Return whether this host has a network, a gateway or a container of Podman."""
     return bool(
         core.networks.registry.local_podman_networks
         or core.exposure.snat_gateway_subnets
         or any((attachment.network or "").startswith(PODMAN_PREFIX) for attachment in core.containers.attachments())
         or any(map(is_podman_attachment, core.containers.attachments()))
-        or await core.state_store.read(PORTS_TABLE)
-        or may_have_any_table((PUBLISHED,))
     )
 
 
-def _build_plugin(core: RouterCore, define_service: DefineService) -> "NetavarkPlugin":
+def _build_plugin(core: RouterCore, ports: PublishedPorts, define_service: DefineService) -> "NetavarkPlugin":
     from weave.features.runtimes.podman.controller import PodmanController
     from weave.features.runtimes.podman.labels import PodmanLabelController
     from weave.features.runtimes.podman.plugin import NetavarkPlugin
-    from weave.features.runtimes.podman.ports import PublishedPortController
 
     settings = core.settings
     controller = PodmanController(core.networks, core.containers, core.exposure, core.runtime_inventory)
@@ -91,7 +88,7 @@ def _build_plugin(core: RouterCore, define_service: DefineService) -> "NetavarkP
         containers=core.containers,
         address_manager=core.address_manager,
         exposure=core.exposure,
-        ports=PublishedPortController(core.state_store, core.endpoint_publisher, core.datapath, settings),
+        ports=ports.lazy.load(),
         readiness=core.build_cni_add_preconditions(),
         dns_domain="" if settings.no_dns else settings.dns_domain,
         upstream_servers=lambda: () if core.name_servers is None else core.name_servers.server.upstreams,

@@ -31,7 +31,7 @@ from weave.errors import LocalError
 from weave.features.runtimes.podman.controller import PodmanController
 from weave.features.runtimes.podman.identity import is_container_id
 from weave.features.runtimes.podman.labels import PodmanLabelController
-from weave.features.runtimes.podman.ports import PublishedPortController
+from weave.features.runtimes.published_ports.controller import PublishedPortController
 from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface, ip_network
 from weave.net.plan import MULTICAST
 
@@ -64,7 +64,7 @@ class NetavarkPlugin:
         self._dns_domain = dns_domain.rstrip(".")
         self._upstream_servers = upstream_servers
         self.labels = labels
-        self.components = (ports.component, controller.component, labels.component)
+        self.components = (controller.component, labels.component)
 
     async def handle_request(self, request: RawCniRequest) -> str:
         """Handle a netavark `create`, `setup` or `teardown` request; return the output of the plugin."""

@@ -2,7 +2,7 @@
 
 import json
 
-from weave.diagnosis.gather import kernel
+from weave.nft.foreign import reader
 from weave.nft.hooks import NAT, TableName
 
 CHAIN = {
@@ -17,6 +17,6 @@ def test_chains_are_listed_one_by_one_if_nft_truncates_the_ruleset(monkeypatch):
         "list table inet firewall;": '{"nftables": [{"table": {"flags": ',
         "list chain inet firewall input;": listing,
     }
-    monkeypatch.setattr(kernel, "list_tables", lambda: [TableName("inet", "firewall"), NAT])
-    monkeypatch.setattr(kernel, "run_command", lambda *command, **_: outputs.get(command[-1], ""))
-    assert list(kernel.read_ruleset().chains) == [("inet", "firewall", "input")]
+    monkeypatch.setattr(reader, "list_tables", lambda: [TableName("inet", "firewall"), NAT])
+    monkeypatch.setattr(reader, "run_command", lambda *command, **_: outputs.get(command[-1], ""))
+    assert list(reader.read_ruleset().chains) == [("inet", "firewall", "input")]

@@ -6,7 +6,7 @@ from socket import IPPROTO_TCP, IPPROTO_UDP
 import pytest
 
 from weave.cni.netavark import PortMapping
-from weave.features.runtimes.podman.ruleset import build_conntrack_filter, find_external_ipv6_port
+from weave.features.runtimes.published_ports.ruleset import build_conntrack_filter, find_external_ipv6_port
 from weave.model.addresses import IPAddress
 from weave.netlink.conntrack import NatEntry
 

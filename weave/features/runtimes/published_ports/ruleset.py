@@ -1,4 +1,4 @@
-"""The nftables table that publishes the ports of Podman containers on the host. No I/O.
+"""The nftables table that publishes the ports of containers on the host. No I/O.
 
     table inet weave_published
       map bound_tcp4, any_tcp4   [host IP .] host port : container IP . port (likewise for UDP, SCTP and IPv6)
@@ -48,6 +48,7 @@ def published_ports_table(
                 "published",
                 (
                     commented_rule("ip6 daddr ::1 return", "the kernel cannot route from ::1"),
+                    commented_rule("ip6 saddr fe80::/10 return", "the kernel does not forward a link-local source"),
                     *(text for kind in KINDS for text in _dnat_rules(*kind)),
                 ),
             ),

@@ -1,12 +1,12 @@
-"""Publish the ports of Podman containers (`podman run --publish`).
+"""Publish the ports of Podman containers (`podman run --publish`), and the IPv6 ports of Docker containers.
 
-The port mappings are stored, so that a restarted router keeps them. A mapping is in effect only while its container is
+Podman's mappings are stored, so that a restarted router keeps them. A mapping is in effect only while its container is
 attached. The nftables table exists only while a port is published.
 """
 
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from store import Store
 from store.changes import Change, Delete, Put
@@ -18,8 +18,8 @@ from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.errors import EnvironmentFailure
-from weave.features.runtimes.podman import PORTS_TABLE
-from weave.features.runtimes.podman.ruleset import (
+from weave.features.runtimes.published_ports import PORTS_TABLE
+from weave.features.runtimes.published_ports.ruleset import (
     DnatTarget,
     build_conntrack_filter,
     find_external_ipv6_port,
@@ -40,8 +40,14 @@ class PublishedPortController:
     """Stores the port mappings of this host's containers, and reconciles the nftables table `weave_published`."""
 
     def __init__(
-        self, store: Store, endpoint_publisher: EndpointPublisher, datapath: Datapath, settings: Settings
+        self,
+        store: Store,
+        endpoint_publisher: EndpointPublisher,
+        datapath: Datapath,
+        settings: Settings,
+        docker_targets: Callable[[], Sequence[DnatTarget]] = tuple,
     ) -> None:
+        self._list_docker_targets = docker_targets
         self._store = store
         self._endpoint_publisher = endpoint_publisher
         self._datapath = datapath
@@ -56,10 +62,12 @@ class PublishedPortController:
             "published-ports",
             (PUBLISHED,),
             self._build_tables,
-            impact="published ports of Podman containers are unreachable",
+            impact="published ports of containers are unreachable",
             conntrack=self._conntrack_cleaner,
         )
         self._table.on_applied.subscribe(self._enable_loopback_dnat)
+        self.apply = self._table.apply
+        self.components = (self.component,)
 
     @property
     def component(self) -> Component:
@@ -74,7 +82,7 @@ class PublishedPortController:
 
     def containers_changed(self) -> None:
         """Request an update of the DNAT rules, because a container or an address of the bridge has changed."""
-        if self._port_mappings:
+        if self._port_mappings or self._applied_dnat_targets:
             self._table.trigger()
 
     async def publish(self, container: str, interface: str, mappings: Sequence[PortMapping]) -> None:
@@ -99,7 +107,7 @@ class PublishedPortController:
         await self._table.apply()
 
     def _list_warnings(self) -> list[Finding]:
-        if not self._applied_dnat_targets or sysctl.is_forwarding(6):
+        if not self._port_mappings or sysctl.is_forwarding(6):
             return []
         port = find_external_ipv6_port(self._applied_dnat_targets, self._datapath.host_addresses())
         return [] if port is None else [codes.PUBLISHED_PORT_IPV6_UNREACHABLE.finding(port=port)]
@@ -110,7 +118,7 @@ class PublishedPortController:
         self._is_route_localnet_set = bool(self._port_mappings)
 
     def _build_tables(self) -> list[Table]:
-        published = self._list_dnat_targets() if self._port_mappings else []
+        published = [*self._list_docker_targets(), *(self._list_dnat_targets() if self._port_mappings else ())]
         self._conntrack_cleaner.record_removed_rules(set(self._applied_dnat_targets).difference(published))
         self._applied_dnat_targets = published
         if published:
@@ -151,7 +159,7 @@ class PublishedPortController:
         ]
 
     def _enable_loopback_dnat(self) -> None:
-        if self._table.loaded_table(PUBLISHED) is not None:
+        if self._port_mappings and self._table.loaded_table(PUBLISHED) is not None:
             self._set_route_localnet(enabled=True)
 
     def _set_route_localnet(self, *, enabled: bool) -> None:

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
-from weave.diagnosis.firewall.ruleset import (
+from weave.model.addresses import IPAddress, ip_address, ip_network
+from weave.nft.foreign.ruleset import (
     CLIENT_MATCHES,
     DESTINATION_TYPE,
     MARK,
@@ -21,7 +22,6 @@ from weave.diagnosis.firewall.ruleset import (
     FirewallRuleset,
     Json,
 )
-from weave.model.addresses import IPAddress, ip_address, ip_network
 
 MAX_DEPTH = 16
 """The maximum depth of nested jumps, as in the kernel."""
