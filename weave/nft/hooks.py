@@ -104,6 +104,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     "bridge forward": (
         BaseChain(ADMISSION, "receiving", -310),
         BaseChain(BRIDGED_ISOLATION, "forward", -200),
+        BaseChain(BRIDGED_ISOLATION, "drop_icc", -200),
         BaseChain(FLOWS, "forward", 100),  # after policies: denied packets do not count as connections
     ),
     "bridge output": (
@@ -166,6 +167,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     "inet input": (
         BaseChain(GUARD, "guard", -10),
         BaseChain(LINKS, "input", -10),
+        BaseChain(ROUTED_ISOLATION, "restrict_input", -10),
         BaseChain(POLICY, "stage-host", -10),
         BaseChain(SERVICES, "filter_input", 0),
         BaseChain(VIP_DNAT, "filter_input", 0),
@@ -189,6 +191,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(GUARD, "forward", -10),
         BaseChain(LINKS, "forward", -10),
         BaseChain(ROUTED_ISOLATION, "forward", -10),
+        BaseChain(ROUTED_ISOLATION, "restrict_forward", -10),
         BaseChain(POLICY, "stage-egress", -10),
         BaseChain(POLICY, "stage-ingress", -9),
         BaseChain(FORWARDER, "filter_forward", 0),
@@ -212,6 +215,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(GUARD, "redirects", -10),
         BaseChain(GUARD, "pin_output", -10),
         BaseChain(LINKS, "output", -10),
+        BaseChain(ROUTED_ISOLATION, "restrict_output", -10),
         BaseChain(POLICY, "stage-proxied", -10),
         BaseChain(SERVICES, "filter_output", 0),  # a packet that was not DNATed has no backend
         BaseChain(VIP_DNAT, "filter_output", 0),

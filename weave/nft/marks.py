@@ -166,9 +166,9 @@ VIA_PUBLISHED_PORT = PacketMark(
     "between containers through a published port or an external IP; exempt from network isolation",
     set_by={hooks.PUBLISHED: ("mark_hairpin",), hooks.VIP_SNAT: ("mark_hairpin",), hooks.PRIMARY_IP: ("mark_replies",)},
     read_by={
-        hooks.BRIDGED_ISOLATION: ("forward",),
+        hooks.BRIDGED_ISOLATION: ("forward", "drop_icc"),
         hooks.GUARD: ("forward",),
-        hooks.ROUTED_ISOLATION: ("forward",),
+        hooks.ROUTED_ISOLATION: ("forward", "restrict_forward"),
         hooks.VIP_SNAT: ("snat_postrouting", "mark_snat"),
     },
     other_users="an ip rule in backends, for the replies of Docker's published ports",

@@ -106,7 +106,7 @@ class RouterComponents:
             checks := diagnosis.build(core, self.report, counters.controller, secondary.controller.interfaces),
             policy_rollback.build(core, policies.controller, restart_after_upgrade),
             self._container_runtimes_component(),
-            engine := docker.build(core, secondary.controller.interfaces, balancer.controller),
+            engine := docker.build(core, secondary.controller.interfaces, balancer.controller, ports.controller),
             via.build(core, balancer.controller),
             sites.build(core, balancer.controller, vips.controller),
         )

@@ -316,7 +316,7 @@ async def test_an_ignored_test_query_is_an_error_only_if_clients_fail_too(
         return DnsResponse(server, name, lookup_error="" if name == "allowed.example." else "timed out")
 
     monkeypatch.setattr(host_check, "probe_upstream", probe)
-    monkeypatch.setattr(kernel, "read_ruleset", FirewallRuleset)
+    monkeypatch.setattr(host_check, "read_ruleset", FirewallRuleset)
     monkeypatch.setattr(kernel, "find_routes", lambda _: {})
     reported = report()
     assert reported["DNS"] is not None

@@ -6,6 +6,7 @@ from weave.api.control import ContainerAttachment
 from weave.cni.netavark import PortMapping
 from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
 from weave.controllers.networks.lan_guard import lan_guard_table
+from weave.controllers.networks.restrictions import BoundPorts, Restrictions
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.policy.policy_set.hold.ruleset import hold_table
 from weave.features.policy.policy_set.hold.state import HeldAddress
@@ -75,6 +76,18 @@ SNAT = {FIRST: ip_address("192.0.2.1"), SIX: ip_address("2001:db8::1")}
 SOURCE_ROUTES = [
     SourceRoute(vip.version, 102, SOURCE_ROUTE.value, {vip: Nic(3, "eth1", MAC, vip + 1)}) for vip in SNAT.values()
 ]
+RESTRICTIONS = Restrictions(
+    isolated_macs=frozenset({MAC}),
+    host_ips=frozenset({FIRST, SIX}),
+    bound_ports=tuple(
+        BoundPorts(version, "tcp", frozenset({80, 443}), ip, frozenset({"docker0"}))
+        for version in (4, 6)
+        for ip in (FIRST, SIX)
+    ),
+    unmasqueraded=(ForeignInterface("web", "eth0", MAC, (SECOND, SIX), 6, "docker0", ()),),
+    settled_ips=frozenset({SECOND}),
+    ipv6_unforwarded_interfaces=frozenset({"eth0", "eth1"}),
+)
 TABLES = [
     vxlan_filter_table(
         [FIRST, SIX],
@@ -134,7 +147,9 @@ TABLES = [
     *isolation_tables(
         [V4, V6],
         {V4: ["vethwe1"], V6: ["vethwe1"]},
-        HostIsolationConfig("weave", MAC, frozenset({ip_network("10.2.0.0/16")}), frozenset()),
+        HostIsolationConfig(
+            "weave", MAC, frozenset({ip_network("10.2.0.0/16")}), frozenset(), restrictions=RESTRICTIONS
+        ),
     ),
 ]
 POD = Pod("x", "web", {}, (FIRST, SIX))

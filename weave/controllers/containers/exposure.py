@@ -4,13 +4,13 @@ When the first container is attached, the bridge gets an IP from the container r
 DNS server and gateway. `weave expose` adds IPs, a DNS name, and masquerading for traffic that leaves the overlay
 network. Exposed IPs are stored, and restored when the router restarts.
 
-An *outbound gateway* is a masqueraded IP for Podman's containers. Unlike `weave expose`, it opens nothing to the LAN.
+An *outbound gateway* is a masqueraded IP for Podman and for Docker's IPv6. Unlike `weave expose`, it opens nothing.
 A *VIP gateway* is an IP from which the host reaches the containers of external IPs and egress IPs. It has no SNAT or
 firewall rules of its own. One IP can serve several of these purposes, and stays until the last one ends.
 """
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from enum import Enum
@@ -32,7 +32,7 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import EnvironmentFailure, LocalError
-from weave.hooks import Hook
+from weave.hooks import Hook, QueryHook
 from weave.ipam import Reservation
 from weave.logs import fields
 from weave.model.addresses import IPInterface, IPNetwork, parse_ip_interface, strip_zone_id
@@ -92,6 +92,8 @@ class HostExposure:
         self._vip_gateways: set[IPInterface] = set()
         self._dedicated_vip_gateways: set[IPInterface] = set()
         """A restart must not make one of these the primary IP, which would stay after the gateway's removal."""
+        self.snat_gateway_users = QueryHook[[], Collection[IPNetwork]]()
+        """Each runtime returns the subnets in which it needs an outbound gateway."""
         self.on_bridge_addresses_published = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
         address_manager.on_bridge_addresses_changed.subscribe(self.publish_bridge_addresses)
@@ -133,8 +135,10 @@ class HostExposure:
 
     @property
     def is_masquerading(self) -> bool:
-        """Return whether this host masquerades container traffic to external networks."""
-        return bool(self.exposed_ips_with_masquerade or self._snat_gateways.difference(self._exposed_addresses))
+        """Return whether this host masquerades container traffic to external networks, not just Docker's IPv6."""
+        version = min((subnet.version for subnet in self._address_manager.default_subnets), default=4)
+        gateways = self._snat_gateways.difference(self._exposed_addresses)
+        return bool(self.exposed_ips_with_masquerade) or any(gateway.version == version for gateway in gateways)
 
     async def restore_addresses(self) -> None:
         """Restore the addresses from `weave expose` and the bridge's own address after a restart."""
@@ -369,12 +373,16 @@ class HostExposure:
             self.publish_bridge_addresses()
             return address
 
-    async def sync_snat_gateways(self, used_subnets: Callable[[], Collection[IPNetwork]]) -> None:
-        """Remove the outbound gateways of all subnets that `used_subnets` does not return.
+    async def sync_snat_gateways(self) -> None:
+        """Remove the outbound gateways of all subnets that none of `snat_gateway_users` returns.
 
         An exposed IP in a used subnet becomes an outbound gateway too, so that `weave hide` keeps the IP. Earlier
         releases exposed the gateways of Podman's containers.
         """
+
+        def used_subnets() -> set[IPNetwork]:
+            return set[IPNetwork]().union(*self.snat_gateway_users.all_results())
+
         async with self._lock:
             for address in self.exposed_ips_with_masquerade:
                 if address.network not in self.snat_gateway_subnets and address.network in used_subnets():

@@ -4,14 +4,14 @@ The runtimes register here, and the check, sites, DNS and CNI ADD read here. The
 check sees the current state, and a host without sites polls no runtime. Runtimes push the health of their containers.
 """
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Collection, Sequence
 from pathlib import Path
 from typing import TypeVar
 
 from weave.hooks import Hook, QueryHook
 from weave.model.bridge_services import BridgeServices
 from weave.model.labels import Labels
-from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
+from weave.model.runtime_containers import ContainerDetails, PublishedPort, RuntimeContainer
 
 T = TypeVar("T")
 
@@ -24,6 +24,10 @@ class RuntimeInventory:
         self.detail_sources = QueryHook[[], Awaitable[Sequence[ContainerDetails]]]()
         self.label_sources = QueryHook[[str, Path], Awaitable[Labels]]()
         """A source takes a container's id and network namespace, and returns None for another runtime's container."""
+        self.reverse_proxy_sources = QueryHook[[], Collection[str]]()
+        """A source returns the ids of the containers that are proxies of sites."""
+        self.weave_dnat_sources = QueryHook[[PublishedPort], bool]()
+        """A source returns whether weave DNATs a port of Docker to the container's weave IP."""
         self.on_changed = Hook[[]]()
         """A runtime calls this hook when a container has started or stopped, or its name or health has changed."""
         self.on_health_reported = Hook[[]]()

@@ -20,6 +20,8 @@ from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.isolation_ruleset import DOCKER_BRIDGES, HostIsolationConfig, Ports, isolation_tables
 from weave.controllers.networks.registry import NetworkRegistry
+from weave.controllers.networks.restrictions import Restrictions
+from weave.hooks import QueryHook
 from weave.model.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
 from weave.model.networks import outermost_subnets
 from weave.net.host import inspection
@@ -48,6 +50,7 @@ class NetworkIsolation:
         ranges: tuple[IPNetwork, ...],
     ) -> None:
         """`mac` is the MAC of the bridge."""
+        self.restriction_sources = QueryHook[[], Restrictions]()
         self._registry = networks
         self._attachment_manager = containers
         self._bridge = bridge
@@ -68,6 +71,9 @@ class NetworkIsolation:
         self._unforwarded_interfaces: frozenset[str] = frozenset()
         self._lan_facing_bridges: frozenset[str] | None = None
         self._resync_at = 0.0
+        self._built_restrictions = Restrictions()
+        self._loaded_restrictions = Restrictions()
+        self._managed_table.on_applied.subscribe(self._confirm_restrictions)
         networks.on_changed.subscribe(self.schedule_reconcile)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.schedule_reconcile())
 
@@ -91,8 +97,20 @@ class NetworkIsolation:
             self._managed_table.loaded_table(ROUTED_ISOLATION) is None
             or not self._registry.isolated_subnets() <= self._isolated_subnets
             or self._ranges_to_block_from_lan() != self._ranges_blocked_from_lan
+            or not self._read_restrictions() == self._built_restrictions == self._loaded_restrictions
         ):
             await self._managed_table.apply()
+
+    def reconcile_restrictions(self) -> None:
+        """Reconcile without the debounce, if the answer of `restriction_sources` has changed."""
+        if self._read_restrictions() != self._built_restrictions:
+            self._managed_table.reconciler.trigger_at(trio.current_time())
+
+    def _read_restrictions(self) -> Restrictions:
+        return self.restriction_sources.first_result() or Restrictions()
+
+    def _confirm_restrictions(self) -> None:
+        self._loaded_restrictions = self._built_restrictions
 
     def set_vip_forwarding(self, subnets: frozenset[IPNetwork], unforwarded_interfaces: frozenset[str]) -> None:
         """Set the subnets that the host forwards only for VIPs, and the interfaces that it must not connect."""
@@ -135,6 +153,7 @@ class NetworkIsolation:
         self._managed_table.reconciler.trigger_at(self._resync_at)
         self._isolated_subnets = self._registry.isolated_subnets()
         self._ranges_blocked_from_lan = self._ranges_to_block_from_lan()
+        self._built_restrictions = self._read_restrictions()
         return isolation_tables(
             self._isolated_subnets,
             self._list_bridge_ports(),
@@ -146,6 +165,7 @@ class NetworkIsolation:
                 self._ranges_blocked_from_lan,
                 self._container_ranges,
                 self._unforwarded_interfaces,
+                self._built_restrictions,
             ),
             self._registry.network_map.siblings,
         )

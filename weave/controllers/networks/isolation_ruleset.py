@@ -12,8 +12,9 @@ The host itself can reach its containers, as with Docker's own networks. The tab
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from weave.controllers.networks.restrictions import Restrictions, icc_rules, restriction_chains
 from weave.model.addresses import IPNetwork, is_subnet_of
 from weave.model.foreign_interfaces import DOCKER_GATEWAY
 from weave.model.networks import Siblings, outermost_subnets
@@ -49,6 +50,7 @@ class HostIsolationConfig:
     """The ranges of the containers of all clusters."""
     unforwarded_interfaces: frozenset[str] = frozenset()
     """The interfaces between which the host did not forward IPv4 before weave enabled forwarding for VIPs."""
+    restrictions: Restrictions = field(default_factory=Restrictions)
 
 
 def isolation_tables(
@@ -56,12 +58,15 @@ def isolation_tables(
 ) -> list[Table]:
     """Return the nftables tables that isolate these subnets and Docker's bridges; empty if nothing needs isolation."""
     isolated = outermost_subnets(subnets)
+    restricting = restriction_chains(host.restrictions, host.bridge, host.bridge_mac)
     routed = Table(
-        ROUTED_ISOLATION, [], [base_chain(ROUTED_ISOLATION, "forward", _routed_isolation_rules(isolated, host))]
+        ROUTED_ISOLATION,
+        [],
+        [base_chain(ROUTED_ISOLATION, "forward", _routed_isolation_rules(isolated, host)), *restricting],
     )
-    if not isolated:
+    if not isolated and not host.restrictions.isolated_macs:
         is_needed = host.lan_facing_bridges is not None or host.ranges_blocked_from_lan or host.unforwarded_interfaces
-        return [routed] if is_needed else []
+        return [routed] if is_needed or restricting else []
     networks = {subnet: (subnet, *(siblings or {}).get(subnet, ())) for subnet in isolated}
     ports_of = {
         subnet: sorted(
@@ -85,11 +90,19 @@ def isolation_tables(
             [
                 *chains,
                 base_chain(BRIDGED_ISOLATION, "forward", _bridge_isolation_rules(ports_of, host.container_ranges)),
+                *_icc_chains(host),
                 older_tables_chain(HOST_PREFIX),
             ],
         ),
         routed,
     ]
+
+
+def _icc_chains(host: HostIsolationConfig) -> list[Chain]:
+    if not host.restrictions.isolated_macs:
+        return []
+    exempt = [f"{VIA_PUBLISHED_PORT.match()} accept", _NEIGHBOURS]
+    return [base_chain(BRIDGED_ISOLATION, "drop_icc", [*exempt, *icc_rules(host.restrictions, host.container_ranges)])]
 
 
 def _bridge_isolation_rules(ports_of: Ports, container_ranges: Collection[IPNetwork]) -> Iterator[str]:

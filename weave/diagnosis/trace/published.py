@@ -136,6 +136,8 @@ class PublishedPortTracer:
                 if port.accepts(host_ip, flow.protocol, flow.port) and (
                     addresses := self._foreign_ips(container.container_id) or self._weave_ips(container.container_id)
                 ):
+                    if not host_ip.is_loopback and self._inventory.weave_dnat_sources.first_result(port):
+                        addresses = self._weave_ips(container.container_id)
                     return container.name, PublishedServer(
                         addresses, port.container_port, networking.has_userland_proxy
                     )

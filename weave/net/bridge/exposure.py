@@ -145,9 +145,9 @@ class BridgeAddressManager:
             return
         await self._overlay.set_masqueraded_subnets(after)
         for subnet in sorted(after - before, key=str):
-            if subnet.version == 6:
+            if subnet.version == 6 and not sysctl.is_forwarding(6):
                 log.info(
-                    "weave does not enable IPv6 forwarding, because the host would then ignore router "
+                    "`weave expose` does not enable IPv6 forwarding, because the host would then ignore router "
                     "advertisements; to route the exposed subnet anyway, set net.ipv6.conf.all.forwarding=1",
                     extra=fields(subnet=subnet),
                 )

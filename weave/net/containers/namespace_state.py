@@ -31,7 +31,7 @@ class NamespaceScope:
     routing_tables: Collection[int] = ()
     """A rule for one of these tables is weave's even without weave's protocol number, which older releases omit."""
     main_table_metric: int | None = None
-    """The feature owns the on-link routes of weave's interfaces that have this metric in the main table."""
+    """The feature owns the routes of weave's interfaces that have this metric in the main table."""
     replaces_runtime_routes: bool = False
     """Whether the runtime may have added a desired route with metric 0. That copy is deleted, since it has no owner."""
     after_table_deleted: Callable[[], None] | None = None
@@ -131,7 +131,7 @@ def _select_routes(
         has_metric = route_metric(body) == metric
         if not (tables or has_metric) or (route := read_route(body)) is None:
             continue
-        is_on_overlay = route.table == RT_TABLE_MAIN and route.gateway is None and route.ifindex in weave_ifindexes
+        is_on_overlay = route.table == RT_TABLE_MAIN and route.ifindex in weave_ifindexes
         if route.table in tables or (has_metric and is_on_overlay):
             routes[NamespaceRoute(route.table, route.destination, route.ifindex, route.gateway)] = body
     return routes
@@ -141,7 +141,9 @@ def _add_route(route: NamespaceRoute, scope: NamespaceScope) -> Message:
     """Replace the route to the same destination in a feature's own table, but never in the main table."""
     if route.table == RT_TABLE_MAIN:
         assert scope.main_table_metric is not None, "only its metric identifies a route in the main table"
-        message = messages.add_route(route.ifindex, route.destination, None, {"priority": scope.main_table_metric})
+        message = messages.add_route(
+            route.ifindex, route.destination, route.gateway, {"priority": scope.main_table_metric}
+        )
     elif route.destination.prefixlen:
         message = messages.add_route(route.ifindex, route.destination, route.gateway, {"table": route.table})
         message = message._replace(flags=NLM_F_CREATE | NLM_F_REPLACE)

@@ -4,6 +4,8 @@
 """
 
 import os
+from collections.abc import Iterable
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -75,6 +77,30 @@ def enable_ipv4_forwarding() -> bool:
 def enable_ipv6_forwarding() -> None:
     """Enable IPv6 forwarding, after which the interfaces ignore router advertisements. Raises `OSError`."""
     _write("ipv6/conf/all/forwarding", 1)
+
+
+def disable_ipv6_forwarding() -> None:
+    """Disable IPv6 forwarding. Raises `OSError`."""
+    _write("ipv6/conf/all/forwarding", 0)
+
+
+def list_interfaces_accepting_ra() -> frozenset[str]:
+    """Return the interfaces that accept router advertisements until they forward. `default` stands for new ones."""
+    names = set()
+    for directory in (_NET / "ipv6/conf").glob("*"):
+        with suppress(OSError):  # the interface has been deleted
+            if [(directory / name).read_text().strip() for name in ("accept_ra", "forwarding")] == ["1", "0"]:
+                names.add(directory.name)
+    return frozenset(names - {"all", "lo"})
+
+
+def set_accept_ra(interfaces: Iterable[str], *, while_forwarding: bool) -> None:
+    """Set whether the interfaces that accept router advertisements do so while they forward. Raises `OSError`."""
+    for interface in interfaces:
+        name = f"ipv6/conf/{interface}/accept_ra"
+        with suppress(FileNotFoundError):  # the interface has been deleted
+            if (_NET / name).read_text().strip() != "0":
+                _write(name, 2 if while_forwarding else 1)
 
 
 def disable_ipv4_forwarding() -> None:

@@ -136,6 +136,36 @@ def find_partial_and_full_drops(
     return partial, total
 
 
+def may_drop(rules: FirewallRuleset, packet: TracedPacket, hook_point: HookPoint) -> bool:
+    """Return whether a hook drops the packet for any result of the matches that cannot be evaluated."""
+    for chain in rules.base_chains(hook_point.families, hook_point.hook, hook_point.iif, None):
+        walk = _ChainTraversal(rules, packet, hook_point, (chain.family, chain.table))
+        verdicts = _list_possible_verdicts(walk, chain, 0)
+        if "drop" in verdicts or ("return" in verdicts and chain.policy == "drop"):
+            return True
+    return rules.is_incomplete
+
+
+def _list_possible_verdicts(walk: _ChainTraversal, chain: FirewallChain, depth: int) -> set[str]:
+    """Return the verdicts with which a chain can end: `accept`, `drop` or `return`. A queue's process may drop."""
+    possible: set[str] = set()
+    for rule in chain.rules:
+        matches = _matches_rule(walk, rule)
+        for verb, target in _rule_verdicts(walk, rule) if matches is not False else ():
+            called = walk.rules.chains.get((*walk.table_family_and_name, target))
+            if target and called is None:  # a target such as LOG
+                continue
+            if called is not None and depth < MAX_DEPTH:
+                verdicts = _list_possible_verdicts(walk, called, depth + 1)
+            else:
+                verdicts = {verb if verb in ("accept", "return") else "drop"}
+            may_continue = verb == "jump" and "return" in verdicts
+            possible |= verdicts - {"return"} if may_continue else verdicts
+            if matches and not may_continue:
+                return possible
+    return possible | {"return"}
+
+
 def find_rule_limiting_pings(
     rules: FirewallRuleset, ping: TracedPacket, path: Sequence[HookPoint]
 ) -> FirewallDrop | None:

@@ -23,10 +23,10 @@ _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 def read_ruleset() -> FirewallRuleset:
     """Return the rules of nftables, iptables-nft and iptables-legacy."""
+    tables = [f"list table {table};" for table in list_tables() if not table.name.startswith(WEAVE_PREFIX)]
     try:
-        ruleset = parse_nft_ruleset(
-            {"nftables": _list_non_weave_nft_tables()}, partial(run_command, "nft", "-a", "-s", "list", "table")
-        )
+        objects = _list_non_weave_nft_tables(tables)
+        ruleset = parse_nft_ruleset({"nftables": objects}, partial(run_command, "nft", "-a", "-s", "list", "table"))
     except ValueError as exc:
         raise EnvironmentFailure(
             f"cannot parse the output of `nft -j list ruleset` ({exc}); install nftables 0.9.8 or newer"
@@ -34,10 +34,13 @@ def read_ruleset() -> FirewallRuleset:
     for family in iptables_nft_families(ruleset):
         version, command = _NFT_SAVE[family]
         ruleset = ruleset.merge(parse_iptables_save(run_command(command, must_finish=True), version))
+    is_incomplete = bool(tables) and not objects
     for version, (names, command) in _LEGACY_TABLES.items():
         if read_text(THREAD_NET / names):
-            ruleset = ruleset.merge(parse_iptables_save(run_command(command, must_finish=True), version, legacy=True))
-    return replace(ruleset, bound_queues=_read_bound_queues())
+            saved = run_command(command, must_finish=True)
+            is_incomplete |= not saved
+            ruleset = ruleset.merge(parse_iptables_save(saved, version, legacy=True))
+    return replace(ruleset, bound_queues=_read_bound_queues(), is_incomplete=is_incomplete)
 
 
 def _read_bound_queues() -> frozenset[int] | None:
@@ -51,9 +54,8 @@ def _read_bound_queues() -> frozenset[int] | None:
     return frozenset(int(line.split()[0]) for line in listing.splitlines())
 
 
-def _list_non_weave_nft_tables() -> list[Json]:
+def _list_non_weave_nft_tables(tables: list[str]) -> list[Json]:
     """List the tables of other programs. weave's own tables are large, and are not evaluated."""
-    tables = [f"list table {table};" for table in list_tables() if not table.name.startswith(WEAVE_PREFIX)]
     try:  # the first command fails if a table has just been removed, and in nft 1.0.6 for more than one table
         return _list_nft_objects(*tables) or _list_nft_objects("list ruleset") if tables else []
     except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the tables

@@ -37,6 +37,12 @@ MARK: Json = {"meta": {"key": "mark"}}
 """The expression `meta mark`, which is `-m mark --mark` in iptables."""
 TCP_FLAGS: Json = {"payload": {"protocol": "tcp", "field": "flags"}}
 """The expression `tcp flags`, which is `--tcp-flags` or `--syn` in iptables."""
+_PLAIN_FIELDS: dict[str, Json] = {
+    "--mac-source": SOURCE_MAC,
+    "--uid-owner": SOCKET_USER,
+    "--rt-type": {"payload": {"protocol": "rt", "field": "type"}},
+}
+"""The options of iptables that compare one field with their value."""
 _TCP_FLAG_GROUPS = {"ALL": "FIN,SYN,RST,PSH,ACK,URG", "NONE": ""}
 RPFILTER = "rpfilter"
 """The key of the expression that stands for `-m rpfilter`. Its value has the flags of the equivalent `fib` in nft."""
@@ -101,6 +107,8 @@ class FirewallRuleset:
     named_sets: Mapping[ObjectKey, Sequence[Json]] = field(default_factory=dict)
     bound_queues: frozenset[int] | None = None
     """The NFQUEUE numbers on which a process listens; None if they are unknown."""
+    is_incomplete: bool = False
+    """The namespace has tables that could not be listed."""
 
     def is_queue_dead(self, statement: Json) -> bool:
         """Return whether the arguments of a `queue` statement select a queue without a listener, and without bypass."""
@@ -317,10 +325,8 @@ def _parse_iptables_option(option: str, value: str, operator: str, protocol: str
         case "--icmp-type" | "--icmpv6-type":
             name = _ICMP_TYPES.get(value.partition("/")[0], value)
             return _build_match(operator, {"payload": {"protocol": "icmp", "field": "type"}}, name)
-        case "--mac-source":
-            return _build_match(operator, SOURCE_MAC, value)
-        case "--uid-owner":
-            return _build_match(operator, SOCKET_USER, value)
+        case _ if option in _PLAIN_FIELDS:
+            return _build_match(operator, _PLAIN_FIELDS[option], value)
         case "--mark":
             return _build_match(operator, MARK, 0 if value.partition("/")[0] == "0x0" else value)
         case "--dst-type":

@@ -8,11 +8,21 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
+from weave.hooks import QueryHook
 from weave.model.addresses import IPNetwork
 
 
 class NoIsolation:
     """Network isolation that needs no kernel."""
+
+    def __init__(self) -> None:
+        self.restriction_sources = QueryHook()
+
+    def reconcile_restrictions(self) -> None:
+        """Do nothing."""
+
+    async def apply_rules(self) -> None:
+        """Succeed at once."""
 
     async def ensure_rules_loaded(self) -> None:
         """Succeed at once."""

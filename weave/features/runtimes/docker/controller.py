@@ -23,6 +23,7 @@ from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
 from weave.features.runtimes.docker.bridge_names import BridgeNameTracker
 from weave.features.runtimes.docker.bridge_services import BridgeServiceTracker
+from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.aliases import DRIVER, socket_path, symlink_driver_aliases
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
@@ -77,6 +78,7 @@ class DockerIntegration:
     bridge_names: BridgeNameTracker
     bridge_services: BridgeServiceTracker
     label_origins: LabelOriginRecord
+    connectivity: ConnectivityController
     wait_until_forwarding_enabled: Callable[[], Awaitable[None]]
 
     @property
@@ -184,6 +186,7 @@ def build_docker_integration(
     secondary_interfaces: SecondaryInterfaceController,
     gateways: Callable[[], Sequence[IPInterface]],
     define_service: DefineService,
+    build_connectivity: Callable[[DockerDaemon], ConnectivityController],
 ) -> DockerIntegration:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
     engine = DockerApiClient(api_socket)
@@ -199,6 +202,9 @@ def build_docker_integration(
     )
     policy = ForwardPolicyManager(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
     watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.ensure_rules_loaded)
+    connectivity = build_connectivity(daemon)
+    watcher.on_connected.subscribe(connectivity.handle_connected)
+    watcher.on_event.subscribe(connectivity.handle_event)
     bridge_names = BridgeNameTracker(daemon, networks)
     watcher.on_connected.subscribe(bridge_names.resync)
     watcher.on_event.subscribe(bridge_names.handle_event)
@@ -220,6 +226,7 @@ def build_docker_integration(
         addresses=addresses,
         provisioner=NetworkProvisioner(daemon, networks),
         hairpin=hairpin,
+        connectivity=connectivity,
         policy_labels=PolicyLabelRecord(store),
         gateways=gateways,
     )
@@ -241,5 +248,6 @@ def build_docker_integration(
         bridge_names,
         BridgeServiceTracker(runtime_inventory, containers.attachments, lambda: watcher.is_connected, settings.socket),
         label_origins,
+        connectivity,
         datapath.wait_until_forwarding_enabled,
     )

@@ -58,6 +58,11 @@ class DockerNetworkInfo:
     raw_json: Mapping[str, Any]
 
     @property
+    def driver(self) -> str:
+        """Return the name of the network driver."""
+        return str(self.raw_json.get("Driver", ""))
+
+    @property
     def uses_weave_ipam(self) -> bool:
         """Return whether the network uses the weave IPAM driver."""
         return self.ipam_driver in NAMES

@@ -10,7 +10,7 @@ import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +47,7 @@ class JoiningContainer:
     is_network_internal: bool
     """The network is internal, so its containers cannot reach external addresses."""
     network_name: str = ""
+    network_options: Mapping[str, object] = field(default_factory=dict)
 
 
 class DockerApiClient:
@@ -84,6 +85,7 @@ class DockerApiClient:
                 is_running=listed[0].get("State") == "running",
                 is_network_internal=bool(description.get("Internal")),
                 network_name=str(description.get("Name") or ""),
+                network_options=dict(description.get("Options") or {}),
             )
 
     async def inspect(self, *segments: str, deadline_s: float = DEADLINE_S) -> Mapping[str, Any]:

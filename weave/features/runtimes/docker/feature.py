@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from weave.controllers.component import Feature, Stage
 from weave.controllers.router_core import RouterCore
+from weave.features.runtimes.published_ports.feature import PublishedPorts
 from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.features.traffic.services.controller import ServiceController
 
@@ -13,11 +14,15 @@ if TYPE_CHECKING:
 
 
 def build(
-    core: RouterCore, secondary_interfaces: SecondaryInterfaceController, services: ServiceController
+    core: RouterCore,
+    secondary_interfaces: SecondaryInterfaceController,
+    services: ServiceController,
+    ports: PublishedPorts,
 ) -> Feature["DockerIntegration | None"]:
     """Build Docker's driver and the controllers that follow its events."""
     if core.settings.docker_socket is None:
         return Feature(name="Docker", controller=None)
+    from weave.features.runtimes.docker.connectivity.feature import build_connectivity
     from weave.features.runtimes.docker.controller import build_docker_integration
     from weave.features.runtimes.docker.primary_ip.controller import PrimaryIpController
 
@@ -35,6 +40,7 @@ def build(
         secondary_interfaces=secondary_interfaces,
         gateways=lambda: core.exposure.exposed_ips_with_masquerade,
         define_service=partial(services.commands.add, from_label=True),
+        build_connectivity=partial(build_connectivity, core, ports),
     )
     primary_ips = PrimaryIpController(
         core.containers.attachments,
@@ -43,5 +49,8 @@ def build(
         masquerades_vpn_clients=not core.settings.no_source_guard,  # without the guard, users route their clients
     )
     return Feature(
-        name="Docker", stage=Stage.AFTER_LINKS, controller=docker, parts=(docker.component, primary_ips.component)
+        name="Docker",
+        stage=Stage.AFTER_LINKS,
+        controller=docker,
+        parts=(docker.connectivity.component, docker.component, primary_ips.component),
     )

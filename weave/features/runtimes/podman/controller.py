@@ -60,6 +60,7 @@ class PodmanController:
             debounce_s=DEBOUNCE_S,
             impact="Podman's networks and gateways are not in sync with weave",
         )
+        exposure.snat_gateway_users.subscribe(self._list_used_subnets)
         self.component = Component(
             name="Podman networks", tasks=(self._run,), on_containers_changed=self.reconciler.trigger
         )
@@ -114,7 +115,7 @@ class PodmanController:
     async def _reconcile(self) -> None:
         self.stop_stale_dns_interception()
         await self._sync_networks()
-        await self._host_exposure.sync_snat_gateways(self._list_used_subnets)
+        await self._host_exposure.sync_snat_gateways()
         containers = {attachment.container for attachment in self._list_attachments()}
         await self._read_health(containers)
         if containers or self._network_controller.registry.local_podman_networks:

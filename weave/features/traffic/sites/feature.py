@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from weave.api.sites import ProxyType
 from weave.controllers.component import Component, Stage
 from weave.controllers.lazy import OnDemandFeature
 from weave.controllers.router_core import RouterCore
@@ -67,6 +68,7 @@ def _build_controller(
         expects_peers=core.expects_peers,
     )
     core.runtime_inventory.on_changed.subscribe(controller.runtime_containers_changed)
+    core.runtime_inventory.reverse_proxy_sources.subscribe(lambda: controller.view().local_proxies(*ProxyType))
     services.on_changed.subscribe(controller.services_changed)
     vips.controller.subscribe(controller.services_changed)  # a service reports its external IP once it is requested
     vips.drain.on_drain_changed.subscribe(lambda _is_drained: controller.services_changed())

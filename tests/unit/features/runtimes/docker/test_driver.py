@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping, Sequence
 from ipaddress import ip_interface, ip_network
+from pathlib import Path
 
 import pytest
 import trio
@@ -12,6 +13,9 @@ from tests.unit.controllers.host import ME, RANGE, FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
+from weave.features.runtimes.docker.connectivity.ipv6 import Ipv6Controller
+from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.features.runtimes.docker.driver.ipam import UNUSED_S, DockerIpamDriver
@@ -22,6 +26,7 @@ from weave.features.runtimes.docker.driver.sandboxes import NAMESPACE_INTERVAL_S
 from weave.features.runtimes.docker.engine import JoiningContainer
 from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.names import DockerDnsController
+from weave.hooks import AsyncHook
 from weave.model.addresses import IPNetwork
 
 ENDPOINT = "e" * 64
@@ -117,8 +122,24 @@ def made(
         addresses=addresses,
         provisioner=NetworkProvisioner(daemon, networks),
         hairpin=HairpinRule(is_enabled=False),
+        connectivity=connectivity_of(home, daemon, networks),
         policy_labels=PolicyLabelRecord(home.store),
         gateways=lambda: [home.address_manager.bridge_ip] if is_gateway and home.address_manager.bridge_ip else [],
+    )
+
+
+def connectivity_of(home: FakeHost, daemon: DockerDaemon, networks: NetworkController) -> ConnectivityController:
+    """Return the controller of a host's network options."""
+    shared = {
+        "records": ConnectivityRecords(home.store),
+        "attachments": home.containers.attachments,
+        "isolation": networks.isolation,
+    }
+    ipv6 = Ipv6Controller(
+        Path("/nonexistent/weave.sock"), "weave", exposure=home.exposure, load_dnat=AsyncHook(), **shared
+    )
+    return ConnectivityController(
+        "weave", daemon=daemon, ipv6=ipv6, inventory=home.runtime_inventory, foreign_interfaces=tuple, **shared
     )
 
 

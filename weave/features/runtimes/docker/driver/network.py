@@ -10,7 +10,8 @@
 container is attached under a provisional id, and gets its real id, name and labels once Docker responds.
 
 Docker normally provides external connectivity and published ports through `docker_gwbridge`. A container without
-published ports uses the weave bridge as its gateway instead, if `weave expose` gave the host an IP in its subnet.
+published or exposed ports uses the weave bridge as its gateway instead, if `weave expose` gave the host an IP in its
+subnet. Docker lists only the ports of containers on its own bridges.
 """
 
 import logging
@@ -28,6 +29,8 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import DOCKER_PREFIX, STATIC_IPS, NetworkEntry
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
+from weave.features.runtimes.docker.connectivity.options import refuse_invalid_options
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver.aliases import DRIVER
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
@@ -59,6 +62,8 @@ NO_OPS = (
 )
 """The plugin methods that the driver acknowledges without doing anything."""
 PORTS = "com.docker.network.portmap"
+EXPOSED_PORTS = "com.docker.network.endpoint.exposedports"
+INTERNAL = "com.docker.network.internal"
 DRIVER_OPTIONS = "com.docker.network.generic"
 MULTICAST = "224.0.0.0/4"
 ON_LINK = 1
@@ -95,6 +100,7 @@ class DockerDriver:
         addresses: DockerIpamDriver,
         provisioner: NetworkProvisioner,
         hairpin: HairpinRule,
+        connectivity: ConnectivityController,
         policy_labels: PolicyLabelRecord,
         gateways: Callable[[], Sequence[IPInterface]],
     ) -> None:
@@ -108,6 +114,7 @@ class DockerDriver:
         self._ipam_driver = addresses
         self._provisioner = provisioner
         self._hairpin_rule = hairpin
+        self._connectivity = connectivity
         self._policy_label_record = policy_labels
         self._get_gateway_addresses = gateways
         self._endpoints: dict[str, DockerEndpoint] = {}
@@ -133,7 +140,7 @@ class DockerDriver:
             "NetworkDriver.CreateNetwork": self._create_network,
             "NetworkDriver.DeleteNetwork": self._delete_network,
             "NetworkDriver.CreateEndpoint": self._create_endpoint,
-            "NetworkDriver.EndpointOperInfo": _constant_handler({"Value": {}}),
+            "NetworkDriver.EndpointOperInfo": self._describe_endpoint,
             "NetworkDriver.Join": self._join,
             "NetworkDriver.Leave": self._leave,
             "NetworkDriver.DeleteEndpoint": self._delete_endpoint,
@@ -232,7 +239,7 @@ class DockerDriver:
     async def _create_network(self, request: Request) -> Mapping[str, object]:
         """Accept a network. If it needs a different subnet, recreate it in the background."""
         identity = _read_string(request, "NetworkID")
-        options = request.get("Options")
+        options = _read_object(request, "Options")
         if not identity:
             raise LocalError("Docker's request to create a network has no NetworkID")
         pools = [
@@ -240,8 +247,9 @@ class DockerDriver:
             for pool in [*_read_object_list(request, "IPv4Data"), *_read_object_list(request, "IPv6Data")]
             if pool.get("Pool")
         ]
-        chosen = options.get(DRIVER_OPTIONS) if isinstance(options, dict) else None
-        driver_options = parse_options(chosen if isinstance(chosen, dict) else {})
+        chosen = _read_object(options, DRIVER_OPTIONS)
+        refuse_invalid_options(chosen)
+        driver_options = parse_options(chosen)
         await self._provisioner.check_default_ipam_subnets([pool for is_managed, pool in pools if not is_managed])
         self._network_controller.subnet_allocator.check_host_scope_not_shared(
             driver_options, [pool for _, pool in pools]
@@ -257,6 +265,12 @@ class DockerDriver:
         is_final = any(pool.prefixlen for pool in managed)
         if not is_final:
             await self._provisioner.wait_for_network_recreations()
+        self._connectivity.add_network(
+            identity,
+            chosen,
+            is_internal=bool(options.get(INTERNAL)),
+            has_ipv6=any(pool.version == 6 for _, pool in pools),
+        )
         self._provisioner.provisioning_network_ids.add(identity)
         provision = self._provisioner.provision_after_pending_recreations if is_final else self._provisioner.provision
         self._run_in_background(provision, identity)
@@ -264,6 +278,7 @@ class DockerDriver:
 
     async def _delete_network(self, request: Request) -> Mapping[str, object]:
         self._provisioner.handle_network_deleted(_read_string(request, "NetworkID"))
+        self._connectivity.remove_network(_read_string(request, "NetworkID"))
         await self._network_controller.registry.remove(_read_string(request, "NetworkID"))
         self._schedule_resync()  # a concurrent resync may have published the network again
         return {}
@@ -301,6 +316,11 @@ class DockerDriver:
         self._endpoints[endpoint] = created
         return {"Interface": {} if mac else {"MacAddress": created.mac}}
 
+    async def _describe_endpoint(self, request: Request) -> Mapping[str, object]:
+        """Add the IPv6 default route. From 28.1, Docker calls this method just before it starts the process."""
+        await self._connectivity.ipv6.prepare(_read_string(request, "EndpointID"))
+        return {"Value": {}}
+
     async def _delete_endpoint(self, request: Request) -> Mapping[str, object]:
         self._endpoints.pop(_read_string(request, "EndpointID"), None)
         return await self._leave(request)
@@ -336,18 +356,21 @@ class DockerDriver:
             multicast_route=False,
         )
         temporary_ifname = f"wv{endpoint[:12]}"
-        options = request.get("Options")
-        is_publishing = isinstance(options, dict) and bool(options.get(PORTS))
-        if is_publishing:
+        options = _read_object(request, "Options")
+        if options.get(PORTS):
             await self._hairpin_rule.ensure()
-        await self._network_controller.isolation.ensure_rules_loaded()
-        attachment = await self._sandboxes.join(sandbox, endpoint, spec, temporary_ifname)
+        settings = self._connectivity.find_settings(_read_string(request, "NetworkID"), joining)
+        async with self._connectivity.join(endpoint, settings, created.mac, options.get(PORTS)):
+            attachment = await self._sandboxes.join(sandbox, endpoint, spec, temporary_ifname)
         self._run_in_background(
             self._dns_controller.intercept_dns, DOCKER_PREFIX + endpoint, attachment.mac, spec.netns
         )
         self._run_in_background(self._sandboxes.complete_start, sandbox, endpoint)
         self._schedule_resync()
-        needs_gateway = joining is not None and not (joining.is_network_internal or joining.is_running or is_publishing)
+        needs_gwbridge = options.get(PORTS) or options.get(EXPOSED_PORTS) or not settings.options.masquerades
+        needs_gateway = joining is not None and not (
+            joining.is_network_internal or joining.is_running or needs_gwbridge
+        )
         return {
             "InterfaceName": {"SrcName": temporary_ifname, "DstPrefix": prefix},
             "StaticRoutes": self._list_static_routes(created, is_first_interface=not present),
@@ -443,6 +466,11 @@ def _constant_handler(response: Mapping[str, object]) -> Handler:
 def _read_string(request: Request, key: str) -> str:
     value = request.get(key)
     return value if isinstance(value, str) else ""
+
+
+def _read_object(request: Request, key: str) -> Request:
+    value = request.get(key)
+    return value if isinstance(value, dict) else {}
 
 
 def _read_object_list(request: Request, key: str) -> list[dict[str, object]]:

@@ -1,0 +1,42 @@
+"""The findings about the options and the published ports of Docker networks."""
+
+from weave.api.findings import Basis, FindingType
+
+NETWORK_OPTION_NOT_ENFORCED = FindingType(
+    "network-option-not-enforced",
+    "router",
+    "the network {network} is more open than a bridge network, because weave does not enforce {options}",
+    remedy="recreate the network without that setting, and restrict its traffic with `internal: true` or a policy",
+)
+NETWORK_OPTION_NEEDS_RESTART = FindingType(
+    "network-option-needs-restart",
+    "router",
+    "the options of the network {network} do not restrict {container}, which started before weave enforced them",
+    remedy="restart the container",
+)
+NETWORK_OPTION_IGNORED = FindingType(
+    "network-option-ignored",
+    "router",
+    "the network {network} has settings that have no effect with weave: {options}",
+    remedy="recreate the network without these settings",
+)
+ICC_DISABLED = FindingType(
+    "icc-disabled",
+    "isolation",
+    "the network {network} has enable_icc=false, which blocks the traffic between containers",
+    remedy="to allow the traffic, recreate the network without that option",
+    basis=Basis.INFERRED,
+)
+PUBLISHED_PORT_LOST = FindingType(
+    "published-port-lost",
+    "router",
+    "Docker has not published the ports of {container}, because the {driver} network {network} is its gateway",
+    remedy="connect to the container's IP in {network}, or add a bridge network whose name sorts before {network}",
+)
+IPV6_CLIENTS_HIDDEN = FindingType(
+    "ipv6-clients-hidden",
+    "router",
+    "{container} sees the IPv6 clients of port {port} as a private IPv4 address, which allow lists may trust; they "
+    "arrive through docker-proxy, because {reason}",
+    remedy="{fix}, or publish the port only for IPv4, as 0.0.0.0:{port}:{target}",
+)
