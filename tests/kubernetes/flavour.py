@@ -69,6 +69,8 @@ HELM_OPERATIONS = Flavour("helm operations", release="8397dc9", config=ClusterCo
 """Starts with the chart of the last release, and then changes one value after the other."""
 PACKAGED = Flavour("packaged", config=ClusterConfig(nodes=NODES[:2]))
 """Runs the image and the chart that `make release` wrote."""
+MIGRATION = Flavour("migration", config=ClusterConfig(nodes=NODES[:2], pod_ranges=("10.200.0.0/16",)), is_captured=True)
+"""Starts with an imitation of Weave Net."""
 JOINED = Flavour("joined", release="447b88c")
 """The modules of `tests/kubernetes/joined` share two clusters. The last module makes one of the clusters leave."""
 

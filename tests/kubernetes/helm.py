@@ -1,7 +1,6 @@
-"""Run Helm against the cluster, with the chart that deploy/image.sh wrote, and keep traffic flowing in the meantime."""
+"""Deploy the chart that deploy/image.sh wrote, and keep traffic flowing in the meantime."""
 
 import json
-import os
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,44 +9,19 @@ from pathlib import Path
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
+from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.test_load_balancers import MACHINE
 from tests.kubernetes.test_network import netns_of
 from tests.kubernetes.workload import HTTP, Workload
-from tests.programs import MACHINE_PATH, PROJECT
-from tests.testbed.kubernetes.bare_cluster import KubernetesError
+from tests.programs import PROJECT
 
 BUILT = PROJECT / "dist" / "deploy"
 """The manifests and the chart with the image tag of the last build."""
 CHART = str(BUILT / "helm" / "weave")
-RELEASE = "weave"
 ADOPT = ("--take-ownership", "--force-replace", "--server-side=false")
 MINIMAL: Mapping[str, object] = {"dns": {"stubZone": False}}
 """All optional features are off."""
-DEADLINE_S = 330
 CALLER = (sys.executable, "-I", str(Path(__file__).with_name("caller.py")))
-
-
-def helm(cluster: Cluster, *words: str, values: Mapping[str, object] | None = None) -> str:
-    """Run Helm as the administrator; install Helm first if it is missing."""
-    subprocess.run([str(PROJECT / "scripts" / "helm.sh")], check=True, env={**os.environ, "PATH": MACHINE_PATH})
-    command = [
-        "nsenter",
-        f"--net=/run/netns/{cluster.config.name}",
-        "--",
-        str(PROJECT / "build" / "helm" / "bin" / "helm"),
-        "--kubeconfig",
-        str(cluster.config.pki("admin.conf")),
-        "--namespace",
-        "kube-system",
-        *words,
-        *(() if values is None else ("--values", "-")),
-    ]
-    done = subprocess.run(
-        command, input=json.dumps(values), capture_output=True, text=True, timeout=DEADLINE_S, check=False
-    )
-    if done.returncode:
-        raise KubernetesError(f"`helm {' '.join(words)}` failed: {done.stderr.strip()}")
-    return done.stdout
 
 
 def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *options: str) -> None:

@@ -8,7 +8,8 @@ from tests.kubernetes import cluster_dns
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.flavour import HELM, flavoured
-from tests.kubernetes.helm import BUILT, RELEASE, deploy, helm, lossless_traffic
+from tests.kubernetes.helm import BUILT, deploy, lossless_traffic
+from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.test_helm_3_features import EFFECT_S, FEATURES, assigned_ip, balancer, external_ips
 from tests.kubernetes.test_load_balancers import CLIENT, call, machine
 from tests.kubernetes.test_network import all_is_as_before, router_of

@@ -13,7 +13,8 @@ from tests.kubernetes import cluster_dns, releases, test_http
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.flavour import HELM_OPERATIONS, PASSWORD, flavoured
-from tests.kubernetes.helm import ADOPT, BUILT, CHART, RELEASE, deploy, helm, lossless_traffic
+from tests.kubernetes.helm import ADOPT, BUILT, CHART, deploy, lossless_traffic
+from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.test_helm_3_features import EFFECT_S, FEATURES, ONLY_THE_NAME, assigned_ip, balancer
 from tests.kubernetes.test_helm_4_lifecycle import NETWORK_CRD
 from tests.kubernetes.test_load_balancers import call, machine

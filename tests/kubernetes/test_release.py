@@ -7,7 +7,7 @@ import pytest
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.flavour import PACKAGED, flavoured
-from tests.kubernetes.helm import RELEASE, helm
+from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.test_network import assert_full_connectivity
 from tests.kubernetes.workload import Workload
 from tests.programs import PROJECT

@@ -37,6 +37,7 @@ GROUPS = {
         "stop": ("host.lifecycle", "stop", "Stop the router."),
         "reset": ("host.lifecycle", "reset", "Leave the network, and remove weave's devices, rules and state."),
         "uninstall": ("host.install", "uninstall", "Remove the service."),
+        "from-weave-net": ("migration.command", "from_weave_net", "Translate Weave Net's DaemonSet to Helm values."),
     },
     "Containers and traffic": {
         "attach": ("containers.attach", "attach", "Attach a container to the network."),

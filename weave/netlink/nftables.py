@@ -32,6 +32,7 @@ NFNL_MSG_BATCH_END = 17
 NFT_MSG_GETTABLE = 1
 NFT_MSG_DELTABLE = 2
 NFT_MSG_NEWCHAIN = 3
+NFT_MSG_GETCHAIN = 4
 NFT_MSG_NEWRULE = 6
 NFT_MSG_DELRULE = 8
 NFT_MSG_NEWSETELEM = 12
@@ -52,6 +53,7 @@ NFTA_TABLE_USE = 3
 NFTA_TABLE_HANDLE = 4
 """Chains, rules, sets and elements use the same attribute number for the name of their table."""
 NFTA_RULE_CHAIN = 2
+NFTA_CHAIN_TABLE = 1
 NFTA_CHAIN_NAME = 3
 NFTA_CHAIN_HOOK = 4
 NFTA_HOOK_HOOKNUM = 1
@@ -155,6 +157,12 @@ def flush_set(family: int, table: str, name: str) -> Message:
 def get_element(element: NftSetElement) -> Message:
     """Request one element of a set."""
     return Message(_message_type(NFT_MSG_GETSETELEM), 0, next(_element_list_bodies([element])))
+
+
+def get_chain(family: int, table: str, name: str) -> Message:
+    """Request one chain, without its rules."""
+    attributes = string_attribute(NFTA_CHAIN_TABLE, table) + string_attribute(NFTA_CHAIN_NAME, name)
+    return Message(_message_type(NFT_MSG_GETCHAIN), 0, GENERIC.pack(family, 0, 0) + attributes)
 
 
 def get_table(family: int, name: str) -> Message:

@@ -3,7 +3,7 @@
 Numbers and layouts are from linux/xfrm.h. weave uses only ESP in transport mode with rfc4106(gcm(aes)), 256 bits, and
 extended sequence numbers. A key has 36 bytes: 32 for the cipher and 4 of salt. weave's associations and policy
 templates have the request id `REQID`. Associations and policies without that id belong to other programs and are
-ignored.
+ignored, except for the marked policies of Weave Net.
 """
 
 from dataclasses import dataclass, field
@@ -33,6 +33,7 @@ XFRM_MSG_EXPIRE = 0x18
 XFRM_MSG_UPDPOLICY = 0x19
 XFRMA_TMPL = 5
 XFRMA_ALG_AEAD = 18
+XFRMA_MARK = 21
 XFRMA_REPLAY_ESN_VAL = 23
 XFRMNLGRP_ACQUIRE = 1
 XFRMNLGRP_EXPIRE = 2
@@ -63,6 +64,7 @@ _USED = Struct("=4Q")
 _STATE_TAIL = Struct("=IIHBBB7x")
 _POLICY_TAIL = Struct("=IIBBBBxxxx")
 _TEMPLATE_TAIL = Struct("=IBBBxIII")
+_MARK = Struct("=II")
 _REPLAY = Struct("=IIIIII")
 _ALGORITHM = Struct("=64sII")
 STATE_BYTES = 224
@@ -115,6 +117,15 @@ class InstalledPolicy:
     reqid: int
     spi: int
     """The SPI of the association that the policy uses; 0 for any."""
+
+
+@dataclass(frozen=True, slots=True)
+class MarkedPolicy:
+    """An outbound XFRM policy that sends marked UDP packets between two IPv4 hosts through one transport-mode SA."""
+
+    index: int
+    destination: IPAddress
+    spi: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +210,12 @@ def delete_policy(key: PolicySelector) -> Message:
     return Message(XFRM_MSG_DELPOLICY, 0, _pack_selector(key) + Struct("=IBxxx").pack(0, _direction(key)))
 
 
+def delete_marked_policy(index: int, mark: int) -> Message:
+    """Delete a `MarkedPolicy`."""
+    policy_id = bytes(_SELECTOR.size) + Struct("=IBxxx").pack(index, XFRM_POLICY_OUT)
+    return Message(XFRM_MSG_DELPOLICY, 0, policy_id + codec.attribute(XFRMA_MARK, _MARK.pack(mark, mark)))
+
+
 def dump_policies() -> Message:
     """Request all XFRM policies."""
     return Message(XFRM_MSG_GETPOLICY, 0, b"")
@@ -260,6 +277,24 @@ def read_policy(body: bytes) -> InstalledPolicy | None:
         reqid,
         int.from_bytes(spi),
     )
+
+
+def read_marked_policy(body: bytes, mark: int) -> MarkedPolicy | None:
+    """Read an XFRM_MSG_NEWPOLICY; None unless it is a `MarkedPolicy` with `mark` as value and mask, and no reqid."""
+    _require_length(body, POLICY_BYTES)
+    attributes = read_attributes(body, POLICY_BYTES)
+    template = attributes.get(XFRMA_TMPL, b"")
+    if attributes.get(XFRMA_MARK) != _MARK.pack(mark, mark) or len(template) != TEMPLATE_BYTES:
+        return None
+    destination, *_, family, destination_bits, source_bits, protocol, _, _ = _SELECTOR.unpack_from(body)
+    if (family, destination_bits, source_bits, protocol) != (AF_INET, 32, 32, IPPROTO_UDP):
+        return None
+    _, index, direction, *_ = _POLICY_TAIL.unpack_from(body, POLICY_BYTES - _POLICY_TAIL.size)
+    _, spi, transform = _ID.unpack_from(template)
+    reqid, mode, *_ = _TEMPLATE_TAIL.unpack_from(template, TEMPLATE_BYTES - _TEMPLATE_TAIL.size)
+    if (direction, transform, mode, reqid) != (XFRM_POLICY_OUT, IPPROTO_ESP, XFRM_MODE_TRANSPORT, 0):
+        return None
+    return MarkedPolicy(index, _read_address(family, destination), int.from_bytes(spi))
 
 
 def read_sa_expiry(body: bytes) -> SaExpired:

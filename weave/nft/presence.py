@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from weave.errors import EnvironmentFailure
+from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import (
@@ -14,6 +15,7 @@ from weave.netlink.nftables import (
     NFPROTO_NETDEV,
     NOT_FOUND,
     dump_tables,
+    get_chain,
     get_table,
     read_table_family_and_name,
 )
@@ -39,8 +41,19 @@ def list_tables() -> list[TableName]:
 
 def has_table(netlink: Netlink, table: TableName) -> bool:
     """Return whether the namespace of a netfilter socket has the table."""
+    return _exists(netlink, get_table(FAMILIES[table.family], table.name), f"table {table}")
+
+
+def has_any_chain(table: TableName, chains: Iterable[str]) -> bool:
+    """Return whether a table of the calling thread's namespace has any of these chains."""
+    family = FAMILIES[table.family]
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        return any(_exists(netlink, get_chain(family, table.name, chain), f"chain {chain}") for chain in chains)
+
+
+def _exists(netlink: Netlink, request: Message, subject: str) -> bool:
     try:
-        netlink.query(get_table(FAMILIES[table.family], table.name), f"check whether the nftables table {table} exists")
+        netlink.query(request, f"check whether the nftables {subject} exists")
     except NetlinkFailure as exc:
         if exc.code in NOT_FOUND:
             return False

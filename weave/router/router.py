@@ -44,6 +44,7 @@ from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.model.names import PeerName
 from weave.net import Datapath, DatapathConfig, VxlanProber, end_sleeve
 from weave.net.crypt.leftovers import may_have_encrypted_links
+from weave.net.weave_net.detection import require_weave_net_stopped
 from weave.nft.hooks import TableOwner, tables_owned_by
 from weave.nft.runner import remove
 from weave.router import earlier_network, first_start, reserve
@@ -51,6 +52,7 @@ from weave.router.components import RouterComponents
 from weave.router.control import RouterControl
 from weave.router.host_lock import HostLock, host_lock
 from weave.router.http_servers import start_http_servers
+from weave.router.takeover import take_over_from_weave_net
 from weave.system.commands import run_program
 from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
 
@@ -190,6 +192,7 @@ class Router:
         reserve.release_disk_reserve(self._settings.database_path)
         try:
             async with open_store(self._settings.database_path, contents=CONTENTS) as store, host_lock() as lock:
+                await take_over_from_weave_net(self._settings)
                 await self._run_with_store(store, psks, lock)
         except StoreError as exc:
             raise EnvironmentFailure(str(exc)) from exc
@@ -209,8 +212,10 @@ class Router:
         except (StoreError, LocalError) as exc:
             log.warning("cannot read the state file; the reset removes it anyway", extra=fields(reason=exc))
         config = self._datapath_config(me)
-        async with host_lock(), Datapath.open(config) as datapath:
-            await wipe(self._settings, config, datapath, containers)
+        async with host_lock():
+            require_weave_net_stopped()
+            async with Datapath.open(config) as datapath:
+                await wipe(self._settings, config, datapath, containers)
         remove_state_files(self._settings)
 
     def _datapath_config(

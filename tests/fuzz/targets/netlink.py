@@ -6,7 +6,7 @@ last two: an error, the end of a dump. Allowed: a value, or `MalformedNetlink`.
 
 from ipaddress import ip_address, ip_network
 
-from weave.netlink import codec, generic, messages, replies, wireguard, xfrm
+from weave.netlink import codec, generic, ipset, messages, replies, wireguard, xfrm
 from weave.netlink import constants as nl
 from weave.netlink.codec import KernelReply, MalformedNetlink
 
@@ -23,6 +23,8 @@ READERS = (
     xfrm.read_policy,
     xfrm.read_sa_expiry,
     xfrm.read_acquire,
+    lambda body: xfrm.read_marked_policy(body, 0),
+    ipset.read_name,
 )
 MAC = bytes.fromhex("021122334455")
 
@@ -66,7 +68,9 @@ SEEDS: list[bytes] = [
     b"\x09" + xfrm.set_policy(_POLICY, 256).body,
     b"\x0a" + _ASSOCIATION[: xfrm.STATE_BYTES] + bytes(8),
     b"\x0b" + bytes(xfrm.ACQUIRE_BYTES),
-    b"\x0c" + codec.HEADER.pack(16 + len(_LINK), nl.RTM_NEWLINK, 0, 1, 0) + _LINK,
-    b"\x0d" + (nl.NLM_F_ACK_TLVS | nl.NLM_F_CAPPED).to_bytes(2) + _ERROR,
-    b"\x0e" + nl.NLM_F_ACK_TLVS.to_bytes(2) + bytes(4) + _WORDS,
+    b"\x0c" + xfrm.set_policy(_POLICY, 256).body + codec.attribute(xfrm.XFRMA_MARK, bytes(8)),
+    b"\x0d" + ipset.destroy("clients").body,
+    b"\x0e" + codec.HEADER.pack(16 + len(_LINK), nl.RTM_NEWLINK, 0, 1, 0) + _LINK,
+    b"\x0f" + (nl.NLM_F_ACK_TLVS | nl.NLM_F_CAPPED).to_bytes(2) + _ERROR,
+    b"\x10" + nl.NLM_F_ACK_TLVS.to_bytes(2) + bytes(4) + _WORDS,
 ]

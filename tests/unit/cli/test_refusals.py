@@ -14,7 +14,19 @@ import pytest
 from tests.unit.cli.conftest import SHUT, Run
 from weave.cli.app import weave
 
-WITHOUT_API = {"install", "join", "uninstall", "config", "restart", "launch", "router", "logs", "lab", "demo"}
+WITHOUT_API = {
+    "install",
+    "join",
+    "uninstall",
+    "config",
+    "restart",
+    "launch",
+    "router",
+    "logs",
+    "lab",
+    "demo",
+    "from-weave-net",
+}
 """These commands start programs or read files, and work without a router."""
 ARGUMENTS = {
     "attach": "/proc/self/ns/net",

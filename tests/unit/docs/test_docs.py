@@ -42,7 +42,8 @@ def test_reference_documents_every_variable_of_router_and_commands() -> None:
     sources = [
         ROOT / "weave" / "config" / "settings.py",
         ROOT / "weave" / "api" / "client.py",
-        *(ROOT / "weave" / "cli").rglob("*.py"),
+        # The migration names the variables of Weave Net.
+        *(path for path in (ROOT / "weave" / "cli").rglob("*.py") if path.parent.name != "migration"),
     ]
     named = {name for source in sources for name in re.findall(r"WEAVE_[A-Z_]+", source.read_text(encoding="utf-8"))}
     assert len(named) > 4

@@ -3,6 +3,7 @@ import stat
 
 import pytest
 
+from tests.testbed import weave_net
 from weave.errors import EnvironmentFailure
 from weave.kube.node import cni_install
 from weave.kube.node.cni_install import CONFLIST, PLUGINS, SEAL, CniPaths, remove_configuration
@@ -119,3 +120,23 @@ def test_missing_plugin_is_an_error(paths):
     paths.plugin_source.unlink()
     with pytest.raises(EnvironmentFailure, match="--cni-source"):
         install(paths, hairpin=True)
+
+
+@pytest.mark.parametrize("version", ['"0.3.0"', '"1.0.0", "disableCheck": true'])
+def test_the_files_of_weave_net_are_replaced(paths, version):
+    paths.bin_dir.mkdir()
+    paths.conf_dir.mkdir()
+    for name in ("weave-plugin-2.8.1", "weave-plugin-notes"):
+        (paths.bin_dir / name).touch()
+    (paths.bin_dir / "weave-net").symlink_to("weave-plugin-2.8.1")
+    (paths.conf_dir / CONFLIST).write_text(weave_net.CONFLIST.replace('"0.3.0"', version))
+    (paths.conf_dir / "10-weave.conf").write_text('{"name": "weave", "type": "weave-net", "hairpinMode": true}')
+    assert install(paths, hairpin=True)
+    assert {path.name for path in paths.bin_dir.iterdir()} == {*PLUGINS, "weave-plugin-notes"}
+    assert [path.name for path in paths.conf_dir.iterdir()] == [CONFLIST]
+
+
+def test_an_edited_configuration_of_weave_net_stays(paths):
+    paths.conf_dir.mkdir()
+    (paths.conf_dir / CONFLIST).write_text(weave_net.CONFLIST.replace('"snat": true', '"snat": false'))
+    assert not install(paths, hairpin=True)

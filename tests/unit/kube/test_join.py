@@ -70,7 +70,7 @@ def test_nodes_wait_for_each_other_but_not_for_long():
 
 
 def test_range_that_overlaps_services_is_refused_only_for_a_new_cluster():
-    fault = {"ipam_range_error": "no"}
+    fault = {"new_cluster_error": "no"}
     assert decide_join_step(situation(**fault)) == RefuseJoin("no")
     assert decide_join_step(situation(membership_record=record_of("q", sealed=False), **fault)) == RefuseJoin("no")
     record = record_of("p", "q")

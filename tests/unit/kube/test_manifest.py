@@ -160,12 +160,20 @@ def test_router_sees_the_processes_by_which_runtimes_name_namespaces(pod):
 
 
 def test_both_passwords_are_read_from_the_optional_secret(pod):
-    [volume] = [volume for volume in pod["volumes"] if "secret" in volume]
+    [volume] = [volume for volume in pod["volumes"] if volume["name"] == "secret"]
     [router] = [each for each in pod["containers"] if each["name"] == "weave"]
     [place] = [mount["mountPath"] for mount in router["volumeMounts"] if mount["name"] == volume["name"]]
     options = parse_options(router["command"][1:], {"NODE_NAME": "n1"})
     assert (volume["secret"]["optional"], options.requires_secret) == (True, False)
     assert (options.secret_file, options.second_password_file) == (Path(place, "password"), Path(place, "accept"))
+
+
+def test_the_secret_of_weave_net_is_mounted_where_the_router_checks_for_it(pod):
+    [volume] = [volume for volume in pod["volumes"] if volume.get("secret", {}).get("secretName") == "weave-passwd"]
+    [router] = [container for container in pod["containers"] if container["name"] == "weave"]
+    [path] = [mount["mountPath"] for mount in router["volumeMounts"] if mount["name"] == volume["name"]]
+    assert volume["secret"]["optional"]
+    assert parse_options(router["command"][1:], {"NODE_NAME": "n1"}).weave_net_secret_dir == Path(path)
 
 
 def test_pods_of_every_node_survive_pressure_and_taints(pod):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from weave.cni.versions import VERSIONS
 from weave.errors import EnvironmentFailure
+from weave.install import weave_net_cni
 from weave.kube.node import portmap, reference_plugins
 from weave.kube.node.files import EXECUTABLE, READABLE, read_file, remove_file, write_if_changed
 
@@ -74,7 +75,7 @@ def _cni_version_fields(portmap_versions: Sequence[str] | None) -> dict[str, obj
 
 
 def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] | None) -> bool:
-    """Install or update the CNI plugins and configuration.
+    """Install or update the CNI plugins and configuration, in place of Weave Net's.
 
     If an operator has edited the configuration, keep it and return False. An empty file is not an edit. Raise
     `EnvironmentFailure` if the edited file is not JSON, because the runtime then starts no pod.
@@ -84,6 +85,7 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
         raise EnvironmentFailure(
             f"the CNI plugin {paths.plugin_source} is missing; the image is incomplete, or --cni-source is wrong"
         )
+    weave_net_cni.remove_cni_files(paths.bin_dir, paths.conf_dir)
     for plugin in PLUGINS:
         write_if_changed(paths.bin_dir / plugin, content, EXECUTABLE)
     reference_plugins.install_missing(paths.reference_source, paths.bin_dir)

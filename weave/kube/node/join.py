@@ -45,8 +45,8 @@ class JoinInputs:
     """The time since this process started."""
     new_record_id: str
     """A random id for a new record."""
-    ipam_range_error: str = ""
-    """The error that makes the pod range unusable for a new cluster. An existing cluster keeps its range."""
+    new_cluster_error: str = ""
+    """The error that makes the options unusable for a new cluster. An existing cluster keeps running with them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,11 +97,11 @@ def decide_join_step(now: JoinInputs) -> Verdict:
             "the same range on all nodes. To change it, see docs/kubernetes.md"
         )
     if (
-        now.ipam_range_error
+        now.new_cluster_error
         and not now.saved_membership.ipam_seed_peers
         and (record is None or not record.ipam_seed_peers)
     ):
-        return RefuseJoin(now.ipam_range_error)
+        return RefuseJoin(now.new_cluster_error)
     if record is None or (not record.ipam_seed_peers and now.saved_membership.ipam_seed_peers):
         return _join_step_without_record(now, record)
     reason = _unusable_state_reason(now, record)

@@ -91,7 +91,7 @@ class NftFilter:
             fills = [edit for edit in edits if isinstance(edit, ReplaceChainRules)]
             edits = [edit for edit in edits if not isinstance(edit, ReplaceChainRules)]
             if fills:
-                await _run_iptables_restore(program, fills, self.netns_fd)
+                await restore_iptables(program, iptables.build_restore_input(fills), self.netns_fd)
         error = (
             await nft.try_json_commands(nftables.edits_to_commands(self.table_name, edits), self.netns_fd)
             if edits
@@ -123,22 +123,21 @@ class IptablesLegacyFilter:
     async def read(self) -> FilterTable:
         """Read the contents of the table."""
         return iptables.parse_filter_table(
-            await _run([f"{self._program}-save", "-t", iptables.TABLE], "", self.netns_fd)
+            await run_iptables([f"{self._program}-save", "-t", iptables.TABLE], "", self.netns_fd)
         )
 
     async def apply_edits(self, edits: Sequence[Edit]) -> None:
         """Apply rule edits atomically."""
-        await _run_iptables_restore(self._program, edits, self.netns_fd)
+        await restore_iptables(self._program, iptables.build_restore_input(edits), self.netns_fd)
 
 
-async def _run_iptables_restore(program: str, edits: Sequence[Edit], namespace: int | None) -> None:
-    """Apply rule edits atomically with `iptables-restore`."""
-    await _run(
-        [f"{program}-restore", "--noflush", f"--wait={LOCK_WAIT_S}"], iptables.build_restore_input(edits), namespace
-    )
+async def restore_iptables(program: str, script: str, namespace: int | None) -> None:
+    """Apply a script atomically with `iptables-restore --noflush`."""
+    await run_iptables([f"{program}-restore", "--noflush", f"--wait={LOCK_WAIT_S}"], script, namespace)
 
 
-async def _run(command: Sequence[str], stdin: str, namespace: int | None) -> str:
+async def run_iptables(command: Sequence[str], stdin: str, namespace: int | None) -> str:
+    """Run a program of iptables, and return its output."""
     done = await run_program(command, stdin.encode(), namespace, ADVICE)
     if done.returncode:
         raise EnvironmentFailure(f"`{' '.join(command)}` failed: {first_line(done.stderr)}")
@@ -152,17 +151,22 @@ def iptables_legacy_fingerprints(namespace: int | None) -> Mapping[int, bytes]:
     """
     return run_in_netns(
         namespace,
-        lambda: {version: _read_legacy_table_info(version) for version in _LEGACY if _has_legacy_filter_table(version)},
+        lambda: {
+            version: _read_legacy_table_info(version)
+            for version in _LEGACY
+            if has_legacy_table(version, iptables.TABLE)
+        },
     )
 
 
-def _has_legacy_filter_table(version: int) -> bool:
+def has_legacy_table(version: int, table: str) -> bool:
+    """Return whether a table of iptables-legacy is in use in the calling thread's network namespace."""
     try:  # called every few seconds, so without the cost of `Path` and a file object
         descriptor = os.open(f"/proc/thread-self/net/{_LEGACY[version].table_names_file}", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:  # the kernel does not support these tables
         return False
     try:
-        return iptables.TABLE.encode() in os.read(descriptor, 4096).split()
+        return table.encode() in os.read(descriptor, 4096).split()
     finally:
         os.close(descriptor)
 

@@ -1,0 +1,1 @@
+"""`weave from-weave-net`: translate the settings of a Weave Net cluster."""

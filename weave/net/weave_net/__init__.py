@@ -1,0 +1,1 @@
+"""Recognise and remove the kernel state that Weave Net leaves on a host."""
