@@ -17,6 +17,8 @@ class ApiResource:
     version: str
     plural: str
     kind: str
+    supported_versions: tuple[str, ...] = ()
+    """If set, a watch starts with `version`, and changes to whichever of these versions the API server offers."""
 
     def path(self, namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
         """Return the API path of this kind: for the whole cluster, for one namespace, or for one object."""
@@ -48,7 +50,7 @@ SERVICE_IMPORTS = ApiResource("multicluster.x-k8s.io", "v1beta1", "serviceimport
 EVENTS = ApiResource("", "v1", "events", "Event")
 NETWORK_POLICIES = ApiResource("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy")
 CLUSTER_NETWORK_POLICIES = ApiResource(
-    "policy.networking.k8s.io", "v1alpha2", "clusternetworkpolicies", "ClusterNetworkPolicy"
+    "policy.networking.k8s.io", "v1alpha2", "clusternetworkpolicies", "ClusterNetworkPolicy", ("v1alpha2", "v1beta1")
 )
 CILIUM_POLICIES = (
     ApiResource("cilium.io", "v2", "ciliumnetworkpolicies", "CiliumNetworkPolicy"),

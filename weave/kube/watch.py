@@ -14,7 +14,7 @@ import trio
 
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.failure import ApiFailure
+from weave.kube.failure import NOT_FOUND, ApiFailure
 from weave.kube.reflector import (
     Change,
     ListRequest,
@@ -25,6 +25,7 @@ from weave.kube.reflector import (
     WatchRequest,
 )
 from weave.kube.resource import ApiResource
+from weave.kube.versions import find_served_version
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
 
@@ -77,7 +78,8 @@ async def list_and_watch(
                 await trio.sleep_until(until)
                 machine.end_backoff()
             case ListRequest() | ResourceVersionCheck():
-                await forward(await _run_list_request(client, resource, action, machine, selection or {}))
+                resource, changes = await _run_list_request(client, resource, action, machine, selection or {})
+                await forward(changes)
             case WatchRequest():
                 await _run_watch_request(client, resource, action, machine, selection or {}, forward)
             case _:
@@ -90,17 +92,33 @@ async def _run_list_request(
     action: ListRequest | ResourceVersionCheck,
     reflector: Reflector,
     selection: Mapping[str, str],
-) -> Sequence[Change]:
+) -> tuple[ApiResource, Sequence[Change]]:
+    """Return the kind in the API version to use from now on, and the changes."""
     request = ListRequest(1, "") if isinstance(action, ResourceVersionCheck) else action
     try:
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
-            page = await client.list_page(resource, request, selection)
+            resource, page = await _list_served_version(client, resource, request, selection)
     except ApiFailure as failure:
-        return reflector.handle_failure(failure, trio.current_time())
+        return resource, reflector.handle_failure(failure, trio.current_time())
     except trio.TooSlowError:
-        return reflector.handle_failure(_timeout_failure(f"listing {resource.plural}"), trio.current_time())
+        return resource, reflector.handle_failure(_timeout_failure(f"listing {resource.plural}"), trio.current_time())
     take = reflector.handle_version_check if isinstance(action, ResourceVersionCheck) else reflector.handle_page
-    return take(page, trio.current_time())
+    return resource, take(page, trio.current_time())
+
+
+async def _list_served_version(
+    client: KubeClient, resource: ApiResource, request: ListRequest, selection: Mapping[str, str]
+) -> tuple[ApiResource, object]:
+    """List one page. HTTP 404 means that the kind is not installed only if the server offers no other version of it."""
+    try:
+        return resource, await client.list_page(resource, request, selection)
+    except ApiFailure as failure:
+        if failure.status != NOT_FOUND or not resource.supported_versions:
+            raise
+        served = await find_served_version(client, resource)
+        if served is None:
+            raise
+    return served, await client.list_page(served, request, selection)
 
 
 async def _run_watch_request(

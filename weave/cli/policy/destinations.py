@@ -3,6 +3,7 @@
 import json
 import os
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -66,8 +67,9 @@ def serialise_kubernetes_policies(changes: "Mapping[Path, FileContents]") -> dic
     from weave.kube.resource import CILIUM_POLICIES, CLUSTER_NETWORK_POLICIES, NETWORK_POLICIES
 
     kinds = {
-        (f"{kind.group}/{kind.version}", kind.kind): kind
+        (f"{kind.group}/{version}", kind.kind): replace(kind, version=version)
         for kind in (NETWORK_POLICIES, CLUSTER_NETWORK_POLICIES, *CILIUM_POLICIES)
+        for version in kind.supported_versions or (kind.version,)
     }
     by_path = {}
     for contents in changes.values():
