@@ -277,10 +277,11 @@ test-install: release test-release  ## install in each way that docs/install.md 
 	@deploy/image.sh build/weave.tar && tests/install/containers.sh build/weave.tar
 
 test-release: setup  ## run the files of `make release` on two fresh hosts, in a cluster, and on emulated arm64 (needs root and micromamba)
-	@scripts/programs.sh release
+	@scripts/programs.sh release docker-26
 	@lintian --fail-on error,warning dist/*.deb
 	@tests/install/publish.sh
 	@scripts/fresh.sh trixie tests/install/readme.sh
+	@tests/install/docker-container.sh dist/weave-image-*-amd64.docker.tar.gz build/programs/trixie/usr/sbin/dockerd
 	@tests/install/arm64.sh
 	@$(CLUSTER_PYTEST) tests/kubernetes/test_release.py
 

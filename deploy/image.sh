@@ -6,7 +6,8 @@
 # The image gets two tags: IMAGE (default weave.local/weave:VERSION), and VERSION-ID, which is unique to this build.
 # dist/deploy gets a copy of the manifests and the Helm chart with the unique tag, so that no node runs a stale image.
 #
-# ARCHES="amd64 arm64" builds one multi-architecture image with the tag IMAGE, and saves it as an OCI archive.
+# ARCHES="amd64 arm64" builds one multi-architecture image with the tag IMAGE, and saves it as an OCI archive. Docker cannot
+# load that format, so each architecture is also saved as NAME-ARCH.docker.tar.gz beside NAME.oci.tar.
 # BASE names a base image, on which deploy/Containerfile is built instead.
 # Needs root; installs buildah, mmdebstrap and a C compiler if they are missing.
 cd "$(dirname "$0")/.." && source deploy/common.sh
@@ -33,12 +34,16 @@ build() {
 }
 
 build_multi_arch() {
-    local arch list
+    local arch list docker_archive
     [ -n "$archive" ] || fail "ARCHES needs the name of an archive"
     list=$(buildah manifest create "list-$$")
     for arch in $ARCHES; do
         build "$arch" "localhost/weave:$arch"
         buildah manifest add "$list" "containers-storage:localhost/weave:$arch" >/dev/null
+        docker_archive=${archive%.oci.tar}-$arch.docker.tar
+        rm -f "$docker_archive"
+        buildah push --quiet "localhost/weave:$arch" "docker-archive:$docker_archive:$IMAGE"
+        gzip --force --no-name "$docker_archive"
     done
     buildah manifest push --quiet --all --rm "$list" "oci-archive:$archive:$IMAGE" >/dev/null
     echo "image: $IMAGE for $ARCHES in $archive"

@@ -38,3 +38,4 @@ services:
       - /lib/modules:/lib/modules:ro
       - /var/run/docker.sock:/var/run/docker.sock
       - /run/docker:/run/docker:rslave
+      - /etc/docker/plugins:/etc/docker/plugins

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,8 @@ import yaml
 
 from tests.programs import PROJECT
 from weave.features.runtimes.docker.controller import PLUGINS
+from weave.features.runtimes.docker.driver.aliases import NAMES
+from weave.features.runtimes.docker.late_start import DRIVER_FAILED
 from weave.features.runtimes.podman.controller import NETWORK_FILES
 from weave.net.host.inspection import NAMESPACE_DIRECTORIES
 
@@ -73,3 +76,40 @@ def test_podman_compose_passes_each_peer_as_one_argument(peers):
     command = yaml.safe_load((EXAMPLES / COMPOSE_FILES["podman"]).read_text())["services"]["router"]["command"]
     argv = [arg.replace("${WEAVE_PEERS:-}", " ".join(peers)).replace("weave-host", "printf '%s\\n'") for arg in command]
     assert subprocess.check_output(argv, text=True).splitlines() == ["--sleeve-apart", *peers]
+
+
+def run_below(root: Path, script: Path, *arguments: str) -> None:
+    """Run a script with the host's directories below `root`, and with a `weave` and a runtime that do nothing."""
+    for name in ("weave", "mount", "docker"):
+        (root / name).write_text("#!/bin/sh\n")
+        (root / name).chmod(0o755)
+    text = re.sub(r'(?<=[ ="])(?=/(etc|run|var|usr)/)', str(root), script.read_text())
+    environment = {"PATH": f"{root}:{Path(sys.executable).parent}:/usr/bin:/bin", "RUNTIME": "docker"}
+    subprocess.run(["sh", "-c", text, script.name, *arguments], env=environment, check=True)
+
+
+def test_docker_fails_at_once_without_the_router_and_waits_for_a_starting_router(tmp_path):
+    (tmp_path / "etc/docker/plugins").mkdir(parents=True)
+    run_below(tmp_path, PROJECT / "deploy/weave-host")
+    for name in NAMES:
+        path = (tmp_path / f"etc/docker/plugins/{name}.spec").read_text().strip().removeprefix("unix://")
+        assert len(path) > 108
+        assert DRIVER_FAILED.search(path)
+        assert (tmp_path / f"run/docker/plugins/{name}.sock").is_socket()
+
+
+def test_uninstall_leaves_only_the_spec_files_of_other_plugins(tmp_path):
+    foreign = tmp_path / "etc/docker/plugins/host-local.spec"
+    foreign.parent.mkdir(parents=True)
+    foreign.write_text("unix:///other.sock")
+    run_below(tmp_path, PROJECT / "deploy/weave-host")
+    run_below(tmp_path, EXAMPLES / "weave", "uninstall")
+    assert [path.read_text() for path in foreign.parent.iterdir()] == ["unix:///other.sock"]
+
+
+def test_a_new_container_does_not_wait_for_the_dns_standby_of_the_previous_one(tmp_path):
+    marker = tmp_path / "run/weave/weave-dns-standby.4026"
+    marker.parent.mkdir(parents=True)
+    marker.touch()
+    run_below(tmp_path, PROJECT / "deploy/weave-host")
+    assert not marker.exists()

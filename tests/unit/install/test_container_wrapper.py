@@ -1,4 +1,4 @@
-"""`weave uninstall` of the container wrapper script undoes `weave prepare-host`.
+"""The container wrapper script passes files and input to commands, and `weave uninstall` undoes `weave prepare-host`.
 
 The script runs with its paths moved to a temporary directory, and with stubs of the runtime and of systemctl.
 """
@@ -92,3 +92,24 @@ def test_uninstall_removes_nothing_if_it_has_arguments_or_the_runtime_fails(host
     (host.bin / "containers").unlink()
     assert host.weave("uninstall").returncode == 1
     assert host.files() == installed
+
+
+@pytest.mark.parametrize("lines", [["-n", "5"], ["-n5"], ["--lines=5"], ["--tail", "5"]])
+def test_logs_come_from_the_runtime(host: Host, lines: list[str]) -> None:
+    host.weave("logs", "-f", *lines)
+    assert host.calls()[0].replace("=", " ") == "podman logs -f --tail 5 weave"
+
+
+@pytest.mark.parametrize(("command", "has_input"), [("policy apply -", True), ("cluster join h1", True), ("ps", False)])
+def test_only_a_command_that_reads_input_consumes_it(host: Host, command: str, has_input: bool) -> None:
+    host.weave(*command.split())
+    assert ("--interactive=true" in host.calls()[-1]) == has_input
+
+
+def test_a_policy_file_is_mounted_once_at_its_own_path(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(host.root)
+    policy = host.root / "my policy.yaml"
+    policy.touch()
+    host.weave("policy", "apply", policy.name, str(policy))
+    assert host.calls()[-1].count(f"--volume={policy}:{policy}:ro ") == 1
+    assert host.calls()[-1].endswith(f" {host.root} apply {policy.name} {policy}")

@@ -2,7 +2,8 @@
 
 A container with a restart policy stays stopped if its first start fails. That happens in two cases:
 
-* The router was not running. Docker waits up to 45 s for a missing driver.
+* The router was not running. Docker waits up to 45 s for a missing driver, unless the router runs in a container:
+  `deploy/weave-host` makes the start fail at once, with the error of the next case.
 * The IPAM driver deferred the container, because it could not identify the container that needed an address
   (`DockerIpamDriver`). Such containers start one at a time, so that each container gets its previous address.
 """
