@@ -74,6 +74,6 @@ class DatabaseFile:
     def _restore_or_reset_advice(self) -> str:
         moves = [f"mv {quote(name)} {quote(name + '.broken')}" for name in (self.path, self.wal_path)]
         return (
-            f"Restore both {self.path} and {self.wal_path} from one backup, or start empty by moving them aside:"
+            f"Restore {self.path} from a backup, without {self.wal_path}, or start empty by moving them aside:"
             f" {moves[0]}; {moves[1]} (the second may not exist). Starting empty loses {self.contents_description}"
         )

@@ -17,8 +17,8 @@ from store.errors import ChangeRefused, StoreError
 from store.limits import MAX_VALUE_BYTES
 from store.schema import MIGRATIONS, Migration
 
-OLDEST_SQLITE = (3, 37, 0)
-"""The minimum SQLite version: the first with STRICT tables."""
+OLDEST_SQLITE = (3, 34, 0)
+"""The minimum SQLite version: that of RHEL 9, and the oldest that is tested."""
 MAX_ROW_BYTES = 2 * MAX_VALUE_BYTES
 """SQLite's length limit for strings and blobs. Without the limit, a damaged length field could allocate gigabytes."""
 _BUSY = frozenset({sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED})
@@ -53,6 +53,11 @@ class Database:
         """Store all change sets in one transaction; see `Engine.commit`."""
         return self._engine.commit(change_sets)
 
+    def checkpoint(self) -> None:
+        """Make the database file complete without its write-ahead log."""
+        with _translate_errors(self._file):
+            self._engine.checkpoint()
+
     def preallocate_wal(self) -> None:
         """Preallocate the write-ahead log to its steady-state size.
 
@@ -83,7 +88,7 @@ def connect(path: str) -> sqlite3.Connection:
 def _open_engine(file: DatabaseFile, migrations: Sequence[Migration]) -> tuple[SqliteEngine, int]:
     """Open or create the database and verify every row's checksum; return its `Engine` and the row count."""
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
-        raise file.io_error(f"SQLite {sqlite3.sqlite_version} is too old; version 3.37 or newer is needed")
+        raise file.io_error(f"SQLite {sqlite3.sqlite_version} is too old; version 3.34 or newer is needed")
     files.ensure_database(file, lambda path: _initialize_database(path, file, migrations))
     files.check_header(file)
     files.restrict_permissions(file)

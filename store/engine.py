@@ -108,6 +108,11 @@ class SqliteEngine:
             raise self._file.io_error(self._failure_reason) from exc
         return outcomes
 
+    def checkpoint(self) -> None:
+        """Copy the commits from the write-ahead log to the database file. After a failure, the log still has them."""
+        if self._failure_reason is None:
+            list(self._connection.execute("PRAGMA main.wal_checkpoint"))
+
     def close(self) -> None:
         """Checkpoint the write-ahead log and close the database."""
         self._connection.close()

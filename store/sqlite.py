@@ -10,10 +10,12 @@ request stays in the queue and may still be executed, but never partly. The leng
 import logging
 import sqlite3
 import threading
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Generic, TypeAlias, TypeVar
@@ -32,6 +34,10 @@ CLOSE_DEADLINE_S = 30.0
 
 IDLE_S = 1.0
 """The write-ahead log is preallocated after the first idle period of this length, so that startup is not delayed."""
+
+CHECKPOINT_DELAY_S = 5.0
+"""The time from a commit until the database file has it. Backup programs often copy that file without the write-ahead
+log. A checkpoint costs further disk syncs, so the commits of this period share one."""
 
 log = logging.getLogger(__name__)
 Answer = TypeVar("Answer")
@@ -131,24 +137,33 @@ class _DatabaseThread:
 
     def _process_requests(self, database: Database) -> None:
         batch: list[_Request | None] = []
-        idle_s: float | None = IDLE_S
+        preallocate_at = time.monotonic() + IDLE_S
+        checkpoint_at = inf
+        checkpoint_delay_s = 0.0  # a new file is empty until its first checkpoint
         while None not in batch:
-            batch = self._dequeue_all(idle_s)
-            if not batch:
-                idle_s = None
-                failure = _capture_outcome(database.preallocate_wal)
-                if isinstance(failure, Exception):
+            batch = self._dequeue_all(min(preallocate_at, checkpoint_at))
+            if requests := [request for request in batch if request is not None]:
+                self._schedule_on_trio_thread(
+                    [*_execute_requests(database, requests), *[self._queue_semaphore.release] * len(requests)]
+                )
+                preallocate_at = max(preallocate_at, time.monotonic() + IDLE_S)
+            now = time.monotonic()
+            if any(isinstance(request, _CommitRequest) for request in requests):
+                checkpoint_at = min(checkpoint_at, now + checkpoint_delay_s)
+                checkpoint_delay_s = CHECKPOINT_DELAY_S
+            if now >= checkpoint_at:
+                checkpoint_at = inf
+                if failure := _capture_outcome(database.checkpoint):
+                    log.warning("cannot checkpoint; a backup needs the write-ahead log too reason=%s", failure)
+            if now >= preallocate_at:
+                preallocate_at = inf
+                if failure := _capture_outcome(database.preallocate_wal):
                     log.info("cannot preallocate the write-ahead log; commits will be slower reason=%s", failure)
-                continue
-            requests = [request for request in batch if request is not None]
-            self._schedule_on_trio_thread(
-                [*_execute_requests(database, requests), *[self._queue_semaphore.release] * len(requests)]
-            )
 
-    def _dequeue_all(self, timeout_s: float | None) -> list[_Request | None]:
+    def _dequeue_all(self, deadline: float) -> list[_Request | None]:
         """Wait for a request, then return it with all other queued requests; return an empty list on timeout."""
         try:
-            batch = [self._queue.get(timeout=timeout_s)]
+            batch = [self._queue.get(timeout=None if deadline == inf else max(0, deadline - time.monotonic()))]
         except Empty:
             return []
         with suppress(Empty):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
 
-from store import Store
+from store import Store, StoreError
 from store.changes import Delete, Put
 from weave.errors import LocalError
 from weave.logs import fields
@@ -27,46 +27,45 @@ SEED_KEY = b"identity"
 INCARNATION_KEY = b"incarnation"
 NOTED_KEY = b"noted"
 """This row exists if each start is also recorded in the marker file (`weave.controllers.peer_state`)."""
+STOPPED_KEY = b"stopped"
+"""The incarnation of the last graceful stop. A copy from the running router lacks the stop of its own incarnation."""
 EVIDENCE_KEY = b"earlier_network"
 """This row names the evidence of an earlier network that the router found when it created the identity."""
 SEED_BYTES = 32
 INCARNATION_BYTES = 4
 log = logging.getLogger("weave.router")
 
-SUFFIX = ".start"
+START_SUFFIX = ".start"
+STOP_SUFFIX = ".stop"
 MAX_BYTES = 64
 
 
-def read_start_marker(database: Path) -> dict[str, int]:
-    """Return the incarnation of the latest start by peer name; empty if the marker file is missing or invalid.
+def read_marker(database: Path, suffix: str) -> dict[str, int]:
+    """Return the incarnation of the latest start or stop by peer name; empty if the marker is missing or invalid.
 
     The file is beside the state file, and has one line: `PEER INCARNATION`. It is missing or does not match if the
     state file was restored from a backup or copied from another host. If it was copied too, peers detect the clone.
     """
     try:
-        text = _start_marker_path(database).read_bytes()[:MAX_BYTES].decode()
+        text = Path(f"{database}{suffix}").read_bytes()[:MAX_BYTES].decode()
         peer, incarnation = text.split()
         return {peer: int(incarnation)}
     except (OSError, ValueError):
         return {}
 
 
-def write_start_marker(database: Path, peer: PeerName, incarnation: int) -> bool:
-    """Record this router start in a marker file beside the state file, with fsync; return False if that fails.
+def _write_marker(database: Path, suffix: str, peer: PeerName, incarnation: int) -> bool:
+    """Record a start or stop in a marker file beside the state file, with fsync; return False if that fails.
 
     A failure is not fatal.
     """
     try:
-        replace_file(_start_marker_path(database), [f"{peer} {incarnation}\n"], 0o644, sync=True)
+        replace_file(Path(f"{database}{suffix}"), [f"{peer} {incarnation}\n"], 0o644, sync=True)
         sync_directory(database.parent)
     except OSError as exc:
-        log.warning("cannot write the start marker file in the state directory", extra=fields(reason=exc))
+        log.warning("cannot write a marker file in the state directory", extra=fields(reason=exc))
         return False
     return True
-
-
-def _start_marker_path(database: Path) -> Path:
-    return Path(f"{database}{SUFFIX}")
 
 
 class StateFileOrigin(Enum):
@@ -116,10 +115,12 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
         )
     identity = Identity.from_seed(seed)
     incarnation = int.from_bytes(rows.get(INCARNATION_KEY, b""))
-    last_start = None if database is None else read_start_marker(database).get(identity.public.name)
+    last_start = None if database is None else read_marker(database, START_SUFFIX).get(identity.public.name)
     lacks_last_start = last_start is None or last_start > incarnation
+    last_stop = None if database is None else read_marker(database, STOP_SUFFIX).get(identity.public.name)
+    lacks_last_stop = last_stop == last_start and last_stop != int.from_bytes(rows.get(STOPPED_KEY, b""))
     incarnation = max(incarnation, last_start or 0) + 1
-    if database is not None and NOTED_KEY in rows and lacks_last_start:
+    if database is not None and NOTED_KEY in rows and (lacks_last_start or lacks_last_stop):
         origin = StateFileOrigin.RESTORED_OR_COPIED
     else:
         origin = StateFileOrigin.NEW if incarnation == 1 else StateFileOrigin.PREVIOUS_START
@@ -131,7 +132,7 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
     await store.commit(changes)
     if (
         database is not None
-        and write_start_marker(database, identity.public.name, incarnation)
+        and _write_marker(database, START_SUFFIX, identity.public.name, incarnation)
         and NOTED_KEY not in rows
     ):
         await store.commit([Put(SELF_TABLE, NOTED_KEY, b"")])  # only after the marker is durable
@@ -139,6 +140,16 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
     mesh_tables = {table: await store.read(table) for table in TABLES}
     inter_cluster_mesh_tables = await InterClusterStore(store).read_all()
     return LocalPeerState(identity, incarnation, targets, mesh_tables, origin, inter_cluster_mesh_tables, evidence)
+
+
+async def record_stop(store: Store, database: Path, state: LocalPeerState) -> None:
+    """Record a graceful stop, so that the next start recognises a copy that was made while this router ran."""
+    try:
+        await store.commit([Put(SELF_TABLE, STOPPED_KEY, state.incarnation.to_bytes(INCARNATION_BYTES))])
+    except StoreError as exc:
+        log.warning("cannot record the stop in the state file", extra=fields(reason=exc))
+    else:
+        _write_marker(database, STOP_SUFFIX, state.identity.public.name, state.incarnation)
 
 
 def incarnation_store_write(incarnation: int) -> Put:

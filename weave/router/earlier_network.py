@@ -8,7 +8,7 @@ removes all evidence.
 import logging
 
 from weave.config.settings import Settings
-from weave.controllers.peer_state import read_start_marker
+from weave.controllers.peer_state import START_SUFFIX, read_marker
 from weave.install.installed_host import is_service_state_dir
 from weave.install.layout import STARTED
 from weave.logs import fields
@@ -28,7 +28,7 @@ def find_previous_router_evidence(settings: Settings) -> str:
     with Netlink() as netlink:
         if devices.find_device(netlink, settings.bridge) is not None:
             return f"the bridge {settings.bridge}"
-    if read_start_marker(settings.database_path):
+    if read_marker(settings.database_path, START_SUFFIX):
         return f"the start marker in {settings.state_dir}"
     return str(STARTED) if is_service_state_dir(settings.state_dir) and STARTED.exists() else ""
 

@@ -22,7 +22,7 @@ from weave.config.settings import Settings
 from weave.controllers.cni import spool
 from weave.controllers.containers.records import attachment_copies, read_assigned_addresses, read_attachments
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
-from weave.controllers.peer_state import LocalPeerState, load_local_peer_state
+from weave.controllers.peer_state import LocalPeerState, load_local_peer_state, record_stop
 from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import wipe_runtime_tables
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
@@ -303,6 +303,7 @@ class Router:
                 nursery.cancel_scope.cancel()
             if self._should_wipe_on_stop:
                 await wipe(self._settings, config, datapath, await read_attachments(store))
+        await record_stop(store, self._settings.database_path, state)
 
 
 def _open_secure_links(

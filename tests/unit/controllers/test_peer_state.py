@@ -17,6 +17,7 @@ from weave.controllers.peer_state import (
     incarnation_store_write,
     load_local_peer_state,
     persist_dial_targets,
+    record_stop,
 )
 from weave.errors import LocalError
 
@@ -77,6 +78,17 @@ def test_restored_backup_is_recognised_once_and_continues_above_what_it_missed(t
     started(store, database)
     restored = started(backup, database)
     assert (restored.origin, restored.incarnation) == (StateFileOrigin.RESTORED_OR_COPIED, 5)
+    assert started(backup, database).origin is StateFileOrigin.PREVIOUS_START
+
+
+def test_copy_from_the_last_run_is_recognised_once(tmp_path: Path) -> None:
+    store, database = MemoryStore(), tmp_path / "weave.db"
+    trio.run(record_stop, store, database, started(store, database))
+    state = started(store, database)
+    assert state.origin is StateFileOrigin.PREVIOUS_START
+    backup = MemoryStore(deepcopy(store.disk))
+    trio.run(record_stop, store, database, state)
+    assert started(backup, database).origin is StateFileOrigin.RESTORED_OR_COPIED
     assert started(backup, database).origin is StateFileOrigin.PREVIOUS_START
 
 

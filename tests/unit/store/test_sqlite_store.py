@@ -245,3 +245,24 @@ async def test_a_disk_that_never_answers_does_not_hang_the_exit(path: Path, monk
         if thread.name == "store":
             thread.join(10)
     open_database(path).close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_a_copy_without_the_log_soon_has_every_commit(
+    path: Path, monkeypatch: pytest.MonkeyPatch, is_busy: bool
+) -> None:
+    monkeypatch.setattr(sqlite, "CHECKPOINT_DELAY_S", 0.05)
+    database, copy = trio.Path(path), path.with_name("copy.db")
+    async with open_store(path) as store:
+        for key in (b"first key", b"second key"):
+            await store.commit([Put("t", key, b"")])
+        with trio.fail_after(60):
+            while b"second key" not in await database.read_bytes():
+                await trio.sleep(0.01)
+                if is_busy:
+                    await store.read("t")
+        stored = await store.read("t")  # waits for the end of the checkpoint
+        await trio.Path(copy).write_bytes(await database.read_bytes())
+    async with open_store(copy) as restored:
+        assert await restored.read("t") == stored
