@@ -4,7 +4,7 @@
 #   sh install.sh                  on the first host
 #   sh install.sh --join host1     on each other host
 #
-# The script picks the Debian package where apt exists, and otherwise the wheel. It takes the file from WEAVE_RELEASE, which
+# The script picks the Debian package where it can run, and otherwise the wheel. It takes the file from WEAVE_RELEASE, which
 # is a directory or an https URL, or else from the script's own directory, or else from the URL of the release.
 set -eu
 RELEASE_URL=
@@ -65,16 +65,51 @@ install_deb() {
         "$package" || fail "apt cannot install the package; see above. The package needs Debian 12, Ubuntu 24.04 or newer"
 }
 
+# has_glibc_before MINOR
+has_glibc_before() {
+    minor=$(getconf GNU_LIBC_VERSION 2>/dev/null | cut -d. -f2)
+    [ "${minor:-$1}" -lt "$1" ]
+}
+
+# The package needs the glibc and the default Python of Debian 12. Ubuntu 22.04 has apt, but neither of those.
+can_run_deb() {
+    has apt-get && has dpkg && ! has_glibc_before 36 &&
+        { ! has python3 || python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))'; }
+}
+
+# Distributions with an old default Python offer a newer one under a versioned name.
+find_python() {
+    for python in python3 python3.14 python3.13 python3.12 python3.11; do
+        if "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+            echo "$python"
+            return
+        fi
+    done
+    problem="weave needs Python 3.11 or newer with the module venv"
+    if has apt-get; then
+        if can_run_deb; then python=python3; else python=python3.11; fi
+        commands="apt-get update && apt-get install $python-venv nftables"
+    elif has dnf; then
+        commands="dnf install python3.12 nftables"
+    else
+        fail "$problem; install it, or use uv as docs/install.md describes"
+    fi
+    fail "$problem. Install it as root, and run this script again:
+    $commands"
+}
+
 # A new system Python does not find the packages of its predecessor, so they are deleted. The other files stay.
 create_venv() {
-    python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
-        fail "weave needs Python 3.11 or newer with the module venv; install it, or use uv as docs/install.md describes"
-    if [ -d /opt/weave/lib ]; then echo "rebuilding /opt/weave for $(python3 --version)"; fi
+    python=$(find_python)
+    if [ -d /opt/weave/lib ]; then echo "rebuilding /opt/weave for $("$python" --version)"; fi
     rm -rf /opt/weave/bin/python* /opt/weave/lib/python3* /opt/weave/lib64/python3*
-    python3 -m venv /opt/weave
+    "$python" -m venv /opt/weave
 }
 
 install_wheel() {
+    if has_glibc_before 34; then
+        fail "weave needs glibc 2.34 or newer; upgrade this system, or run the router in a container (docs/install.md)"
+    fi
     wheel=$(fetch_verified "weave_network-[0-9A-Za-z.+_-]+_$(uname -m)\\.whl")
     pins=$(fetch_verified 'requirements\.txt')
     /opt/weave/bin/pip --version >/dev/null 2>&1 || create_venv
@@ -128,7 +163,7 @@ main() {
     chmod 755 "$work"  # apt reads the package as another user
     fetch SHA256SUMS
     # A host keeps its method, because its systemd units name the programs of that method.
-    if has apt-get && has dpkg && [ ! -x /opt/weave/bin/weave ]; then
+    if [ ! -x /opt/weave/bin/weave ] && { [ -x /usr/lib/weave/bin/weave ] || can_run_deb; }; then
         method=deb prefix=/usr/lib/weave
     else
         method=wheel prefix=/opt/weave

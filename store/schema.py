@@ -21,6 +21,8 @@ APPLICATION_ID = 0x57454156
 PAGE_BYTES = 4096
 LOG_BYTES = 1000 * (PAGE_BYTES + 24) + 32 + (64 << 10)
 """The size of the write-ahead log at a checkpoint: 1,000 pages with their headers, plus room for the last commit."""
+FIRST_STRICT_SQLITE = (3, 37)
+"""An older SQLite, as in RHEL 9, gets tables without STRICT. The engine verifies the types of each row anyway."""
 BUSY_TIMEOUT_MS = 0
 """SQLite's busy timeout: fail immediately if another process has locked the database."""
 
@@ -60,10 +62,15 @@ SEAL_TABLE = (
 )
 
 
+def _without_strict(table: str) -> str:
+    return table.replace(" STRICT,", "")
+
+
 def _create_initial_schema(connection: Connection) -> None:
     """Create the tables `entry` (the rows) and `seal` (the row count and the sum of the row checksums)."""
-    connection.execute(ENTRY_TABLE)
-    connection.execute(SEAL_TABLE)
+    version = tuple(map(int, str(_query_scalar(connection, "SELECT sqlite_version()")).split(".")))
+    for table in (ENTRY_TABLE, SEAL_TABLE):
+        connection.execute(table if version >= FIRST_STRICT_SQLITE else _without_strict(table))
     connection.execute("INSERT INTO seal (one, entries, digest) VALUES (1, 0, 0)")
 
 
@@ -146,7 +153,8 @@ def _apply_migrations(connection: Connection, version: int, migrations: Sequence
 def _check_tables(connection: Connection, file: DatabaseFile, migration: Migration) -> None:
     """Raise `StoreCorrupt` unless the file has exactly the tables that this migration defines."""
     actual = [row[0] for row in connection.execute("SELECT CAST(sql AS BLOB) FROM sqlite_schema")]
-    if sorted(map(repr, actual)) != sorted(repr(sql.encode()) for sql in migration.expected_schema_sql):
+    schemas = (migration.expected_schema_sql, map(_without_strict, migration.expected_schema_sql))
+    if sorted(map(repr, actual)) not in [sorted(repr(sql.encode()) for sql in tables) for tables in schemas]:
         raise file.corrupt_error("its tables do not match the expected schema")
 
 

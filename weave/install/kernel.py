@@ -45,33 +45,36 @@ def _has_link_kind(kind: str, namespace: int) -> bool:
     return all(error.code != errno.EOPNOTSUPP for error in errors)
 
 
-def _ruleset_probe(family: str, chain: str) -> Callable[[int], bool]:
+def ruleset_probe(family: str, chain: str) -> Callable[[int], bool]:
+    """Return a probe that passes if the kernel accepts an nftables chain with this body."""
     return partial(trio.run, nft.passes_dry_run, f"table {family} probe {{\nchain probe {{\n{chain}\n}}\n}}\n")
 
 
-_FILTER = "type filter hook prerouting priority 0;"
-_NAT = "type nat hook postrouting priority 100;"
+FILTER_HOOK = "type filter hook prerouting priority 0;"
+_NAT_HOOK = "type nat hook postrouting priority 100;"
 REQUIRED_OPTIONS = (
     KernelOption("CONFIG_BRIDGE", "the bridge", partial(_has_link_kind, "bridge")),
     KernelOption("CONFIG_VETH", "the containers' interfaces", partial(_has_link_kind, "veth")),
     KernelOption("CONFIG_VXLAN", "tunnels between hosts", partial(_has_link_kind, "vxlan")),
-    KernelOption("CONFIG_NF_TABLES", "nftables", _ruleset_probe("inet", "")),
-    KernelOption("CONFIG_NF_TABLES_INET", "the VXLAN filter", _ruleset_probe("inet", _FILTER), "CONFIG_NF_TABLES"),
+    KernelOption("CONFIG_NF_TABLES", "nftables", ruleset_probe("inet", "")),
+    KernelOption("CONFIG_NF_TABLES_INET", "the VXLAN filter", ruleset_probe("inet", FILTER_HOOK), "CONFIG_NF_TABLES"),
     KernelOption(
         "CONFIG_NF_TABLES_BRIDGE",
         "nftables for bridges: the source guard, network isolation and policy",
-        _ruleset_probe("bridge", _FILTER),
+        ruleset_probe("bridge", FILTER_HOOK),
         "CONFIG_NF_TABLES",
         waived_by=NO_SOURCE_GUARD,
     ),
-    KernelOption("CONFIG_NFT_CT", "conntrack", _ruleset_probe("inet", f"{_FILTER} notrack"), "CONFIG_NF_TABLES_INET"),
+    KernelOption(
+        "CONFIG_NFT_CT", "conntrack", ruleset_probe("inet", f"{FILTER_HOOK} notrack"), "CONFIG_NF_TABLES_INET"
+    ),
     KernelOption(
         "CONFIG_NFT_NAT",
         "SNAT and DNAT",
-        _ruleset_probe("inet", f"{_NAT} snat ip to 192.0.2.1"),
+        ruleset_probe("inet", f"{_NAT_HOOK} snat ip to 192.0.2.1"),
         "CONFIG_NF_TABLES_INET",
     ),
-    KernelOption("CONFIG_NFT_MASQ", "masquerading", _ruleset_probe("inet", f"{_NAT} masquerade"), "CONFIG_NFT_NAT"),
+    KernelOption("CONFIG_NFT_MASQ", "masquerading", ruleset_probe("inet", f"{_NAT_HOOK} masquerade"), "CONFIG_NFT_NAT"),
 )
 
 
@@ -83,18 +86,22 @@ def check_kernel_options(router_arguments: Collection[str] = ()) -> None:
     """Raise `EnvironmentFailure` if the kernel lacks options that a router with these arguments needs."""
     if NAMESPACES.is_dir() and not (NAMESPACES / "net").is_symlink():
         raise EnvironmentFailure("this kernel lacks CONFIG_NET_NS (network namespaces); boot a kernel that has it")
+    missing = find_missing_options([option for option in REQUIRED_OPTIONS if option.waived_by not in router_arguments])
+    if missing:
+        raise EnvironmentFailure(_describe_missing(missing))
+
+
+def find_missing_options(options: Sequence[KernelOption]) -> list[KernelOption]:
+    """Probe the options in a temporary network namespace; raise `ProbeUnavailable` if that is impossible."""
     try:
         nft.require_nft("load its rules", elsewhere=True)
         namespace = new_namespace()
     except EnvironmentFailure as exc:
         raise ProbeUnavailable(f"the kernel's options are not checked: {exc}") from exc
-    options = [option for option in REQUIRED_OPTIONS if option.waived_by not in router_arguments]
     try:
-        missing = _find_missing(options, namespace)
+        return _find_missing(options, namespace)
     finally:
         os.close(namespace)
-    if missing:
-        raise EnvironmentFailure(_describe_missing(missing))
 
 
 def _find_missing(options: Sequence[KernelOption], namespace: int) -> list[KernelOption]:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from weave.errors import EnvironmentFailure
 
-MIN_SQLITE = (3, 37, 0)
-"""The minimum SQLite version, because the state file has STRICT tables (sqlite.org/stricttables.html)."""
+MIN_SQLITE = (3, 34, 0)
+"""The minimum SQLite version of the state file."""
 MIN_KERNEL = (5, 4)
 """The oldest long-term kernel whose bridge, VXLAN and nftables have all the features that weave needs."""
 ARCHITECTURES = ("x86_64", "aarch64")

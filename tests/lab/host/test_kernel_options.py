@@ -14,7 +14,7 @@ from tests.lab.world import LAB
 from tests.programs import program
 from weave.cli.host.install import check_host
 from weave.errors import EnvironmentFailure
-from weave.install import files, kernel
+from weave.install import files, kernel, kernel_features
 
 pytestmark = LAB
 Reject = Callable[[str], None]
@@ -73,3 +73,28 @@ def test_the_demo_names_the_missing_option_before_its_first_step(reject: Reject)
     demo = subprocess.run([sys.executable, "-m", "weave", "demo"], capture_output=True, text=True, check=False)
     assert (demo.returncode, demo.stdout) == (1, "")
     assert "this kernel lacks CONFIG_NF_TABLES_BRIDGE" in demo.stderr
+
+
+def test_the_probes_find_the_options_that_other_labs_use() -> None:
+    missing = {option.name for option in kernel.find_missing_options(kernel_features.FEATURE_OPTIONS)}
+    assert missing <= {"CONFIG_WIREGUARD or CONFIG_INET_ESP", "CONFIG_INET_DIAG_DESTROY", "CONFIG_TCP_MD5SIG"}
+
+
+def test_install_names_a_lost_feature_and_continues(reject: Reject, capsys: pytest.CaptureFixture[str]) -> None:
+    reject("tproxy")
+    check_host(files.installed_package(), [])
+    assert "lacks CONFIG_NFT_TPROXY; unavailable on this host: HTTP rules\n" in capsys.readouterr().err
+
+
+def test_a_protocol_without_a_diag_module_is_missing() -> None:
+    option = kernel.KernelOption("unassigned protocol", "", kernel_features._listeners_probe(200))
+    assert kernel.find_missing_options([option]) == [option]
+
+
+def test_the_probe_does_not_load_br_netfilter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "modprobe").write_text(f'#!/bin/sh\necho "$1" > {tmp_path}/calls; exit 1\n')
+    (tmp_path / "modprobe").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(kernel_features, "BRIDGE_SYSCTLS", tmp_path / "absent")
+    assert "lacks CONFIG_BRIDGE_NETFILTER" in "".join(kernel_features.describe_lost_features())
+    assert (tmp_path / "calls").read_text() == "--dry-run\n"

@@ -1,6 +1,7 @@
 """install.sh with a local release, and with stand-ins for the host's package manager."""
 
 import hashlib
+import shutil
 import subprocess
 
 import pytest
@@ -20,7 +21,7 @@ STAND_INS = {
 def release(tmp_path):
     directory = tmp_path / "a release"
     directory.mkdir()
-    names = ("weave_3.0.0_amd64.deb", PACKAGE)
+    names = ("weave_3.0.0_amd64.deb", PACKAGE, "weave_network-3.0.0-py3-none-linux_aarch64.whl", "requirements.txt")
     for name in names:
         (directory / name).write_text(name)
     sums = "".join(f"{hashlib.sha256(name.encode()).hexdigest()}  {name}\n" for name in names)
@@ -83,6 +84,42 @@ def test_help_installs_nothing(release, arguments):
         ["sh", release / "install.sh", *arguments], env=environment, capture_output=True, text=True, check=True
     )
     assert (process.stdout.startswith("Usage:"), log.exists()) == (True, False)
+
+
+def install_with_old_python(release, manager, glibc, **programs):
+    """Run the script on a host whose default Python is too old, and that has only these further programs."""
+    directory = release.parent / "bin"
+    directory.mkdir()
+    for name in ("sh", "dirname", "mktemp", "chmod", "cp", "rm", "sed", "tail", "tr", "grep", "cut", "sha256sum"):
+        (directory / name).symlink_to(shutil.which(name))
+    programs |= {name: STAND_INS[name] for name in ("id", "uname", "dpkg")}
+    programs |= {
+        "python3": "exit 1",
+        manager: "exit 1",
+        "getconf": f"[ $1 = LONG_BIT ] && echo 64 || echo glibc {glibc}",
+    }
+    for name, body in programs.items():
+        (directory / name).write_text(f"#!/bin/sh\n{body}\n")
+        (directory / name).chmod(0o755)
+    return install(release, PATH=str(directory))
+
+
+@pytest.mark.parametrize(
+    ("manager", "glibc", "fix"),
+    [
+        ("apt-get", "2.35", "apt-get install python3.11-venv"),
+        ("dnf", "2.34", "dnf install python3.12"),
+        ("apt-get", "2.31", "run the router in a container"),
+    ],
+)
+def test_an_old_system_gets_the_fix_for_its_distribution(release, manager, glibc, fix):
+    assert fix in install_with_old_python(release, manager, glibc)[0]
+
+
+@pytest.mark.parametrize(("manager", "python"), [("apt-get", "python3.11"), ("dnf", "python3.12")])
+def test_a_newer_python_of_the_distribution_is_used(release, manager, python):
+    stand_in = '[ "$1" = -c ] || { echo "${0##*/} $1 $2" >> "$LOG"; exit 1; }'
+    assert install_with_old_python(release, manager, "2.35", **{python: stand_in})[1] == f"{python} -m venv\n"
 
 
 WORKING_APT = """echo "chatter of apt"

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from weave.errors import EnvironmentFailure
-from weave.install.kernel import REQUIRED_OPTIONS
+from weave.install.kernel import REQUIRED_OPTIONS, KernelOption
+from weave.install.kernel_features import FEATURE_OPTIONS
 from weave.install.requirements import (
     check_architecture,
     check_kernel_version,
@@ -22,14 +23,15 @@ def test_no_upper_bound_keeps_a_security_update_away() -> None:
     assert [line for line in PROJECT["dependencies"] if "<" in line or "==" in line or "~=" in line] == []
 
 
-def test_the_manual_lists_the_kernel_options_that_are_probed() -> None:
-    rows = "".join(f"| `{option.name}` | {option.purpose} |\n" for option in REQUIRED_OPTIONS)
+@pytest.mark.parametrize("options", [REQUIRED_OPTIONS, FEATURE_OPTIONS])
+def test_the_manual_lists_the_kernel_options_that_are_probed(options: tuple[KernelOption, ...]) -> None:
+    rows = "".join(f"| `{option.name}` | {option.purpose} |\n" for option in options)
     assert f"{rows}\n" in (ROOT / "docs/install.md").read_text(encoding="utf-8")
 
 
 def test_an_outdated_host_gets_an_error_with_the_fix() -> None:
-    with pytest.raises(EnvironmentFailure, match=r"has SQLite 3\.34\.1, and the state file needs 3\.37\.0.*; install"):
-        check_sqlite_version((3, 34, 1))
+    with pytest.raises(EnvironmentFailure, match=r"has SQLite 3\.31\.1, and the state file needs 3\.34\.0.*; install"):
+        check_sqlite_version((3, 31, 1))
     with pytest.raises(EnvironmentFailure, match=r"runs Linux 4\.19\.0-27-amd64, and weave needs 5\.4.*; update"):
         check_kernel_version("4.19.0-27-amd64")
 

@@ -118,11 +118,13 @@ def _refuse_ipam_range_change(options: Sequence[str], root: Path) -> None:
 
 def check_host(package: "PackageLayout", options: Sequence[str]) -> None:
     """Raise `EnvironmentFailure` if the service could not start on this host, with these additional router options."""
-    from weave.install import files, kernel
+    from weave.install import files, kernel, kernel_features
 
     files.check_service_can_start(package)
     try:
         kernel.check_kernel_options(files.router_arguments_after_install(Path("/"), (), None, options))
+        for warning in kernel_features.describe_lost_features():
+            click.echo(f"weave: {warning}", err=True)
     except kernel.ProbeUnavailable as exc:
         click.echo(f"weave: {exc}", err=True)
 
