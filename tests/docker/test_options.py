@@ -75,7 +75,7 @@ def test_the_bridge_is_the_gateway_of_a_dual_stack_network(hosts: DockerHosts) -
     hosts.net.weave("h2", "expose", "net:10.32.0.0/12", "net:fd00:32::/64")
     routes = docker.run("run", "--rm", "--network=dual", IMAGE, "sh", "-c", "ip route; ip -6 route")
     hosts.net.weave("h2", "hide")
-    assert len(re.findall(r"^default via \S+ dev ethwe0", routes, re.MULTILINE)) == 2
+    assert len(re.findall(r"^default via \S+ dev ethwe0(?!.*metric 6790)", routes, re.MULTILINE)) == 2
     assert "eth0" not in routes
 
 

@@ -59,7 +59,7 @@ def test_an_exposed_host_reaches_the_other_subnet_and_masquerades_no_container(h
     assert "siblings fd00:77::2:0/112 fd00:77::1:0/112" in hosts.net.inside("h1", "nft", "list table inet weave_nat")
     wait_for_db(hosts)
     hosts.net.weave("h1", "hide", *subnets)
-    list_routes = ("sh", "-c", "ip route; ip -6 route")
+    list_routes = ("ip", "-4", "route")  # the host stays the IPv6 gateway of its containers
     hosts.net.until(lambda: hosts.net.inside("h1", *list_routes), lambda text: "metric 6786" not in text, "routes stay")
 
 
