@@ -98,7 +98,9 @@ def replace_host(operator: Operator) -> None:
         operator.expect_failure_reported("office1", *HOST_OFF)
         operator.on("home2", "weave rmpeer home1")
         operator.lab.provision("home1")
-        for heading in ("Connect the hosts", "Start the projects"):
+        operator.on("home2", "cp -a home-lab/edge/data /srv/certificates")
+        operator.on("home1", "mv /srv/certificates home-lab/edge/data")
+        for heading in ("Connect the hosts", "Start the projects", "Start the proxies"):
             operator.lab.follow(heading, ["home1"])
     start_test_containers(operator.lab)
 

@@ -1,6 +1,7 @@
 """examples/home-lab on the underlay of `tests.lab.wan`, installed with the commands of the example's README.
 
-The stand-in images have the names that the Compose files use, and the real Traefik, Redis and busybox.
+The stand-in images have the names that the Compose files use, and the real Traefik, Redis and busybox. The hosts
+at home use the LAN's resolver, so the lookups of the DNS challenge pass through weave.
 """
 
 import json
@@ -13,12 +14,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from tests.home_lab import ipv6, public_dns
 from tests.home_lab.host import BootedHost
 from tests.lab.busybox import rootfs, rootfs_with
 from tests.lab.documented_commands import wait_for_recreations
-from tests.lab.wan.underlay import INTERNET_IP, NAS_IP, VPS_PUBLIC_IP, WanUnderlay
+from tests.lab.wan.acme import TRAEFIK_ENTRYPOINT, CertificateAuthority
+from tests.lab.wan.underlay import INTERNET_IP, NAS_IP, WanUnderlay
 from tests.programs import PROJECT, package_file
-from tests.sites.proxies import TRAEFIK
 from weave.lab import kernel
 
 EXAMPLE = PROJECT / "examples" / "home-lab"
@@ -26,10 +28,10 @@ HOSTS = ("vps", "home1", "home2", "office1")
 DOCKER_HOSTS = HOSTS[1:]
 BLOCK = re.compile(r"```sh\n# on ([^\n]+)\n(.*?)```", re.DOTALL)
 ANY_HOST = "any host"
-FORBIDDEN_IP = "198.51.100.54"
-"""The IP of example.net, which the container of `feeds` must not reach."""
-PUBLIC_NAMES = {"vps.example.com": VPS_PUBLIC_IP, "example.org": INTERNET_IP, "example.net": FORBIDDEN_IP}
-DNSMASQ = "exec dnsmasq -k --conf-file=/dev/null --pid-file= --user=root --no-resolv --no-hosts"
+PUBLIC_RESOLVER = "9.9.9.9"
+"""The README's resolver, which the lab replaces with its own."""
+USER, PASSWORD = "anna", "a-password-for-this-lab"
+PROXY_HOSTS = ("home1", "home2")
 ALBUM = "holiday"
 
 
@@ -59,10 +61,14 @@ class HomeLab:
         self.underlay = WanUnderlay(directory, stack)
         self._stack = stack
         self.shared = directory / "shared"
+        self.authority = CertificateAuthority(self.underlay, directory / "pebble")
         self._write_shared_files()
-        self._start_devices()
+        self._start_devices(directory)
+        stack.enter_context(self.authority.running("internet", "laptop"))
+        ipv6.route_prefixes(self.underlay)
+        resolvers = dict.fromkeys(HOSTS, INTERNET_IP) | dict.fromkeys(PROXY_HOSTS, NAS_IP)
         self.hosts = {
-            name: BootedHost(name, self.underlay.netns(name), directory / name, self.shared, INTERNET_IP)
+            name: BootedHost(name, self.underlay.netns(name), directory / name, self.shared, resolvers[name])
             for name in HOSTS
         }
         for name in HOSTS:
@@ -73,33 +79,39 @@ class HomeLab:
         shutil.copytree(EXAMPLE, self.shared / "home-lab")
         shutil.copy(Path(__file__).with_name("repack.sh"), self.shared)
         (self.shared / "busybox.tar").write_bytes(rootfs())
-        (self.shared / "traefik.tar").write_bytes(rootfs_with(TRAEFIK))
+        (self.shared / "traefik.tar").write_bytes(self.authority.traefik_rootfs())
         (self.shared / "redis.tar").write_bytes(rootfs_with(package_file("/usr/bin/redis-server")))
+        password_hash = self.underlay.succeed("internet", f"openssl passwd -apr1 {PASSWORD}").strip()
+        (self.shared / "photos.env").write_text(f"LOGIN='{USER}:{password_hash}'\n")
+        (self.shared / "edge.env").write_text(public_dns.PROVIDER_ENVIRONMENT)
         (self.shared / "www").mkdir()
         for name in ("index.html", "album"):
             (self.shared / "www" / name).write_text(ALBUM)
 
-    def _start_devices(self) -> None:
+    def _start_devices(self, directory: Path) -> None:
         """Start the public DNS and web servers, the NAS, and the home LAN's resolver, which has the same IP."""
         for name in ("home-nas", "office-nas", "laptop"):
             self.underlay.add_machine(name)
-        kernel.add_address(self.underlay.netns("internet"), "eth0", f"{FORBIDDEN_IP}/24")
-        self.underlay.succeed("laptop", f"echo nameserver {NAS_IP} > /etc/resolv.conf")
-        records = " ".join(f"--host-record={name},{address}" for name, address in PUBLIC_NAMES.items())
+        for address in (public_dns.FORBIDDEN_IP, public_dns.PROVIDER_IP):
+            kernel.add_address(self.underlay.netns("internet"), "eth0", f"{address}/24")
+        for machine, resolver in (("laptop", NAS_IP), ("internet", INTERNET_IP)):
+            self.underlay.succeed(machine, f"echo nameserver {resolver} > /etc/resolv.conf")
         configuration = read_section("Configure the network").partition("```ini")[2].partition("```")[0]
         options = " ".join(f"--{line}" for line in configuration.split())
         httpd = f"exec busybox httpd -f -h {self.shared}/www"
         servers = (
-            ("internet", f"{DNSMASQ} --local=/#/ {records}"),
+            ("internet", public_dns.RESOLVER),
+            ("internet", public_dns.prepare_provider(directory / "knot")),
             ("internet", httpd),
             ("office-nas", httpd),
-            ("home-nas", f"{DNSMASQ} {options}"),
+            ("home-nas", f"{public_dns.DNSMASQ} --server={INTERNET_IP} {options}"),
         )
         for machine, command in servers:
             self._stack.enter_context(self.underlay.running(machine, command))
 
     def power_on(self, name: str) -> None:
         self.underlay.connect(name)
+        ipv6.connect(self.underlay, name)
         self.hosts[name].boot()
 
     def shut_down(self, name: str) -> None:
@@ -122,8 +134,9 @@ class HomeLab:
         host.succeed(
             "cp -r /srv/home-lab .; docker import /srv/busybox.tar busybox; docker import /srv/redis.tar redis:7"
         )
-        if name.startswith("home"):
-            host.succeed("""docker import --change 'ENTRYPOINT ["traefik"]' /srv/traefik.tar traefik:v3.7""")
+        if name in PROXY_HOSTS:
+            host.succeed(f"docker import --change '{TRAEFIK_ENTRYPOINT}' /srv/traefik.tar traefik:v3.7")
+            host.succeed("cp /srv/edge.env home-lab/edge/.env; cp /srv/photos.env home-lab/photos/.env")
 
     def follow(self, heading: str, only: Iterable[str] = HOSTS, *, one_at_a_time: bool = False) -> None:
         """Run the blocks of a section of the README, on the hosts of `only`."""
@@ -133,6 +146,7 @@ class HomeLab:
                 in_parallel(lambda name, script=script: self._run_block(name, script), group)
 
     def _run_block(self, name: str, script: str) -> None:
+        script = script.replace(PUBLIC_RESOLVER, INTERNET_IP)
         token = self.hosts["vps"].succeed("weave invite") if "--join" in script else ""
         self.hosts[name].succeed(wait_for_recreations(script), token)
 
@@ -146,5 +160,6 @@ class HomeLab:
         """Return what may explain a failure."""
         script = (
             "set +e; weave check; weave sites; weave service ls; docker ps -a; journalctl -n40 -u weave -u weave-npc"
+            "; docker logs --tail=20 edge-traefik-1 2>&1"
         )
         return "\n".join(f"--- {name}\n{host.run(script).stdout}" for name, host in self.hosts.items() if host.is_on)

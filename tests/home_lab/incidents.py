@@ -26,7 +26,7 @@ networks:
 
 
 def mislabel_site(operator: Operator) -> None:
-    edit_port = "cd home-lab/notes; sed -i 's/example.com {}$/example.com {}/' compose.yaml; docker compose up -d"
+    edit_port = "cd home-lab/notes; sed -i 's/port: {}$/port: {}/' compose.yaml; docker compose up -d"
     with operator.downtime():
         operator.on("home1", edit_port.format(8080, 80))
         operator.expect_failure_reported("vps", "site-probe-failed", after_s=2)
@@ -55,7 +55,7 @@ def start_site_after_expose(operator: Operator) -> None:
     """The container uses the weave bridge as its gateway, so Docker does not list its exposed port."""
     site = "--name=wiki --expose=8080 --label=weave.site=wiki.home.example.com"
     operator.on("office1", f"weave expose; {RUN} {site} {SERVER}")
-    _wait_for_laptop(operator, "http://wiki.home.example.com/", is_served=True)
+    _wait_for_laptop(operator, "https://wiki.home.example.com/", is_served=True)
     operator.on("office1", "docker rm --force wiki; weave hide")
 
 

@@ -6,11 +6,19 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from tests.home_lab.deployment import HomeLab
+from tests.lab.wan.acme import ROOT_CERTIFICATE
 from weave.api.severity import BROKEN, WARNING
 
 FAILOVER_S = 15
 """The documented time after which no request goes to a host that has lost power."""
-REQUEST_AT_LOCAL_PROXY = "docker exec edge-traefik-1 wget -qO- --header 'Host: photos.home.example.com' 127.0.0.1"
+REQUEST_AT_LOCAL_PROXY = """nsenter -n -t "$(docker inspect -f {{.State.Pid}} edge-traefik-1)" python3 -c '
+import http.client, socket, ssl, sys
+proxy = http.client.HTTPConnection("photos.home.example.com")
+context = ssl.create_default_context(cadata=sys.stdin.read())
+proxy.sock = context.wrap_socket(socket.create_connection(("127.0.0.1", 443), 10), server_hostname=proxy.host)
+proxy.request("GET", "/")
+assert proxy.getresponse().status == 401'"""
+"""The hosts have no curl. The root certificate is the standard input."""
 
 
 @dataclass(slots=True)
@@ -37,11 +45,12 @@ class Operator:
         self.lab.underlay.until(read_states, ["up", "up"].__eq__, "photos does not have two replicas that are up")
 
     def wait_for_routes(self, host: str) -> None:
-        """Wait until the host's Traefik has read its routes. A Traefik that has just started answers 404."""
+        """Wait until the host's Traefik has its certificate and its routes. Just after its start, it answers 404."""
+        root = self.lab.underlay.succeed("laptop", f"cat {ROOT_CERTIFICATE}")
         self.lab.underlay.until(
-            lambda: self.lab.hosts[host].run(REQUEST_AT_LOCAL_PROXY),
+            lambda: self.lab.hosts[host].run(REQUEST_AT_LOCAL_PROXY, root),
             lambda done: done.returncode == 0,
-            f"Traefik on {host} has no routes",
+            f"Traefik on {host} has no certificate, or no routes",
         )
 
     def expect_failure_reported(

@@ -5,31 +5,40 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.home_lab import ipv6
 from tests.home_lab.day_two import STEPS, Step
-from tests.home_lab.deployment import DOCKER_HOSTS, FORBIDDEN_IP, HOSTS, HomeLab, in_parallel
+from tests.home_lab.deployment import DOCKER_HOSTS, HOSTS, PROXY_HOSTS, USER, HomeLab, in_parallel
 from tests.home_lab.operator import Operator
+from tests.home_lab.public_dns import DOMAIN, FORBIDDEN_IP
 from tests.home_lab.traffic import (
     CONNECTIONS,
     DENIED,
+    EXTERNAL_IP,
     FAILED,
     INTRUDER,
+    LOGIN,
     LOST,
     NAMESAKE,
+    NOTES_URL,
     PASSED,
+    PHOTOS_URL,
     REQUEST_TIMEOUT_S,
     REQUESTS,
     Traffic,
+    bypass,
     start_test_containers,
 )
+from tests.lab.wan import acme
 from tests.lab.world import LAB
 from weave.api.severity import BROKEN
 
-pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "curl", "redis-server")]
+pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "knotd", "redis-server", *acme.PROGRAMS)]
 QUIET_S = REQUEST_TIMEOUT_S + 2
 """Traffic is healthy when every client has passed, and none has failed, for longer than a request can take."""
 LIST_TRACES = """
@@ -41,6 +50,17 @@ nft list ruleset 2>/dev/null | grep -i weave || true
 cat /proc/[0-9]*/comm 2>/dev/null | grep weave || true
 """
 """Docker creates `docker_gwbridge`, and keeps it."""
+RESPONSES = (
+    ("internet", f"{LOGIN} {PHOTOS_URL}", "200"),
+    ("internet", PHOTOS_URL, "401"),
+    ("internet", f"--user {USER}:wrong {PHOTOS_URL}", "401"),
+    ("internet", NOTES_URL, "403"),
+    ("internet", f"http://photos.{DOMAIN}/", f"301 {PHOTOS_URL}"),
+    ("laptop", PHOTOS_URL, "401"),
+    ("laptop", NOTES_URL, "200"),
+    ("laptop", f"http://notes.{DOMAIN}/", f"301 {NOTES_URL}"),
+)
+"""The table in the README: the client, curl's arguments, and the status with the target of a redirect."""
 STEP_CASES = [
     pytest.param(step, id=step.name.replace(" ", "_"), marks=() if step.is_in_short_form else pytest.mark.variant)
     for step in STEPS
@@ -62,10 +82,12 @@ def lab() -> Iterator[HomeLab]:
 
 @pytest.fixture(scope="class")
 def traffic(lab: HomeLab) -> Iterator[Traffic]:
+    lab.follow("Start the proxies", one_at_a_time=True)
     clients = Traffic(lab)
     with clients.running():
         wait_until_healthy(lab, clients)
         yield clients
+    assert not [name for name in DENIED if clients.counts()[name, PASSED]], "a probe passed between two steps"
 
 
 def wait_until_healthy(lab: HomeLab, traffic: Traffic) -> None:
@@ -114,7 +136,35 @@ def assert_not_broken(lab: HomeLab, host: str) -> None:
     assert lab.query(host, "check")["Verdict"]["State"] != BROKEN, lab.hosts[host].run("weave check").stdout
 
 
+def wait_for_responses(lab: HomeLab) -> None:
+    def request(client: str, arguments: str) -> str:
+        command = f"{acme.CURL} -m10 -o /dev/null -w '%{{http_code}} %{{redirect_url}}' {arguments} 2>&1"
+        return lab.underlay.run(client, command).stdout.strip()
+
+    for client, arguments, response in RESPONSES:
+        lab.underlay.until(
+            partial(request, client, arguments), response.__eq__, f"{client}: {arguments}: no {response}"
+        )
+
+
+def test_one_proxy_gets_its_certificates_by_the_http_challenge(lab: HomeLab) -> None:
+    lab.follow("One proxy, without a DNS API")
+    wait_for_responses(lab)
+    lab.hosts["home1"].succeed("cd home-lab/edge-single; docker compose down")
+
+
 class TestUnderTraffic:
+    def test_both_proxies_get_a_certificate_by_the_dns_challenge(self, lab: HomeLab, traffic: Traffic) -> None:
+        in_parallel(Operator(lab).wait_for_routes, PROXY_HOSTS)
+        wait_for_responses(lab)
+
+    def test_the_denied_probes_would_notice_an_open_site(self, lab: HomeLab, traffic: Traffic) -> None:
+        pings = [("internet", f"ping -c1 -W5 {address}") for address in ipv6.HOST_IPS.values()]
+        for control in (("laptop", bypass("notes", "visit", EXTERNAL_IP)), *pings):
+            lab.underlay.until(
+                partial(lab.underlay.run, *control), lambda done: not done.returncode, f"{control} fails"
+            )
+
     def test_the_new_deployment_is_healthy(self, lab: HomeLab, traffic: Traffic) -> None:
         assert not [name for name in DENIED if traffic.counts()[name, PASSED]]
         assert_not_broken(lab, "home1")

@@ -1,4 +1,4 @@
-"""The traffic of the home lab: requests, open connections, and probes that a policy denies.
+"""The traffic of the home lab: requests, open connections, and probes that a policy or the proxy denies.
 
 Each client is a shell loop that prints a line per result. A thread restarts the loop when its container returns.
 """
@@ -15,8 +15,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
-from tests.home_lab.deployment import ALBUM, FORBIDDEN_IP, HomeLab
-from tests.lab.wan.underlay import VPS_PUBLIC_IP
+from tests.home_lab import ipv6
+from tests.home_lab.deployment import ALBUM, PASSWORD, USER, HomeLab
+from tests.home_lab.public_dns import DOMAIN, FORBIDDEN_IP
+from tests.lab.wan.acme import CURL
+from tests.lab.wan.underlay import LAN_MACHINES, VPS_PUBLIC_IP
 
 REQUEST_TIMEOUT_S = 5
 STALL_S = 30.0
@@ -50,20 +53,28 @@ def connection(machine: str, container: str, server: str, message: str) -> Clien
     return Client(machine, container, f"while printf '{message}'; do sleep 1; done | busybox nc {server}")
 
 
-def curl(url: str, expected: str, host_name: str = "") -> str:
-    header = f"-H 'Host: {host_name}'" if host_name else ""
-    return f"curl -fsS -m{REQUEST_TIMEOUT_S} --noproxy '*' {header} {url} | grep -q {expected}"
+def curl(arguments: str, expected: str) -> str:
+    return f"{CURL} -f -m{REQUEST_TIMEOUT_S} {arguments} | grep -q {expected}"
+
+
+def bypass(site: str, expected: str, *addresses: str) -> str:
+    """Return a command that succeeds if any address serves a site without a password, over HTTP or HTTPS."""
+    options = f"-sk --noproxy '*' -m2 -H 'Host: {site}.{DOMAIN}' -H 'X-Forwarded-For: {LAN_MACHINES['home']['laptop']}'"
+    urls = " ".join(f"'{scheme}://{address}/'" for address in addresses for scheme in ("https", "http"))
+    return f"curl {options} {urls} | grep -q {expected}"
 
 
 def wget(url: str) -> str:
     return f"timeout {REQUEST_TIMEOUT_S} wget -qO- {url}"
 
 
+PHOTOS_URL, NOTES_URL = f"https://photos.{DOMAIN}/", f"https://notes.{DOMAIN}/"
+LOGIN = f"--user {USER}:{PASSWORD}"
 KEEP_ALIVE = r"HEAD / HTTP/1.1\r\nHost: none\r\n\r\n"
 REQUESTS = {
-    "public photos": requests("internet", "", curl(f"http://{VPS_PUBLIC_IP}/", ALBUM, "photos.home.example.com")),
-    "LAN photos": requests("laptop", "", curl("http://photos.home.example.com/", ALBUM)),
-    "LAN notes": requests("laptop", "", curl("http://notes.home.example.com/", "visit")),
+    "public photos": requests("internet", "", curl(f"{LOGIN} {PHOTOS_URL}", ALBUM)),
+    "LAN photos": requests("laptop", "", curl(f"{LOGIN} {PHOTOS_URL}", ALBUM)),
+    "LAN notes": requests("laptop", "", curl(NOTES_URL, "visit")),
     "feed": requests("office1", "feeds-reader-1", wget("http://example.org/")),
 }
 CONNECTIONS = {
@@ -71,7 +82,11 @@ CONNECTIONS = {
     "LAN": connection("laptop", "", f"{EXTERNAL_IP} 80", KEEP_ALIVE),
     "database": connection("home1", "notes-web-1", "db 6379", r"PING\r\n"),
 }
+PUBLIC_ADDRESSES = (VPS_PUBLIC_IP, *(f"[{address}]" for address in ipv6.HOST_IPS.values()))
 DENIED = {
+    "LAN photos without a password": requests("laptop", "", bypass("photos", ALBUM, EXTERNAL_IP)),
+    "public photos without a password": requests("internet", "", bypass("photos", ALBUM, *PUBLIC_ADDRESSES)),
+    "public notes": requests("internet", "", bypass("notes", "visit", *PUBLIC_ADDRESSES)),
     "intruder to database": requests("home1", INTRUDER, "timeout 2 nc db 6379 -e true"),
     "feeds to another domain": requests("office1", "feeds-reader-1", f"timeout 2 nc {FORBIDDEN_IP} 80 -e true"),
 }

@@ -4,6 +4,7 @@ import re
 
 from tests.lab.busybox import rootfs, rootfs_with
 from tests.lab.dockerd import Dockerd
+from tests.lab.wan.acme import TRAEFIK_ENTRYPOINT, CertificateAuthority
 from tests.programs import PROJECT, package_file
 from tests.sites.proxies import TRAEFIK
 
@@ -13,11 +14,14 @@ COMMANDS = re.findall(r"^    (.*?) +# on (vps|home\d)$", TEXT, re.MULTILINE)
 """Each command with its host."""
 
 
-def add_images(*, traefik: Dockerd, web: Dockerd, db: Dockerd) -> None:
+def add_images(*, traefik: Dockerd, web: Dockerd, db: Dockerd, authority: CertificateAuthority | None = None) -> None:
     """Import the image of each service into the daemon that runs the service."""
     assert TRAEFIK.exists(), "Traefik is not installed; run `make proxies`"
     redis = rootfs_with(package_file("/usr/bin/redis-server"))
-    _add_image(traefik, "traefik:v3.7", rootfs_with(TRAEFIK), 'ENTRYPOINT ["traefik"]')
+    if authority is None:
+        _add_image(traefik, "traefik:v3.7", rootfs_with(TRAEFIK), 'ENTRYPOINT ["traefik"]')
+    else:
+        _add_image(traefik, "traefik:v3.7", authority.traefik_rootfs(), TRAEFIK_ENTRYPOINT)
     _add_image(web, "nginx", rootfs(), 'CMD ["serve", "page"]')
     _add_image(db, "redis:7", redis, 'CMD ["redis-server", "--protected-mode", "no"]')
 

@@ -8,7 +8,16 @@ services:
       - --providers.http.pollInterval=1s
       - --providers.providersThrottleDuration=100ms
       - --entrypoints.web.address=:80
+      - --entrypoints.web.http.redirections.entrypoint.to=websecure
+      - --entrypoints.websecure.address=:443
+      - --entrypoints.websecure.asDefault=true
+      - --entrypoints.websecure.http.tls.certResolver=le
+      - --entrypoints.websecure.http.tls.domains[0].main=*.home.example.com
+      - --certificatesresolvers.le.acme.dnsChallenge.provider=${DNS_PROVIDER:?set it in .env}
+      - --certificatesresolvers.le.acme.storage=/data/acme.json
       - --global.checkNewVersion=false
+    env_file: .env
+    volumes: ["./data:/data"]
     networks: [proxy]
     restart: unless-stopped
 networks:

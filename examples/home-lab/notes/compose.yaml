@@ -1,4 +1,4 @@
-# A site with a database on another host. Only `web` can connect to the database.
+# A site for the LAN only, with a database on another host. Only `web` can connect to the database.
 name: notes
 services:
   web:
@@ -7,7 +7,11 @@ services:
     init: true
     volumes: ["./cgi-bin:/www/cgi-bin:ro"]
     labels:
-      weave.site: notes.home.example.com 8080
+      traefik.enable: "true"
+      traefik.http.routers.notes.rule: Host(`notes.home.example.com`)
+      traefik.http.routers.notes.middlewares: notes-lan
+      traefik.http.middlewares.notes-lan.ipallowlist.sourcerange: 192.168.1.0/24
+      traefik.http.services.notes.loadbalancer.server.port: 8080
     networks: [default, proxy]
     profiles: [web]
     restart: unless-stopped

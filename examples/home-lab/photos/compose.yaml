@@ -1,4 +1,4 @@
-# A site with a replica on each host that starts this project. It reads the album from the NAS at the other site.
+# A site with a login, and a replica on each host that starts it. It reads the album from the NAS at the other site.
 name: photos
 services:
   web:
@@ -10,7 +10,11 @@ services:
       test: nc 127.0.0.1 8080 < /dev/null
       interval: 3s
     labels:
-      weave.site: photos.home.example.com 8080
+      traefik.enable: "true"
+      traefik.http.routers.photos.rule: Host(`photos.home.example.com`)
+      traefik.http.routers.photos.middlewares: photos-login
+      traefik.http.middlewares.photos-login.basicauth.users: ${LOGIN:?set it in .env}
+      traefik.http.services.photos.loadbalancer.server.port: 8080
     networks: [default, proxy]
     restart: unless-stopped
 networks:

@@ -12,16 +12,22 @@ from functools import partial
 
 import pytest
 
+from tests.lab.wan import acme
 from tests.lab.wan.network import DOCKER_HOSTS, Wan, script
 from tests.lab.wan.underlay import INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
 from tests.sites import readme
 
-pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "redis-server"), pytest.mark.timeout(600)]
+pytestmark = [
+    *LAB,
+    pytest.mark.compat,
+    pytest.mark.needs("dockerd", "redis-server", *acme.PROGRAMS),
+    pytest.mark.timeout(600),
+]
 UP = "docker compose up -d"
 README_HOSTS = {"vps": "vps", "home1": "home1", "home2": "office1"}
 SERVICE_HOSTS = {"traefik": "vps", "web": "home1", "db": "office1"}
-FETCH_SITE = f"curl -s -m 5 --noproxy '*' -H 'Host: shop.example.com' http://{VPS_PUBLIC_IP}/"
+FETCH_SITE = f"{acme.CURL} -m 10 --location -w ' from %{{url_effective}}' http://shop.example.com/ 2>&1"
 ECHO_PORT = 7001
 ADMIT_ONLY_SITES = f"""table inet operator {{ chain input {{ type filter hook input priority 0
     ct state established accept
@@ -42,7 +48,7 @@ class Shop:
         return SERVICE_HOSTS[service], f"nsenter -n -t {self.pids[service]} {command}"
 
     def address(self, service: str) -> str:
-        return re.search(r"10\.42\.7\.\d+", self.wan.succeed(*self.inside(service, "ip -4 -brief address")))[0]
+        return re.search(r"\b10\.\d+\.\d+\.\d+", self.wan.succeed(*self.inside(service, "ip -4 -brief address")))[0]
 
     def expect(self, host: str, command: str, text: str) -> str:
         """Repeat a command until its output contains a text, and return that output."""
@@ -50,7 +56,7 @@ class Shop:
 
     def expect_all_paths(self) -> None:
         """Wait for the site, the published port, the egress rule and the allowed client of the database."""
-        self.expect("internet", FETCH_SITE, "page")
+        self.expect("internet", FETCH_SITE, "page from https://")
         self.expect("internet", script("tcp/read_once", VPS_PUBLIC_IP, 7000), INTERNET_IP)
         self.expect(*self.inside("web", script("tcp/read_once", INTERNET_IP, 7000)), VPS_PUBLIC_IP)
         query = r"printf 'PING\r\nQUIT\r\n' | busybox nc -w 5 db 6379"
@@ -71,9 +77,18 @@ def run_documented(wan: Wan, host: str, command: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def shop(wan: Wan) -> Iterator[Shop]:
+def authority(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[acme.CertificateAuthority]:
+    wan.succeed("internet", f"echo {VPS_PUBLIC_IP} shop.example.com >> /etc/hosts")
+    pebble = acme.CertificateAuthority(wan, tmp_path_factory.mktemp("acme") / "pebble")
+    with pebble.running("internet"):
+        yield pebble
+    print(pebble.read_log())
+
+
+@pytest.fixture(scope="module")
+def shop(wan: Wan, authority: acme.CertificateAuthority) -> Iterator[Shop]:
     daemons = {service: wan.docker[host] for service, host in SERVICE_HOSTS.items()}
-    readme.add_images(**daemons)
+    readme.add_images(**daemons, authority=authority)
     for daemon in daemons.values():
         (daemon.place / "compose.yaml").write_text(readme.COMPOSE_FILE)
     for command, host in readme.COMMANDS:
