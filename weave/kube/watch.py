@@ -115,9 +115,10 @@ async def _list_served_version(
     except ApiFailure as failure:
         if failure.status != NOT_FOUND or not resource.supported_versions:
             raise
-        served = await find_served_version(client, resource)
-        if served is None:
-            raise
+        not_found = failure
+    served = await find_served_version(client, resource)
+    if served is None:
+        raise not_found
     return served, await client.list_page(served, request, selection)
 
 
