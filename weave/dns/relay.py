@@ -222,7 +222,9 @@ def adapt_public_reply(query: Query, reply: bytes, max_ttl_s: int, *, name_exist
     A cached NXDOMAIN or CNAME applies to all types of a name, and NXDOMAIN also to the names below it (RFC 8020). So if
     weave has the name, NXDOMAIN becomes NODATA, and the TTLs are 0. Any other name may become a site at any time.
     """
-    parsed = parse_reply(reply, build_upstream_query(query))
+    _, flags, _, *counts = _HEADER.unpack_from(reply)  # the added OPT record may exceed the limit of `parse_reply`
+    question_bytes = len(query.question)
+    parsed = _ReplyParser(reply, HEADER_BYTES + question_bytes, query.qtype).parse(flags, question_bytes, counts)
     data = bytearray(reply)
     if name_exists and parsed.rcode == rtypes.NXDOMAIN:
         data[3] &= ~RCODE

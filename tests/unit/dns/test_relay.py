@@ -10,12 +10,13 @@ from hypothesis import strategies as st
 
 from tests.fuzz.targets import dns_message
 from tests.unit.dns.support import has_flag, make_query, rcode, read, records
-from weave.dns.limits import MAX_TCP_BYTES
+from weave.dns.limits import MAX_REPLY_RECORDS, MAX_TCP_BYTES
 from weave.dns.message import parse_query
 from weave.dns.relay import (
     BadReply,
     UpstreamQuery,
     UpstreamReply,
+    adapt_public_reply,
     build_client_reply,
     build_servfail,
     build_upstream_query,
@@ -255,3 +256,13 @@ def test_mutated_messages_never_raise(seed: bytes, data: st.DataObject) -> None:
         if message:
             message[data.draw(st.integers(0, len(message) - 1))] = data.draw(st.integers(0, 255))
     dns_message.target(bytes(message) + data.draw(st.binary(max_size=8)))
+
+
+def test_a_public_reply_at_the_record_limit_can_get_the_clients_opt() -> None:
+    query = make_query("www.example.com.", use_edns=0)
+    parsed = parse_query(query.to_wire())
+    upstream = dns.message.from_wire(answered(query, "www.example.com. 60 A 192.0.2.1"))
+    upstream.use_edns(-1)
+    upstream.answer *= MAX_REPLY_RECORDS
+    reply = build_client_reply(parsed, taken(query, upstream.to_wire(max_size=MAX_TCP_BYTES)), MAX_TCP_BYTES)
+    assert read(adapt_public_reply(parsed, reply, 5, name_exists=False), query).answer[0].ttl == 5
