@@ -212,7 +212,13 @@ class _TableBuilder:
         admitted = [proxy_object for proxy_object in member.objects if self._is_admitted(member, proxy_object)]
         for proxy_object in admitted:
             self._claim(str(proxy_object.name), member)
-        return admitted
+        unprotected = self._find_names_with_refused_login(member)
+        return [proxy_object for proxy_object in admitted if unprotected.isdisjoint(proxy_object.rule.host_names)]
+
+    def _find_names_with_refused_login(self, member: Member) -> set[str]:
+        """Return the taken host names of a container's routers with middlewares, which its path routes would bypass."""
+        logins = (router for router in member.objects if router.options.get(MIDDLEWARES) or router.has_tls_options)
+        return {name for router in logins for name in self._find_taken_names(router, member.container.project)}
 
     def _is_admitted(self, member: Member, proxy_object: ProxyObject) -> bool:
         project = member.container.project
@@ -292,12 +298,16 @@ class _TableBuilder:
         for router in routers:
             for host_name in router.proxy_object.rule.host_names:
                 self._http_routers.setdefault(host_name, []).append(router)
+        candidates: dict[str, list[Definition]] = {}
         for router in routers:
             host_names = router.proxy_object.rule.host_names
             if not router.proxy_object.rule.is_confined and not self._settings.is_allowed(router.author.container):
                 host_names = frozenset(self._http_routers.keys() - self._exclude_foreign_host_names(router))
             for host_name in sorted(host_names):
-                self._exclude_foreign_paths(router, host_name)
+                candidates.setdefault(host_name, []).append(router)
+        for host_name, matching in candidates.items():
+            for router in self._http_routers[host_name]:
+                self._protect_path_route(router, host_name, matching)
 
     def _exclude_foreign_host_names(self, router: Definition) -> Iterable[str]:
         """Close the host names of other projects to a catch-all router, and return them."""
@@ -316,21 +326,26 @@ class _TableBuilder:
             self._report_narrowed(router, name, foreign[name])
         return foreign
 
-    def _exclude_foreign_paths(self, router: Definition, host_name: str) -> None:
-        """Keep a router from outranking the path routes that other projects have claimed in a host name."""
-        project = router.author.container.project
-        for other in self._http_routers[host_name]:
-            owner, path_route = other.author.container.project, other.proxy_object
-            if (
-                self._ownership.is_shared(host_name, project, owner)
-                or router.proxy_object.priority < path_route.priority
-            ):
-                continue
-            claim = claim_for(path_route, host_name)
-            if claim != host_name and self._owners.get(claim) == owner:
-                other_paths = match_unrouted_paths([path_route.rule], host_name)
-                _add_condition(router, f"({match_other_host_names([host_name])} || {other_paths})")
-                self._report_narrowed(router, host_name, [owner])
+    def _protect_path_route(self, path_route: Definition, host_name: str, routers: Iterable[Definition]) -> None:
+        """Keep the routers of other projects from outranking a path route that preceded the host name's owner.
+
+        If one router is narrowed, all are. The path route may not match every request for its paths, and the remaining
+        requests must not fall from a router with a login to a router without one.
+        """
+        owner, route = path_route.author.container.project, path_route.proxy_object
+        if self._owners.get(host_name) == owner or self._owners.get(claim_for(route, host_name)) != owner:
+            return
+        rivals = [
+            router
+            for router in routers
+            if not self._ownership.is_shared(host_name, router.author.container.project, owner)
+        ]
+        outranking = [router for router in rivals if router.proxy_object.priority >= route.priority]
+        for router in rivals if outranking else ():
+            other_paths = match_unrouted_paths([route.rule], host_name)
+            _add_condition(router, f"({match_other_host_names([host_name])} || {other_paths})")
+        for router in outranking:
+            self._report_narrowed(router, host_name, [owner])
 
     def _report_narrowed(self, router: Definition, host_name: str, owners: Sequence[str]) -> None:
         projects = self._ownership.format_share(host_name, router.author.container.project, *owners)

@@ -9,6 +9,11 @@ HOST = "Host(`app.test`)"
 APP = {"http.routers.app.rule": HOST}
 RULE = "http.routers.outpost.rule"
 OUTPOST = {RULE: f"{HOST} && PathPrefix(`/outpost/`)"}
+ADMIN_LOGIN = {
+    "http.routers.admin.rule": f"{HOST} && PathPrefix(`/outpost/admin`)",
+    "http.routers.admin.middlewares": "auth",
+    "http.middlewares.auth.basicauth.users": "a:hash",
+}
 SHARES = {"app.test": ("app", "login")}
 
 
@@ -52,6 +57,27 @@ def test_a_priority_does_not_take_the_path_of_another_project() -> None:
     table = table_of(member(1, "login", OUTPOST), member(2, "app", APP | {"http.routers.app.priority": "999"}))
     assert rules_of(table)["app"].endswith("|| !PathPrefix(`/outpost/`))")
     assert (codes_of(table), "rulesyntax" in str(config_of(table))) == (["site-rule-narrowed"], False)
+
+
+def test_a_later_path_route_of_the_application_does_not_narrow_the_first_project() -> None:
+    overlapping = {"http.routers.out.rule": f"{HOST} && PathPrefix(`/out`)"}
+    table = table_of(member(1, "login", OUTPOST), member(2, "app", APP | overlapping))
+    assert (rules_of(table)["outpost"], codes_of(table)) == (OUTPOST[RULE], [])
+
+
+def test_the_requests_of_a_narrowed_login_do_not_fall_to_a_router_without_a_login() -> None:
+    only_http = OUTPOST | {"http.routers.outpost.entrypoints": "web"}
+    table = table_of(member(1, "login", only_http), member(2, "app", APP | ADMIN_LOGIN))
+    assert all(rules_of(table)[name].endswith("|| !PathPrefix(`/outpost/`))") for name in ("admin", "app"))
+    assert codes_of(table) == ["site-rule-narrowed"]
+
+
+def test_a_path_route_does_not_serve_the_paths_of_its_refused_login() -> None:
+    claims = claims_of(table_of(member(1, "login", OUTPOST), member(2, "app", APP)))
+    members = member(3, "login", OUTPOST | ADMIN_LOGIN), member(2, "app", APP)
+    table = table_of(*members, claims=claims)
+    assert (rules_of(table), codes_of(table)) == ({"app": HOST}, ["site-name-taken"])
+    assert rules_of(table_of(*members, claims=claims, shares=SHARES)).keys() == {"admin", "app", "outpost"}
 
 
 @pytest.mark.parametrize(
