@@ -191,12 +191,27 @@ def _reservation_row(reservation: Reservation) -> tuple[str, ...]:
     return reservation.namespace.value, reservation.kind.value, numbers, reservation.purpose
 
 
+def render_bridge_differences() -> Iterator[str]:
+    """Yield the paragraphs of the page of the differences that the differential test accepts."""
+    yield "# Differences from Docker's bridge driver"
+    yield (
+        "A test starts the Compose files in `tests/docker/differential/projects/` on the bridge driver and on weave, "
+        "on one host and split over two. It compares what each container resolves, binds, reaches and sees as its "
+        "client, also after `docker compose restart`. Any difference that this table does not list fails the test. "
+        "For limits on subnets and options, see the [supported Docker options](runtimes.md#supported-docker-options)."
+    )
+    accepted = tomllib.loads((ROOT / "tests/docker/differential/accepted.toml").read_text(encoding="utf-8"))
+    rows = [(row["what"], row["reason"], row["remedy"]) for row in accepted["difference"]]
+    yield render_table(("with weave", "reason", "remedy"), rows)
+
+
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
     pages = {
         "reference/commands": render_commands,
         "reference/options": render_options,
         "reference/diagnosis": render_diagnosis,
+        "reference/bridge-differences": render_bridge_differences,
         "packet-path": render_packet_path,
     }
     return {ROOT / "docs" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n" for name, render in pages.items()}

@@ -115,7 +115,8 @@ class Site:
         return self.net.logs()
 
 
-def _serve_lan(net: World, place: Path, stack: ExitStack) -> None:
+def serve_lan(net: World, place: Path, stack: ExitStack) -> None:
+    """Run the name servers and the web server of the LAN until `stack` closes."""
     (place / "index.html").write_text("external")
     for address, zones in (
         (LAN, ("www.example.net", "intranet.corp.example")),
@@ -147,7 +148,7 @@ def empty_site(*kinds: str, router_options: tuple[str, ...] = ()) -> Iterator[Si
             else:
                 runtimes[host] = Podman(net.lab, host, place / host, resolv_conf)
             stack.callback(runtimes[host].close)
-        _serve_lan(net, place, stack)
+        serve_lan(net, place, stack)
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda runtime: (runtime.start(), runtime.add_image()), runtimes.values()))
         net.agreed(*runtimes)

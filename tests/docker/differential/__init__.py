@@ -1,0 +1,1 @@
+"""The same Compose projects on Docker's bridge driver and on weave."""
