@@ -86,6 +86,7 @@ def test_ipv6_works_in_both_directions(hosts: DockerHosts) -> None:
     sysctls = ("sysctl", "net.ipv6.conf.all.forwarding", "net.ipv6.conf.eth0.accept_ra")
     net.inside("h1", "sysctl", "net.ipv6.conf.all.forwarding=0", "net.ipv6.conf.eth0.accept_ra=1")
     before = net.inside("h1", *sysctls)
+    net.inside("net", "sysctl", "net.ipv6.conf.br0.forwarding=1")  # an NA without the router flag deletes the route
 
     def has_advertised_route() -> bool:
         return "proto ra" in net.inside("h1", "ip", "-6", "route", "show", "default")
@@ -97,7 +98,7 @@ def test_ipv6_works_in_both_directions(hosts: DockerHosts) -> None:
     wait(hosts, lambda: client_seen(hosts, HOST6, 3010), LAN6)
     wait(hosts, lambda: client_seen(hosts, HOST6, 3011).startswith("172."))
     wait_for_warning(hosts, "its server listens only on IPv4")
-    assert has_advertised_route()
+    assert has_advertised_route(), net.inside("h1", *sysctls)
     wait(hosts, lambda: bool(client_seen(hosts, HOST6, 3010, "h1")))
     hairpin = f"timeout 3 wget -qO- http://[{HOST6}]:3010/cgi-bin/ip; exit"
     wait(hosts, lambda: "fd00:32::2:" in docker.call("exec", "web", "sh", "-c", hairpin).stdout)
