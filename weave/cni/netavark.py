@@ -27,6 +27,8 @@ VERSION_OPTION = "weave.version"
 """The IPAM option that distinguishes current networks from legacy networks. Earlier releases ignore IPAM options."""
 NO_DNS_OPTION = "weave.disable_dns"
 """The IPAM option that records `--disable-dns`. Podman clears `dns_enabled` in each network without its own IPAM."""
+AUTOMATIC_SUBNETS_OPTION = "weave.automatic_subnets"
+"""The IPAM option that records that weave has chosen the stored subnets."""
 NETWORK_FIELDS = frozenset(
     {"name", "id", "driver", "created", "labels", "options", "ipam_options", "subnets", "routes"}
     | {"internal", "ipv6_enabled", "dns_enabled"}
@@ -61,6 +63,7 @@ class PodmanNetwork:
     name: str
     subnets: tuple[IPNetwork, ...]
     """Empty if the network uses the router's default subnets."""
+    has_automatic_subnets: bool
     routes: tuple[SpecRoute, ...]
     options: Mapping[str, object]
     mtu: int | None
@@ -122,7 +125,9 @@ def parse_create_request(definition: JsonFields) -> PodmanNetwork:
         )
     if definition.get_object("ipam_options").get_string("driver") == "dhcp":
         raise invalid_config_error("weave allocates the addresses of its networks; omit --ipam-driver")
-    _refuse_unknown_keys(definition.get_object("ipam_options"), {"driver", VERSION_OPTION, NO_DNS_OPTION})
+    _refuse_unknown_keys(
+        definition.get_object("ipam_options"), {"driver", VERSION_OPTION, NO_DNS_OPTION, AUTOMATIC_SUBNETS_OPTION}
+    )
     network = _parse_network(definition, is_legacy=False)
     # Podman's Docker API, which Docker Compose uses, enables DNS only for bridge networks.
     is_dns_disabled = definition.get_bool("dns_enabled") is False and not network.is_from_compose
@@ -145,6 +150,7 @@ def _parse_network(definition: JsonFields, *, is_legacy: bool) -> PodmanNetwork:
     return PodmanNetwork(
         name=check_network_name(definition.get_string("name")),
         subnets=_parse_subnets(definition),
+        has_automatic_subnets=_has_automatic_subnets(definition),
         routes=tuple(_parse_routes(definition)),
         options=options.values,
         mtu=_parse_mtu(options),
@@ -164,6 +170,10 @@ def _refuse_unknown_keys(fields: JsonFields, known: Collection[str]) -> None:
             raise invalid_config_error(
                 f"the driver weave does not support {fields.key_path(key[:80])}; omit the option that sets it"
             )
+
+
+def _has_automatic_subnets(definition: JsonFields) -> bool:
+    return not _parse_subnets(definition) or definition.get_object("ipam_options").has(AUTOMATIC_SUBNETS_OPTION)
 
 
 def _parse_mtu(options: JsonFields) -> int | None:
@@ -211,7 +221,12 @@ def build_create_response(definition: JsonFields, subnets: Sequence[IPNetwork], 
     return {
         **definition.values,
         # Podman's own IPAM would allocate the same addresses on every host.
-        "ipam_options": {"driver": "none", VERSION_OPTION: "2", **({} if has_dns else {NO_DNS_OPTION: "true"})},
+        "ipam_options": {
+            "driver": "none",
+            VERSION_OPTION: "2",
+            **({} if has_dns else {NO_DNS_OPTION: "true"}),
+            **({AUTOMATIC_SUBNETS_OPTION: "true"} if subnets and _has_automatic_subnets(definition) else {}),
+        },
         "subnets": [{"subnet": str(subnet)} for subnet in subnets],
     }
 

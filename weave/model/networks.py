@@ -40,8 +40,11 @@ def outermost_subnets(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
     return outer
 
 
-def find_siblings(named_subnets: Collection[tuple[str, IPNetwork]]) -> Siblings:
-    """Group subnets by their network's name. Omit overlapping subnets, which would connect different networks."""
+def find_siblings(named_subnets: Collection[tuple[str, IPNetwork]], explicit: Collection[IPNetwork] = ()) -> Siblings:
+    """Group subnets by their network's name. Omit overlapping subnets, which would connect different networks.
+
+    `explicit` has the subnets that a user may have chosen. Two of them in a group are taken for separate networks.
+    """
     named = {(name, subnet) for name, subnet in named_subnets if name}
     groups: dict[tuple[str, int], list[IPNetwork]] = {}
     for name, subnet in named:
@@ -52,6 +55,8 @@ def find_siblings(named_subnets: Collection[tuple[str, IPNetwork]]) -> Siblings:
 
     siblings = {}
     for _, subnets in sorted(groups.items()):
+        if sum(subnet in explicit for subnet in subnets) > 1:
+            continue
         connected = sorted(filter(is_exclusive, subnets), key=str)[:MAX_CONNECTED_SUBNETS] if len(subnets) > 1 else []
         for subnet in connected:
             if others := tuple(other for other in connected if other != subnet):

@@ -15,6 +15,8 @@ from tests.lab.services.test_egress import FIXED, OUTSIDE, PORT, Probe, probing
 from tests.lab.world import LAB
 from weave.lab.names import SWITCH, underlay_address
 
+AS_IF_AUTOMATIC = "--label=weave.automatic-subnets=true"
+"""Makes a subnet count as one that weave has chosen during an outage."""
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "curl")]
 EXTERNAL_IP = "198.51.100.150"
 IN_PROJECT = ("--network=shop_default", "--label=com.docker.compose.project=shop", "--stop-signal=KILL")
@@ -164,7 +166,16 @@ def test_an_egress_ip_applies_to_a_container_with_published_ports(hosts: DockerH
 def test_a_network_with_another_subnet_on_each_host_is_one_isolated_network(hosts: DockerHosts) -> None:
     h1, h2 = hosts.docker.values()
     for number, docker in enumerate((h1, h2), 1):
-        docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", f"--subnet=10.43.{number}.0/24", "wiki")
+        docker.run(
+            "network",
+            "create",
+            "-d",
+            "weave",
+            "--ipam-driver=weave",
+            AS_IF_AUTOMATIC,
+            f"--subnet=10.43.{number}.0/24",
+            "wiki",
+        )
         docker.run("run", "-d", f"--name=wiki{number}", "--network=wiki", f"--ip=10.43.{number}.9", IMAGE, "serve", "w")
     hosts.net.until(lambda: answers_in_container(hosts, "wiki1", "wiki2"), {"w"}.__eq__, "the subnets are separate")
     assert "10.43.2.0/24" in h1.run("run", "--rm", "--network=wiki", IMAGE, "ip", "route"), "from the first packet"

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.lab.dockerd import IMAGE, VERSIONS, DockerHosts, docker_hosts
-from tests.lab.runtimes.test_compose_networks import answers_in_container, assert_check_is_quiet
+from tests.lab.runtimes.test_compose_networks import AS_IF_AUTOMATIC, answers_in_container, assert_check_is_quiet
 from tests.lab.world import LAB
 
 pytestmark = [*LAB, pytest.mark.exhaustive, pytest.mark.variant, pytest.mark.needs("dockerd", "docker")]
@@ -23,7 +23,14 @@ def hosts() -> Iterator[DockerHosts]:
     with docker_hosts("siblings", VERSIONS[-1], router_options=ranges) as made:
         h1, h2 = made.docker.values()
         for number, docker in enumerate((h1, h2), 1):
-            docker.run(*CREATE, "--ipv6", f"--subnet=10.42.{number}.0/24", f"--subnet=fd00:77::{number}:0/112", "shop")
+            docker.run(
+                *CREATE,
+                AS_IF_AUTOMATIC,
+                "--ipv6",
+                f"--subnet=10.42.{number}.0/24",
+                f"--subnet=fd00:77::{number}:0/112",
+                "shop",
+            )
         run = ("run", "-d", "--network=shop", "--stop-signal=KILL")
         h1.run(*run, "--name=web", IMAGE, "serve", "web")
         h2.run(*run, "--name=db", f"--ip={DB[0]}", f"--ip6={DB[1]}", IMAGE, "serve", "db")

@@ -119,3 +119,11 @@ def test_teardown_without_a_router_is_spooled(tmp_path: Path) -> None:
 def test_errors_have_netavarks_format(tmp_path: Path) -> None:
     status, output = plugin(tmp_path, "setup")
     assert (status, list(json.loads(output))) == (1, ["error"])
+
+
+@pytest.mark.parametrize("requested", [[], [{"subnet": "10.44.0.0/24"}]])
+def test_a_stored_network_records_whether_weave_chose_its_subnet(requested: list[dict[str, str]]) -> None:
+    definition = JsonFields(MESH | {"subnets": requested})
+    stored = netavark.build_create_response(definition, [ip_network("10.44.0.0/24")], has_dns=True)
+    network = netavark.parse_setup_request(JsonFields(SETUP | {"network": stored})).network
+    assert network.has_automatic_subnets == (not requested)

@@ -10,6 +10,7 @@ DOTTED = re.compile(r"`((?:weave|store|bench|tests)(?:\.\w+)+)")
 NOT_MODULES = (
     "weave.allow",
     "weave.alow",  # the example of a misspelled label
+    "weave.automatic",
     "weave.egress",
     "weave.replicas",
     "weave.local",

@@ -3,6 +3,7 @@
 Networks with the same name form one network across all hosts and runtimes. They normally have the same subnet, because
 the subnet is derived from the name (`subnets`). Hosts may disagree after a partition. Then all hosts prefer the subnet
 that most hosts use, and the containers in both subnets keep their addresses and reach each other (`siblings`).
+Different subnets that users have chosen stay isolated.
 
 An address outside all dedicated subnets belongs to the common network. A network on the common subnet is published
 with no subnets, so that hosts detect when they disagree on whether it has a dedicated subnet.
@@ -13,7 +14,7 @@ key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed`
        `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and previous IPs
 value  map {"n": name, "s": subnets, "f": static IPs, "u": unhealthy IPs, "i": whether the network is internal,
        "p": [Compose service, digests of its configuration, repository, image and command] rows};
-       "d": true if the network is shared by default; unknown keys are ignored
+       "d": true if the network is shared by default; "a": true if weave chose the subnets; unknown keys are ignored
 """
 
 import logging
@@ -83,6 +84,8 @@ class NetworkEntry:
     """None until the setting has been read from the runtime, and for older routers."""
     is_shared_by_default: bool = False
     """Whether the network uses the common subnet without the option `subnet=common`."""
+    has_automatic_subnets: bool = False
+    """Whether weave chose the dedicated subnets. Earlier releases did not record that."""
 
 
 class NetworkRegistry:
@@ -351,7 +354,15 @@ class NetworkRegistry:
             for subnet in network.subnets
             for sibling in self._restored_siblings.get(subnet, ())
         ]
-        self.network_map = NetworkMap({subnet: name for name, subnet in reversed(named)}, find_siblings(named))
+        explicit = {
+            subnet
+            for network in networks
+            if network.name and not network.has_automatic_subnets
+            for subnet in network.subnets
+        }
+        self.network_map = NetworkMap(
+            {subnet: name for name, subnet in reversed(named)}, find_siblings(named, explicit)
+        )
         self._unhealthy_container_ips = frozenset(
             address for network in self._networks_of_all_hosts() for address in network.unhealthy_container_ips
         )
@@ -378,6 +389,8 @@ def encode_network(network: NetworkEntry) -> bytes:
         body["i"] = network.is_internal
     if network.is_shared_by_default:
         body["d"] = True
+    if network.has_automatic_subnets:
+        body["a"] = True
     return pack(body)
 
 
@@ -401,6 +414,7 @@ def decode_network(value: bytes) -> NetworkEntry:
             _decode_addresses(body.get("u", []), "unhealthy IPs"),
             expect_bool(body["i"], "whether a network is internal") if "i" in body else None,
             is_shared_by_default=expect_bool(body.get("d", False), "whether a network is shared by default"),
+            has_automatic_subnets=expect_bool(body.get("a", False), "whether weave chose the subnets"),
         )
     except LocalError as exc:
         raise WireError(str(exc)) from exc

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.networks.registry import HOST_SEPARATOR, NetworkRegistry
+from weave.controllers.networks.registry import HOST_SEPARATOR, NetworkEntry, NetworkRegistry
 from weave.controllers.networks.spec import COMMON, HOST, SCOPE_OPTION, SUBNET_OPTION, NetworkOptions, NetworkSpec
 from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet
 from weave.errors import LocalError
@@ -40,8 +40,8 @@ class SubnetAllocator:
         self._registry = registry
         self._address_manager = address_manager
         self._list_addresses_in_use = used_addresses
-        self._reserved_subnets: dict[str, tuple[IPNetwork, ...]] = {}
-        """The dedicated subnets of the networks that are being created, by gossiped name."""
+        self._reservations: dict[str, NetworkEntry] = {}
+        """The networks that are being created, by gossiped name."""
 
     def is_in_ipam_range(self, subnet: IPNetwork) -> bool:
         """Return whether a subnet is within one of weave's ranges."""
@@ -172,15 +172,17 @@ class SubnetAllocator:
     def reserve_subnets(self, spec: NetworkSpec, subnets: Sequence[IPNetwork]) -> Iterator[None]:
         """Keep other networks of this host from getting these subnets, until the registry has them."""
         name = self._registry.cluster_wide_network_name(spec.name, spec.options)
-        self._reserved_subnets[name] = self.exclude_shared_subnets(subnets)
+        self._reservations[name] = NetworkEntry(
+            name, self.exclude_shared_subnets(subnets), has_automatic_subnets=not spec.requested_subnets
+        )
         try:
             yield
         finally:
-            self._reserved_subnets.pop(name, None)  # Docker may have two networks of one name
+            self._reservations.pop(name, None)  # Docker may have two networks of one name
 
-    def find_reserving_network(self, subnets: Sequence[IPNetwork]) -> str:
-        """Return the gossiped name of the network for which these subnets are reserved; empty if there is none."""
-        return next((name for name, reserved in self._reserved_subnets.items() if set(reserved) == set(subnets)), "")
+    def find_reserving_network(self, subnets: Sequence[IPNetwork]) -> NetworkEntry | None:
+        """Return the network for which these subnets are reserved."""
+        return next((entry for entry in self._reservations.values() if set(entry.subnets) == set(subnets)), None)
 
     def ranges_of_reachable_hosts(self, range_: IPNetwork) -> list[tuple[int, int]]:
         """Return the parts of an IPAM range that reachable hosts own; empty until the ring is initialised."""
@@ -201,14 +203,15 @@ class SubnetAllocator:
             last = int(subnet.broadcast_address)
             return not space or any(start <= last and first < end for start, end in space)
 
+        reserved = self._reservations[name].subnets if name in self._reservations else ()
         known = [
             subnet
-            for subnet in (*self._reserved_subnets.get(name, ()), *self._registry.subnets(name))
+            for subnet in (*reserved, *self._registry.subnets(name))
             if subnet.version == range_.version and is_usable(subnet)
         ]
         taken = {
             *self._registry.isolated_subnets(),
-            *(subnet for subnets in self._reserved_subnets.values() for subnet in subnets),
+            *(subnet for entry in self._reservations.values() for subnet in entry.subnets),
             *(subnet for subnet in self.default_subnets if subnet != range_),
         }
         subnet = known[0] if known else choose_subnet(name, range_, taken, self._list_addresses_in_use(), is_usable)

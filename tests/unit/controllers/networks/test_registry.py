@@ -16,6 +16,7 @@ from weave.controllers.networks.compose import ComposeServiceDigests
 from weave.controllers.networks.registry import HAS_SIBLING_SUBNETS, NetworkEntry, NetworkRegistry, encode_network
 from weave.controllers.networks.spec import NetworkOptions
 from weave.mesh.gossip.entries import ChannelChange
+from weave.model.addresses import IPNetwork
 from weave.model.names import PeerName
 
 OTHERS = [PeerName(f"02:00:00:00:00:0{number}") for number in (2, 3)]
@@ -95,11 +96,23 @@ async def test_networks_survive_a_restart_and_are_forgotten_when_removed(autojum
 
 async def test_two_subnets_of_a_network_are_a_fault_only_if_another_network_has_one(autojump_clock: MockClock) -> None:
     networks = made(MemoryStore(), HAS_SIBLING_SUBNETS)
-    await networks.put("a", NetworkEntry("shop", (BACK,)))
+    await networks.put("a", NetworkEntry("shop", (BACK,), has_automatic_subnets=True))
     networks.apply_network_gossip([entry(OTHERS[0], "shop", FRONT)])
     assert networks.network_map.can_reach([BACK], FRONT[9])
     assert not networks.subnet_mismatch_findings()
     networks.apply_network_gossip([entry(OTHERS[1], "blog", FRONT)])
+    assert networks.subnet_mismatch_findings()
+
+
+@pytest.mark.parametrize("automatic", [FRONT, ELSEWHERE])
+async def test_explicit_subnets_of_one_name_stay_isolated(autojump_clock: MockClock, automatic: IPNetwork) -> None:
+    networks = made(MemoryStore(), HAS_SIBLING_SUBNETS)
+    await networks.put("a", NetworkEntry("shop", (BACK,)))
+    chosen = encode_network(NetworkEntry("shop", (automatic,), has_automatic_subnets=True))
+    networks.apply_network_gossip([ChannelChange(OTHERS[1], b"id", chosen)])
+    assert networks.network_map.can_reach([BACK], automatic[9])
+    networks.apply_network_gossip([entry(OTHERS[0], "shop", FRONT)])
+    assert not networks.network_map.siblings
     assert networks.subnet_mismatch_findings()
 
 
@@ -114,7 +127,7 @@ async def test_restored_siblings_count_until_they_are_released(autojump_clock: M
 
 async def test_the_subnet_of_most_hosts_counts_and_older_routers_reach_no_other(autojump_clock: MockClock) -> None:
     networks = made(MemoryStore())
-    await networks.put("a", NetworkEntry("shop", (FRONT,)))
+    await networks.put("a", NetworkEntry("shop", (FRONT,), has_automatic_subnets=True))
     networks.apply_network_gossip([entry(owner, "shop", ELSEWHERE) for owner in OTHERS])
     assert networks.subnets("shop") == (ELSEWHERE, FRONT)
     [warning] = warning_texts(networks.component)

@@ -141,6 +141,7 @@ class NetavarkPlugin:
             dedicated,
             is_internal=network.is_internal,
             is_shared_by_default=options.is_shared_by_default(dedicated),
+            has_automatic_subnets=bool(dedicated) and network.has_automatic_subnets,
         )
 
     # -- containers ---------------------------------------------------------------------------------------------------

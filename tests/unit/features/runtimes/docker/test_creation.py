@@ -15,6 +15,7 @@ from weave.controllers.networks.registry import TABLE, decode_network
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.networks.subnets import choose_subnet
 from weave.features.runtimes.docker.driver.aliases import DRIVER
+from weave.features.runtimes.docker.driver.creation import AUTOMATIC_SUBNETS_LABEL
 from weave.features.runtimes.docker.driver.network import DockerDriver
 from weave.mesh.gossip.entries import ChannelChange
 
@@ -59,6 +60,8 @@ async def test_a_network_gets_the_subnet_that_it_should_have(
         await trio.sleep(5)
         created: list[Any] = engine.created
         assert [body["IPAM"]["Config"] for body in created[:1]] == ([] if expected is None else [expected])
+        is_marked = any(AUTOMATIC_SUBNETS_LABEL in body.get("Labels", {}) for body in created[:1])
+        assert is_marked == (expected == [{"Subnet": OWN}])
         nursery.cancel_scope.cancel()
 
 

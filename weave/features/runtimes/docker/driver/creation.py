@@ -40,6 +40,8 @@ log = logging.getLogger("weave.docker")
 
 COPIED_SETTINGS = ("Name", "Driver", "Internal", "Attachable", "EnableIPv4", "EnableIPv6", "Options", "Labels")
 """The settings that are copied when a network is recreated."""
+AUTOMATIC_SUBNETS_LABEL = "weave.automatic-subnets"
+"""Marks a network whose dedicated subnets weave has chosen. Docker lists them like subnets that the user has set."""
 RETRY_DELAYS_S = (0.0, *[0.002] * 500, *[0.1] * 50)
 """The delays between attempts to inspect a new network, which Docker lists only after the driver has responded.
 
@@ -176,6 +178,7 @@ class NetworkProvisioner:
                 compose_service_digests=tuple(sorted(service for service in services if service is not None)),
                 is_internal=network.is_internal,
                 is_shared_by_default=parse_options(network.options).is_shared_by_default(dedicated),
+                has_automatic_subnets=AUTOMATIC_SUBNETS_LABEL in (network.raw_json.get("Labels") or {}),
             ),
         )
 
@@ -238,6 +241,11 @@ class NetworkProvisioner:
         configured = {str(pool.get("Subnet")): pool for pool in network.ipam_pools}
         config = [_build_ipam_config(subnet, configured.get(str(subnet), {})) for subnet in subnets]
         copied = {key: network.raw_json[key] for key in COPIED_SETTINGS if key in network.raw_json}
+        if (
+            self._subnet_allocator.exclude_shared_subnets(subnets)
+            and not self._network_to_spec(network).requested_subnets
+        ):
+            copied["Labels"] = {**(copied.get("Labels") or {}), AUTOMATIC_SUBNETS_LABEL: "true"}
         await self._daemon.engine.call(
             "POST",
             "networks",

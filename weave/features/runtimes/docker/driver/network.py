@@ -260,8 +260,10 @@ class DockerDriver:
         dedicated = self._network_controller.subnet_allocator.exclude_shared_subnets(managed)
         if dedicated:
             # Docker does not pass the name. Without it, other hosts would take the subnets for another network's.
-            name = self._network_controller.subnet_allocator.find_reserving_network(dedicated)
-            self._network_controller.registry.publish_without_persisting(identity, NetworkEntry(name, dedicated))
+            reserved = self._network_controller.subnet_allocator.find_reserving_network(dedicated)
+            self._network_controller.registry.publish_without_persisting(
+                identity, reserved or NetworkEntry("", dedicated)
+            )
         is_final = any(pool.prefixlen for pool in managed)
         if not is_final:
             await self._provisioner.wait_for_network_recreations()
