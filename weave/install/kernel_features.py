@@ -137,7 +137,11 @@ FEATURE_OPTIONS = (
     ),
     KernelOption("CONFIG_NFT_NUMGEN", "services and --dns-address", _nft_probe("numgen random mod 2 0")),
     KernelOption("CONFIG_NFT_HASH", "services", _nft_probe("jhash ip saddr mod 2 0")),
-    KernelOption("CONFIG_NFT_REJECT_INET", "services", ruleset_probe("inet", "reject")),
+    KernelOption(
+        "CONFIG_NFT_REJECT_INET",
+        "services, egress rules, and the primary IP and host_binding_ipv4 in Docker networks",
+        ruleset_probe("inet", "reject"),
+    ),
     KernelOption(
         "CONFIG_NFT_FIB_INET", "services, egress IPs, published ports and policy", _nft_probe("fib daddr type local")
     ),
@@ -166,8 +170,17 @@ FEATURE_OPTIONS = (
         "HTTP rules and direct mode",
         ruleset_probe("netdev", 'type filter hook egress device "lo" priority 0;'),
     ),
-    KernelOption("CONFIG_INET_DIAG", "--publish and HTTP rules", _listeners_probe(socket.IPPROTO_TCP)),
-    KernelOption("CONFIG_INET_UDP_DIAG", "--publish", _listeners_probe(socket.IPPROTO_UDP), "CONFIG_INET_DIAG"),
+    KernelOption(
+        "CONFIG_INET_DIAG",
+        "--publish, HTTP rules and IPv6 DNAT in Docker networks",
+        _listeners_probe(socket.IPPROTO_TCP),
+    ),
+    KernelOption(
+        "CONFIG_INET_UDP_DIAG",
+        "--publish and IPv6 DNAT in Docker networks",
+        _listeners_probe(socket.IPPROTO_UDP),
+        "CONFIG_INET_DIAG",
+    ),
     KernelOption(
         "CONFIG_INET_DIAG_DESTROY",
         "the reset of stale connections of services and HTTP rules",

@@ -170,6 +170,10 @@ def test_unreadable_rules_restrict_every_port() -> None:
     assert is_restricted(FirewallRuleset(is_incomplete=True), ["eth0"], port(443, "::"))
 
 
+def test_a_host_without_known_uplinks_restricts_every_port() -> None:
+    assert is_restricted(FirewallRuleset(), [], port(443, "::"))
+
+
 @pytest.mark.parametrize("reason", ProxyReason)
 def test_ipv6_clients_of_docker_proxy_get_a_finding(reason: ProxyReason) -> None:
     web, record = container(port(443, "::"), EnableIPv6=True), EndpointRecord(DUAL_STACK, MAC, (port(443),))

@@ -221,6 +221,7 @@ class ConnectivityController:
         return any(port in record.dnat_ports for record in self._records.endpoints.values())
 
     def _list_warnings(self) -> Iterator[Finding]:
+        yield from self.ipv6.forwarding.list_warnings()
         for network in self._listing.networks:
             yield from findings.network_findings(network, self._host_ips)
         unrecorded = self._attachments_by_endpoint().keys() - self._records.endpoints.keys()

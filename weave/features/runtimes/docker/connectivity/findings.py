@@ -30,6 +30,10 @@ _PROXY_TEXTS = {
     ProxyReason.OLD_NETWORK: ("its network is from an earlier release", "recreate the network on this host"),
     ProxyReason.OTHER_ROUTE: ("its IPv6 default route does not use weave", "remove that route"),
     ProxyReason.IPV4_SERVER: ("its server listens only on IPv4", "let the server listen on `::`"),
+    ProxyReason.UNKNOWN_SERVER: (
+        "weave cannot list its sockets",
+        "use a kernel with CONFIG_INET_DIAG and CONFIG_INET_UDP_DIAG",
+    ),
     ProxyReason.INPUT_RESTRICTS: (
         "the host's INPUT rules may restrict the port, and DNAT would bypass them",
         "accept the port for all clients in INPUT",

@@ -2,17 +2,26 @@
 
 An interface that forwards ignores router advertisements, unless it has `accept_ra=2`. A host that forwards would also
 route between its LANs, so network isolation drops those packets. If the host forwarded already, nothing is changed.
+
+An interface that appears later is reported, not blocked. It may belong to a VPN that enables forwarding itself, which
+weave cannot detect, and no rule of that VPN could override a drop in weave's table.
 """
 
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from weave.api import codes
+from weave.api.findings import Finding
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import EnvironmentFailure
+from weave.logs import fields
 from weave.net.host import inspection, sysctl
 from weave.netlink.connection import Netlink
 from weave.nft.hooks import is_quotable_ifname
+
+log = logging.getLogger("weave.docker")
 
 KEY = b"interfaces"
 
@@ -39,11 +48,19 @@ class Ipv6Forwarding:
             decode=lambda text: _OriginalState(*(frozenset(names.split()) for names in text.decode().split("/"))),
         )
         self._original = next(iter(self._copy.read()), None)
+        self._logged_users = frozenset[str]()
 
     @property
     def unforwarded_interfaces(self) -> frozenset[str]:
         """Return the interfaces between which the host must not route IPv6."""
         return frozenset(filter(is_quotable_ifname, self._original.uplinks if self._original else ()))
+
+    def list_warnings(self) -> list[Finding]:
+        """Return a warning for each IPv6 uplink that has appeared since weave enabled forwarding."""
+        if self._original is None or not sysctl.is_forwarding(6):
+            return []
+        unguarded = (list_ipv6_interfaces() & list_uplinks(self._bridge)) - self.unforwarded_interfaces
+        return [codes.IPV6_FORWARDING_OPEN.finding(interface=name) for name in sorted(unguarded)]
 
     async def enable(self) -> None:
         """Enable forwarding if it is disabled; raise `EnvironmentFailure` if that fails."""
@@ -61,7 +78,15 @@ class Ipv6Forwarding:
 
     async def release(self) -> None:
         """Undo `enable`, unless the IPv6 address of a container bridge or of a new interface shows another user."""
-        if self._original is None or not list_ipv6_interfaces() <= {self._bridge, *self._original.uplinks}:
+        if self._original is None:
+            return
+        if users := list_ipv6_interfaces() - {self._bridge, *self._original.uplinks}:
+            if users != self._logged_users:
+                self._logged_users = users
+                log.warning(
+                    "IPv6 forwarding stays on for other interfaces; to disable it, set net.ipv6.conf.all.forwarding=0",
+                    extra=fields(interfaces=",".join(sorted(users))),
+                )
             return
         try:
             sysctl.disable_ipv6_forwarding()

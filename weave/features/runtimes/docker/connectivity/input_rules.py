@@ -21,9 +21,11 @@ RESYNC_S = 30.0
 
 
 def is_restricted(rules: FirewallRuleset, uplinks: Collection[str], port: PublishedPort) -> bool:
-    """Return whether the input hook may drop the connection of any IPv6 client to a port."""
+    """Return whether the input hook may drop the connection of any IPv6 client to a port, or that is unknown."""
     packet = TracedPacket(port.protocol, port.host_port, ANY_IPV6, port.host_ip or ANY_IPV6)
-    return any(may_drop(rules, packet, HookPoint(("ip6", "inet"), "input", uplink)) for uplink in uplinks)
+    return not uplinks or any(
+        may_drop(rules, packet, HookPoint(("ip6", "inet"), "input", uplink)) for uplink in uplinks
+    )
 
 
 class InputRules:

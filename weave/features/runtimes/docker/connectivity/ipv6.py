@@ -8,7 +8,7 @@ report new listening sockets, so the containers that publish IPv6 ports are poll
 """
 
 import errno
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -103,7 +103,7 @@ class Ipv6Controller:
 
     def trigger(self) -> None:
         """Reconcile, because a container or a record has changed."""
-        if self._records.endpoints or self._gateways or self.forwarding.unforwarded_interfaces:
+        if self._records.endpoints or self._list_unused_gateway_subnets() or self.forwarding.unforwarded_interfaces:
             self._changed_at = trio.current_time()
             self._namespaces.invalidate_cache()
             self._reconciler.trigger()
@@ -152,6 +152,11 @@ class Ipv6Controller:
     def _list_subnets(self) -> set[IPNetwork]:
         return {_ipv6_address_of(attachment).network for attachment in self._list_routed_attachments()}
 
+    def _list_unused_gateway_subnets(self) -> set[IPNetwork]:
+        """Return the subnets whose gateway no Docker container uses, including those of a previous router process."""
+        stored = {subnet for subnet in self._exposure.snat_gateway_subnets if subnet.version == 6}
+        return stored.union(self._gateways) - self._list_subnets()
+
     async def _reconcile(self) -> None:
         errors: dict[str, WeaveError] = {}
         for subnet, container in {
@@ -163,7 +168,7 @@ class Ipv6Controller:
                 errors[container] = exc
         errors = await self._namespaces.sync(self._list_candidates(), self._desired_state) | errors
         await self._sync_dnat()
-        if unused := self._gateways.keys() - self._list_subnets():
+        if unused := self._list_unused_gateway_subnets():
             await self._exposure.sync_snat_gateways()
             self._gateways = {
                 subnet: ip for subnet, ip in self._gateways.items() if subnet not in unused - self._list_subnets()
@@ -216,11 +221,21 @@ class Ipv6Controller:
         routed = set(map(endpoint_of, self._list_routed_attachments()))
         self._ports_by_endpoint = {key: ports for key, ports in self._ports_by_endpoint.items() if key in routed}
         polled = dict(self._ports_by_endpoint)
-        reasons = {port: reason for ports in polled.values() for port, reason in ports.items()}
-        restricted = await self._input_rules.find_restricted([port for port in reasons if reasons[port] is None])
-        self.proxy_reasons = {port: reason for port, reason in reasons.items() if reason is not None} | dict.fromkeys(
-            restricted, ProxyReason.INPUT_RESTRICTS
-        )
+        candidates = [port for ports in polled.values() for port, reason in ports.items() if reason is None]
+        failure: WeaveError | None = None
+        try:
+            restricted = await self._input_rules.find_restricted(candidates)
+        except WeaveError as exc:
+            restricted, failure = set(candidates), exc  # DNAT would bypass the rules that cannot be read
+        await self._apply_dnat(polled, restricted)
+        if failure is not None:
+            raise failure
+
+    async def _apply_dnat(
+        self, polled: Mapping[str, Mapping[PublishedPort, ProxyReason | None]], restricted: Iterable[PublishedPort]
+    ) -> None:
+        reasons = {port: reason for ports in polled.values() for port, reason in ports.items() if reason is not None}
+        self.proxy_reasons = reasons | dict.fromkeys(restricted, ProxyReason.INPUT_RESTRICTS)
         for endpoint in polled.keys() & self._records.endpoints.keys():
             dnat_ports = tuple(port for port in polled[endpoint] if port not in self.proxy_reasons)
             self._records.endpoints[endpoint] = replace(self._records.endpoints[endpoint], dnat_ports=dnat_ports)
@@ -247,7 +262,10 @@ def _inspect_ports(
         return dict.fromkeys(ports, ProxyReason.OTHER_ROUTE)
     protocols = {PROTOCOL_NUMBERS[port.protocol] for port in ports if port.protocol != "sctp"}
     addresses = [address.ip for address in attachment.addresses if address.version == 6]
-    ipv4_only = find_ipv4_only_ports(read_listeners(protocols), addresses)
+    try:
+        ipv4_only = find_ipv4_only_ports(read_listeners(protocols), addresses)
+    except EnvironmentFailure:
+        return dict.fromkeys(ports, ProxyReason.UNKNOWN_SERVER)
     return {
         port: ProxyReason.IPV4_SERVER if (PROTOCOL_NUMBERS[port.protocol], port.container_port) in ipv4_only else None
         for port in ports

@@ -64,6 +64,7 @@ class ProxyReason(Enum):
     OLD_NETWORK = auto()
     OTHER_ROUTE = auto()
     IPV4_SERVER = auto()
+    UNKNOWN_SERVER = auto()
     INPUT_RESTRICTS = auto()
 
 
