@@ -36,3 +36,8 @@ def test_a_previous_ip_stays_in_its_network() -> None:
         "10.42.7.3": "10.42.7.2",
         "fd00::2": "fd00::3",
     }
+
+
+def test_a_published_port_does_not_reach_the_ip_in_an_internal_network() -> None:
+    attachments = [attachment("ethwe0", "back", "10.42.7.2/24"), attachment("ethweb0", "front", "10.42.8.2/24")]
+    assert plan_nat(attachments, GATEWAY, (), ["back"]).all_primary_ips == [ip_address("10.42.8.2")]

@@ -22,7 +22,7 @@ class ContainerNat:
     primary_by_gateway_ip: Mapping[IPAddress, IPAddress]
     primary_by_previous_ip: Mapping[IPAddress, IPAddress]
     all_primary_ips: Sequence[IPAddress] = ()
-    """The primary IP in each network, by rank. Any of them can come first in `/etc/hosts`."""
+    """The primary IPs that published ports reach, by rank. Any of them can come first in `/etc/hosts`."""
 
     @property
     def dnat_targets(self) -> dict[IPAddress, IPAddress]:
@@ -45,12 +45,13 @@ def plan_nat(
         by_previous_ip |= _map_to_primary_ips(ips, attachment, previous_ips)
     if gateway is None:
         return ContainerNat(primary, "", {}, by_previous_ip)
+    published = [primary, *(other for other in ranked[1:] if other.network_name not in internal_networks)]
     return ContainerNat(
         primary,
         gateway.mac,
         _map_to_primary_ips(gateway.addresses, primary, previous_ips),
         by_previous_ip,
-        [address.ip for attachment in ranked for address in attachment.addresses if address.ip not in previous_ips],
+        [address.ip for attachment in published for address in attachment.addresses if address.ip not in previous_ips],
     )
 
 
