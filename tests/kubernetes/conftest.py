@@ -16,7 +16,8 @@ import pytest
 from tests.kubernetes import releases
 from tests.kubernetes.capture import Capture, capturing
 from tests.kubernetes.cluster import Cluster
-from tests.kubernetes.flavour import PLAIN, Flavour
+from tests.kubernetes.flavour import CHART, DEPLOY, PASSWORD, Flavour
+from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.workload import Workload
 from tests.programs import MACHINE_PATH, PROJECT
 from tests.testbed.kubernetes.bare_cluster import KubernetesError, wait_for
@@ -47,7 +48,7 @@ def image() -> Path:
 @pytest.fixture(scope="session")
 def flavour(request: pytest.FixtureRequest) -> Flavour:
     """Say which cluster is wanted."""
-    wanted: Flavour = getattr(request, "param", PLAIN)
+    wanted: Flavour = getattr(request, "param", CHART)
     return wanted
 
 
@@ -80,11 +81,16 @@ def captured(bare: Cluster, flavour: Flavour, tmp_path_factory: pytest.TempPathF
 
 @pytest.fixture(scope="session")
 def cluster(bare: Cluster, flavour: Flavour, captured: Capture | None) -> Cluster:
-    """Provide a cluster networked by weave: the manifest is applied unchanged, and every node becomes Ready.
+    """Provide a cluster networked by weave: the chart or the manifest is installed, and every node becomes Ready.
 
     What is `captured` is captured from before that.
     """
-    bare.apply(flavour.manifest())
+    if flavour.chart_values:
+        password = f"--from-literal=password={PASSWORD}"
+        bare.kubectl("-n", "kube-system", "create", "secret", "generic", "weave-password", password)
+        helm(bare, "install", RELEASE, str(DEPLOY / "helm" / "weave"), "--set", ",".join(flavour.chart_values))
+    else:
+        bare.apply(flavour.manifest())
     ready(bare)
     return bare
 

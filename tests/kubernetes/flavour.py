@@ -28,6 +28,8 @@ class Flavour:
     """What nodes say to each other is recorded."""
     release: str = ""
     """The commit of an earlier release, whose manifest and image are installed instead of the current ones."""
+    chart_values: tuple[str, ...] = ()
+    """Arguments of `--set`. With any, Helm installs the chart instead of a manifest."""
 
     def lacks(self) -> str:
         """Say what the machine lacks for it; empty where it lacks nothing."""
@@ -61,6 +63,16 @@ PLAIN = Flavour("plain")
 OLD = Flavour("oldest", config=ClusterConfig(version=OLDEST))
 DUAL_STACK = Flavour("dual stack", "dual-stack", ClusterConfig(nodes=NODES[:2], pod_ranges=(POD_RANGE, "fd00:a::/48")))
 """The IPv6 range contains weave's range, and is large enough for the controller manager's /64 per node."""
+CHART = Flavour(
+    "chart",
+    config=ClusterConfig(pod_ranges=DUAL_STACK.config.pod_ranges),
+    chart_values=(
+        f"podCIDRs={{{POD_RANGE},fd00:a:20::/64}}",
+        "encryption.existingSecret=weave-password",
+        "loadBalancer.enabled=true",
+    ),
+)
+"""The cluster of the modules that name no flavour. CI runs only this cluster."""
 IPVS = Flavour("ipvs", config=ClusterConfig(nodes=NODES[:2], proxy_mode="ipvs"))
 ENCRYPTED = Flavour("encrypted", "encrypted", is_captured=True)
 HELM = Flavour("helm", release="447b88c")

@@ -6,10 +6,11 @@ from contextlib import contextmanager
 import pytest
 
 from tests.kubernetes.conftest import ready
-from tests.kubernetes.flavour import DEPLOY
+from tests.kubernetes.flavour import DEPLOY, PLAIN, flavoured
 from tests.kubernetes.workload import HTTP, Workload, is_ready, pod
 from tests.testbed.kubernetes.bare_cluster import wait_for
 
+pytestmark = flavoured(PLAIN)
 TAKES_EFFECT_S = 40.0
 """The controllers look for a new kind every quarter of a minute."""
 KIND, CLUSTERWIDE_KIND = "ciliumnetworkpolicies", "ciliumclusterwidenetworkpolicies"

@@ -194,6 +194,7 @@ def owners_of(cluster: Cluster, vip: str) -> list[str]:
     return [node for node in cluster.nodes if f"{vip} " in cluster.on(node, "ip", "neighbour", "show", "proxy")]
 
 
+@pytest.mark.variant
 def test_a_drain_and_a_power_off_of_the_owner_lose_no_request(outside: Cluster, workload: Workload) -> None:
     outside.apply(DRAINED_SERVICE)
     [owner] = wait_for(lambda: owners_of(outside, DRAINED_VIP), bool, "the VIP has no owner", TAKEOVER_S)

@@ -8,9 +8,11 @@ import pytest
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import node_is_ready
+from tests.kubernetes.flavour import PLAIN, flavoured
 from tests.kubernetes.workload import pod
 from tests.testbed.kubernetes.bare_cluster import wait_for
 
+pytestmark = flavoured(PLAIN)
 NODE = "n1"
 READY_S, TOLD_S, GONE_S = 60.0, 60.0, 60.0
 ANNOTATION, STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/network-status"

@@ -4,10 +4,12 @@ import json
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
+from tests.kubernetes.flavour import PLAIN, flavoured
 from tests.kubernetes.test_network import router_of
 from tests.kubernetes.workload import SERVE, Workload, pod
 from tests.testbed.kubernetes.bare_cluster import wait_for
 
+pytestmark = flavoured(PLAIN)
 NODE = "n2"
 FILE = "/etc/cni/net.d/10-flannel.conflist"
 CONFIG = {

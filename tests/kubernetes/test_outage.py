@@ -16,6 +16,7 @@ import pytest
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
+from tests.kubernetes.flavour import PLAIN, flavoured
 from tests.kubernetes.test_names import answer_for_services
 from tests.kubernetes.test_network import RANGE, all_is_as_before, netns_of, status
 from tests.kubernetes.test_policy import ALLOW_RED, DENY_ALL, becomes
@@ -26,8 +27,7 @@ from tests.testbed.kubernetes.components import WEAVE_DNS
 from tests.testbed.kubernetes.config import STATIC_PODS, SUBNET
 from tests.testbed.kubernetes.images import WORKLOAD_IMAGE
 
-pytestmark = pytest.mark.variant
-"""For the time it takes."""
+pytestmark = flavoured(PLAIN)
 NODE = "n3"
 WEAVE = str(PROJECT / ".venv" / "bin" / "weave")
 ACCOUNT = "/var/lib/weave/account"

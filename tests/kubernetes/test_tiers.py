@@ -13,11 +13,13 @@ import pytest
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.events import events_on
+from tests.kubernetes.flavour import PLAIN, flavoured
 from tests.kubernetes.policy_api import GROUP, PLURAL, VERSION, PolicyApi, policy_api
 from tests.kubernetes.test_policy import ALLOW_RED, DENY_ALL, becomes
 from tests.kubernetes.workload import Workload
 from tests.testbed.kubernetes.bare_cluster import wait_for
 
+pytestmark = flavoured(PLAIN)
 TURNS_S = 40.0
 """The controllers poll for the resource kind every 15 s."""
 DEFINITION = f"""

@@ -2,10 +2,11 @@
 
 from tests.kubernetes import cluster_dns
 from tests.kubernetes.cluster import Cluster
-from tests.kubernetes.flavour import Flavour
+from tests.kubernetes.flavour import PLAIN, Flavour, flavoured
 from tests.testbed.kubernetes.bare_cluster import wait_for
 from weave.kube.names.cleanup import NAME
 
+pytestmark = flavoured(PLAIN)
 GONE_S = 60.0
 
 
