@@ -22,6 +22,7 @@ from weave.netlink import conntrack, policy_routing, sock_diag
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.nft.marks import CT_PROXIED
 
 BRIDGE_SYSCTLS = Path("/proc/sys/net/bridge")
 TCP_MD5SIG = 14
@@ -129,7 +130,7 @@ FEATURE_OPTIONS = (
         "conntrack updates for services, egress IPs and policy",
         _dump_probe(NETLINK_NETFILTER, conntrack.dump_entries()),
     ),
-    KernelOption("CONFIG_NF_CONNTRACK_MARK", "services, egress IPs and policy", _nft_probe("ct mark set 1")),
+    KernelOption("CONFIG_NF_CONNTRACK_MARK", "services, egress IPs and policy", _nft_probe(CT_PROXIED.set())),
     KernelOption("CONFIG_NF_CONNTRACK_ZONES", "services, egress IPs and HTTP rules", _nft_probe("ct zone 1")),
     KernelOption("CONFIG_IP_MULTIPLE_TABLES", "external IPs, egress IPs and --publish", _ip_rule_probe("192.0.2.0/24")),
     KernelOption(
