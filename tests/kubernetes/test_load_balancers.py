@@ -16,6 +16,7 @@ from tests.kubernetes.workload import SERVE, Workload, pod
 from tests.scripts import read_script
 from tests.testbed.kubernetes.bare_cluster import KubernetesError, wait_for
 from tests.testbed.kubernetes.config import LAB, SUBNET
+from weave.features.traffic.vip.handover import ROUND_TIMEOUT_S
 
 pytestmark = pytest.mark.needs("bird")
 OUTSIDE, CLIENT = f"{SUBNET}.50", f"{SUBNET}.200"
@@ -208,6 +209,7 @@ def test_a_drain_and_a_power_off_of_the_owner_lose_no_request(outside: Cluster, 
         assert client.stdout.readline() == "started\n"
         outside.kubectl("drain", owner, "--force", "--pod-selector=app=store")  # the other scenarios' pods stay
         wait_for(lambda: owners_of(outside, DRAINED_VIP), lambda seen: seen and owner not in seen, "it stays", 60)
+        time.sleep(ROUND_TIMEOUT_S)  # the last round of the handover follows the move, and nothing reports its end
         outside.crash(owner)
         try:
             time.sleep(POWER_OFF_S)
