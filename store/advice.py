@@ -74,6 +74,7 @@ class DatabaseFile:
     def _restore_or_reset_advice(self) -> str:
         moves = [f"mv {quote(name)} {quote(name + '.broken')}" for name in (self.path, self.wal_path)]
         return (
-            f"Restore {self.path} from a backup, without {self.wal_path}, or start empty by moving them aside:"
+            f"Restore both {self.path} and {self.wal_path} from one backup (delete the second if the backup lacks it),"
+            " or start empty by moving them aside:"
             f" {moves[0]}; {moves[1]} (the second may not exist). Starting empty loses {self.contents_description}"
         )
