@@ -352,7 +352,7 @@ class RecordStore:
         public = self.own_names.public_addresses
         return set[IPAddress]().union(*(public.get(address, ()) for address in everywhere)) or everywhere
 
-    def lookup_for_lan(self, name: Labels, zone: Labels, qtype: int, *, is_public: bool) -> LookupResult:
+    def lookup_for_lan(self, name: Labels, zone: Labels, qtype: int, *, is_public: bool = False) -> LookupResult:
         """Look up a name in a domain that a resolver of the LAN forwards to weave. weave owns only a private domain."""
         addresses = self.resolve_own_name(name, ())
         if is_public:

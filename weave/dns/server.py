@@ -15,7 +15,7 @@ from random import Random, SystemRandom
 
 import trio
 
-from weave.dns.labels import is_valid_fqdn
+from weave.dns.labels import Labels, is_valid_fqdn
 from weave.dns.limits import MAX_FORWARDED
 from weave.dns.listen_address import DnsListener, ListenSockets
 from weave.dns.own_domains import ZoneUpstreams
@@ -44,7 +44,7 @@ class DnsConfig:
     """The client ACL: source addresses that may query, besides this host's addresses. Other clients are refused."""
     resolv_conf: Path = Path("/etc/resolv.conf")
     upstream_port: int = 53
-    is_for_lan: bool = False
+    is_authoritative_only: bool = False
     """The server answers only for the zones of `set_zones`, and never forwards to the servers of `resolv_conf`."""
 
 
@@ -68,8 +68,8 @@ class DnsServer:
         """False if all queries are answered in Python, because the C library is missing."""
         self._responder = Responder(catalogue, clients=config.clients, native_cache=table)
         self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
-        if config.is_for_lan:
-            self.set_zones({})
+        if config.is_authoritative_only:
+            self.set_zones(())
         self._desired_listen_addresses: tuple[IPAddress, ...] = ()
         self._addresses_changed = trio.Event()
         self._listeners: dict[IPAddress, DnsListener] = {}
@@ -87,14 +87,15 @@ class DnsServer:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
         self._desired_listen_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
         self._forwarder.exclude_local_addresses({str(address) for address in self._desired_listen_addresses})
-        if not self._config.is_for_lan:
+        if not self._config.is_authoritative_only:
             self._record_store.set_nameserver_ips(addresses or shared)
         self._addresses_changed.set()
 
-    def set_zones(self, zones: ZoneUpstreams) -> None:
-        """Set the domains of a server for the LAN."""
-        self._responder.set_zones(zones)
-        self._forwarder.set_zones(zones)
+    def set_zones(self, zones: Sequence[Labels] | ZoneUpstreams) -> None:
+        """Set the domains of a server for the LAN. A mapping also names the upstream servers of each domain."""
+        upstreams = zones if isinstance(zones, Mapping) else dict.fromkeys(zones, ())
+        self._responder.set_zones(upstreams)
+        self._forwarder.set_zones(upstreams)
 
     def set_port_redirected(self, is_rewritten: bool) -> None:
         """Record whether nftables redirects `DnsConfig.port` to `DnsConfig.listen_port`; if not, bind both ports."""

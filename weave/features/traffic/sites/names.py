@@ -106,7 +106,7 @@ class LanDnsServer:
         domains = settings.domains
         zones = {labels_of(name): settings.upstreams.get(name, ()) for name, subnets in domains.items() if subnets}
         if zones and self._server is None:
-            self._server = DnsServer(self._record_store, DnsConfig(port=LAN_DNS_PORT, is_for_lan=True))
+            self._server = DnsServer(self._record_store, DnsConfig(port=LAN_DNS_PORT, is_authoritative_only=True))
             self._is_needed.set()
         if self._server is not None:
             self._server.set_zones(zones)

@@ -70,6 +70,11 @@ async def test_answers(lan: Served, name: str, qtype: str, expected: str, is_for
         lan.fakes[1].queries.clear()
 
 
+async def test_a_list_of_zones_has_no_upstream_servers(lan: Served) -> None:
+    lan.server.set_zones([ZONE])
+    assert rcode(await lan.ask(make_query("www.example.com", "A"))) == "NXDOMAIN"
+
+
 async def test_weave_invents_no_soa(lan: Served) -> None:
     assert (await lan.ask(make_query("blog.example.com", "AAAA"))).authority == []
 
