@@ -311,6 +311,28 @@ def large() -> Network:
     return net
 
 
+def home_lab() -> Network:
+    """Return Compose projects with the names that their published files give them."""
+    net = Network(3, "homeserver-")
+
+    def add(project: str, service: str, replicas: int = 1) -> list[Row]:
+        labels = {"com.docker.compose.project": project, "com.docker.compose.service": service}
+        return net.add(f"{project}-{service}", replicas, labels)
+
+    proxy = add("proxy", "traefik", 2)
+    net.connect([external("203.0.113.1")], proxy, 443)
+    for project, frontend, port, backends in (
+        ("immich", "immich-server", 2283, {"immich-machine-learning": 3003, "database": 5432}),
+        ("paperless-ngx", "webserver", 8000, {"gotenberg": 3000, "broker": 6379}),
+        ("nextcloud-aio", "nextcloud-aio-apache", 11000, {"nextcloud-aio-notify-push": 7867}),
+    ):
+        servers = add(project, frontend)
+        net.connect(proxy, servers, port)
+        for service, backend_port in backends.items():
+            net.connect(servers, add(project, service), backend_port)
+    return net
+
+
 def crowded(hosts: int, workloads: int, replicas: int, pairs: int) -> Network:
     """Return a network in which workloads connect to many others, without any structure."""
     net = Network(hosts)
@@ -327,7 +349,14 @@ def crowded(hosts: int, workloads: int, replicas: int, pairs: int) -> Network:
     return net
 
 
-NETWORKS = {"healthy": healthy, "host-down": host_down, "denied": denied, "no-backends": no_backends, "large": large}
+NETWORKS = {
+    "healthy": healthy,
+    "host-down": host_down,
+    "denied": denied,
+    "no-backends": no_backends,
+    "large": large,
+    "home-lab": home_lab,
+}
 
 
 @contextmanager

@@ -48,6 +48,8 @@ COLLISIONS = """(() => {
   }
   return [...new Set(found)];
 })()"""
+SHORTENED = """[...document.querySelectorAll(".node b span, .node small")]
+  .filter(text => text.scrollWidth > text.clientWidth).map(text => text.textContent)"""
 POSITIONS = """Object.fromEntries([...document.querySelectorAll(".node")].map(node =>
   [node.dataset.key, [node.getBoundingClientRect().left, node.getBoundingClientRect().top]]))"""
 
@@ -147,6 +149,17 @@ def test_a_large_network_is_limited_on_the_map_and_complete_in_the_tables(page):
         assert page.cells()[-1][0] == "app299x-10"
         page.go(view="connections")
         page.shows("5,000 recent connections")
+
+
+def test_the_map_shows_long_names_in_full_with_their_hosts(page):
+    with showing(page, NETWORKS["home-lab"]()):
+        page.go(view="map")
+        notes = dict(zip(page.texts(".node b"), page.texts(".node small"), strict=True))
+        assert notes["proxy/traefik"] == "2 on homeserver-1, homeserver-2"
+        assert notes["immich/immich-machine-learning"] == "on homeserver-1"
+        assert page.run(SHORTENED) == []
+        assert page.run("map.scrollWidth <= map.clientWidth")
+        assert page.run(COLLISIONS) == []
 
 
 def test_on_a_phone_the_map_is_as_wide_as_the_screen(page):

@@ -21,6 +21,7 @@ import { param, searchTest, unfolded } from "./route.js";
 const MAX_NODES = 48;
 const MAX_EDGES = 120;
 const MAX_PORTS = 4;
+const MAX_HOST_NAMES = 3;
 const DNS_PORT = 53;
 const OTHER_PORTS = "other ports";
 
@@ -138,6 +139,12 @@ function addServices(builder, services) {
   }
 }
 
+/** List a few hosts by name, and many by their count. @param {string[]} names */
+function hostList(names) {
+  const hosts = new Set(names);
+  return hosts.size > MAX_HOST_NAMES ? plural(hosts.size, "host") : byName(hosts, String).join(", ");
+}
+
 /** Describe the node with this key. @param {string} key @param {Builder} builder @param {RouterReport} report @returns {MapNode} */
 function describe(key, builder, report) {
   const [kind, name] = parseKey(key);
@@ -165,18 +172,21 @@ function describe(key, builder, report) {
     const owner = report.Outside.find((vip) => vip.Address === name)?.Holder;
     return { ...node, note: owner ? `External IP on ${owner}` : "External IP, no owner", tone: owner ? "" : "bad" };
   }
+  const members = [...(builder.members.get(key) ?? [])];
+  if (key === HOSTS) return { ...node, note: hostList(members.map(nameOf)), fold: key };
+  if (kind === "group") return { ...node, note: plural(members.length, "IP"), fold: key };
   const containers = data.workloads.get(key) ?? [];
-  const count = containers.length || (builder.members.get(key)?.size ?? 0);
-  const down = report.Unreachable.length ? containers.filter(isOnDownHost).length : 0;
-  if (down)
-    return {
-      ...node,
-      note: `${down} of ${count} unreachable`,
-      tone: down === count ? "bad" : "warn",
-      fold: count > 1 ? key : "",
-    };
-  if (kind === "group") return { ...node, note: plural(count, key === HOSTS ? "host" : "IP"), fold: key };
-  return { ...node, note: containers.length ? plural(count, "container") : "Not running", fold: count > 1 ? key : "" };
+  return { ...node, ...placementOf(containers), fold: (containers.length || members.length) > 1 ? key : "" };
+}
+
+/** Describe on which hosts a workload runs. @param {End[]} containers @returns {Pick<MapNode, "note" | "tone">} */
+function placementOf(containers) {
+  const count = containers.length;
+  if (!count) return { note: "Not running", tone: "" };
+  const down = containers.filter(isOnDownHost);
+  const hosts = hostList((down.length ? down : containers).map((end) => end.host));
+  if (!down.length) return { note: count > 1 ? `${count} on ${hosts}` : `on ${hosts}`, tone: "" };
+  return { note: `${down.length} of ${count} unreachable on ${hosts}`, tone: down.length === count ? "bad" : "warn" };
 }
 
 /**

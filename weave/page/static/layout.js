@@ -4,13 +4,13 @@
 // the path to one server port. Edges curve only in the gaps between columns, so no edge crosses a box. Port labels are
 // rows of the server's box, so no labels overlap. An update keeps every slot that still fits.
 
-const HEADER = 50;
+export const HEADER = 50;
 export const PORT_ROW = 22;
 const LANE = 4;
 /** The vertical distance between boxes leaves room for one more port row. */
 const BOX_GAP = 30;
 const MIN_GAP = 6;
-const [MIN_WIDTH, MAX_WIDTH] = [146, 210];
+const [MIN_WIDTH, MAX_WIDTH] = [146, 420];
 const [MIN_COLUMN_GAP, MAX_COLUMN_GAP] = [34, 130];
 const MARGIN = 28;
 const U_TURN = 20;
@@ -19,7 +19,7 @@ const MIN_ZOOM = 0.72;
 const SWEEPS = 12;
 
 /** @param {MapNode} node */
-function heightOf(node) {
+export function heightOf(node) {
   return HEADER + node.ports.length * PORT_ROW + (node.ports.length ? 4 : 0);
 }
 
@@ -130,8 +130,12 @@ function pack(column) {
   for (const { sum, slots } of runs) for (const slot of slots) slot.top += Math.round(sum / slots.length);
 }
 
-/** Lay out a graph from scratch. @param {Graph} graph @param {number} available The width in pixels. @returns {Layout} */
-export function arrange(graph, available) {
+/**
+ * Lay out a graph from scratch. Each column is as wide as its longest text.
+ * @param {Graph} graph @param {number} available The width in pixels. @param {(node: MapNode) => number} widthOf
+ * @returns {Layout}
+ */
+export function arrange(graph, available, widthOf) {
   const columns = assignColumns(graph);
   const { slots, neighbours } = createSlots(graph, columns);
   const count = Math.max(0, ...columns.values()) + 1;
@@ -152,7 +156,10 @@ export function arrange(graph, available) {
   const highest = Math.min(...linked.map((slot) => slot.top));
   for (const slot of linked) slot.top += MARGIN - highest;
   placeInFreeSpace(slots, new Set(linked), neighbours);
-  const width = Math.floor(Math.max(MIN_WIDTH, Math.min(MAX_WIDTH, (0.7 * available) / count)));
+  const widths = byColumn.map((_, index) => {
+    const nodes = [...graph.nodes.values()].filter(({ key }) => columns.get(key) === index);
+    return Math.min(MAX_WIDTH, Math.max(MIN_WIDTH, ...nodes.map(widthOf)));
+  });
   const steepness = byColumn
     .slice(1)
     .map((column) =>
@@ -165,25 +172,26 @@ export function arrange(graph, available) {
         ),
       ),
     );
-  const lefts = spreadColumns(steepness, width, available);
-  const zoom = Math.max(MIN_ZOOM, Math.min(1, (available - 1) / ((lefts.at(-1) ?? 0) + width + MARGIN)));
-  return { lefts, width, zoom, slots, isStacked: false };
+  const lefts = spreadColumns(steepness, widths, available);
+  const zoom = Math.max(MIN_ZOOM, Math.min(1, (available - 1) / ((lefts.at(-1) ?? 0) + (widths.at(-1) ?? 0) + MARGIN)));
+  return { lefts, widths, zoom, slots, isStacked: false };
 }
 
 /**
  * Return the left edge of each column. Gaps with steep edges get more of the spare width.
  * @param {number[]} steepness The largest height that an edge climbs in each gap.
- * @param {number} width @param {number} available
+ * @param {number[]} widths @param {number} available
  */
-function spreadColumns(steepness, width, available) {
-  const spare = Math.max(0, available - 2 * MARGIN - width - steepness.length * (width + MIN_COLUMN_GAP));
+function spreadColumns(steepness, widths, available) {
+  const occupied = widths.reduce((sum, width) => sum + width, 2 * MARGIN + steepness.length * MIN_COLUMN_GAP);
+  const spare = Math.max(0, available - occupied);
   const total = steepness.reduce((sum, height) => sum + height + HEADER / 2, 0);
   let left = MARGIN;
   return [
     left,
-    ...steepness.map((height) => {
+    ...steepness.map((height, index) => {
       const gap = MIN_COLUMN_GAP + Math.max((spare * (height + HEADER / 2)) / total, spare ? 0 : height / 5);
-      left += width + Math.floor(Math.min(MAX_COLUMN_GAP, gap));
+      left += (widths[index] ?? 0) + Math.floor(Math.min(MAX_COLUMN_GAP, gap));
       return left;
     }),
   ];
@@ -248,11 +256,12 @@ function placeInFreeSpace(slots, placed, neighbours) {
 }
 
 /** Return the rectangle of a node's box. @param {Layout} layout @param {string} key */
-export function boxOf({ slots, lefts, width }, key) {
+export function boxOf({ slots, lefts, widths }, key) {
   const { column, top, height } = /** @type {Slot} */ (slots.get(key));
   // An update can add columns to the right of the arranged columns.
+  const width = widths[column] ?? Math.max(...widths);
   const left = lefts[column] ?? (lefts.at(-1) ?? 0) + (column - lefts.length + 1) * (width + 2 * MIN_COLUMN_GAP);
-  return { column, top, height, left, right: left + width };
+  return { column, top, height, width, left, right: left + width };
 }
 
 /** Return the size of the whole map. @param {Layout} layout */

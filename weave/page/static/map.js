@@ -11,6 +11,10 @@ import { deniedToggle, flowGaps, hint, link, prose, section } from "./widgets.js
 
 const MAX_IDLE = 60;
 const INTERNAL = "Within the workload";
+/** The fonts, the padding and the button of a box are those of page.css. */
+const [TITLE_FONT, NOTE_FONT] = ["600 13px system-ui, sans-serif", "11.5px system-ui, sans-serif"];
+const [PADDING, BUTTON_WIDTH] = [22, 16];
+const textContext = /** @type {CanvasRenderingContext2D} */ (document.createElement("canvas").getContext("2d"));
 /** @type {Layout | null} */
 let layout = null;
 /** The filter for which the layout was computed. Only the user's actions rearrange the map, never an update. */
@@ -35,7 +39,7 @@ export function mapView(report) {
     layout = stack(graph, available, before);
   } else if (graph.nodes.size) {
     const isMostlyKnown = before && [...graph.nodes.keys()].some((key) => before.slots.has(key));
-    layout = isMostlyKnown ? extend(graph, before) : arrange(graph, available);
+    layout = isMostlyKnown ? extend(graph, before) : arrange(graph, available, widthOf);
   }
   const chips = byName(idle, nameOf)
     .slice(0, MAX_IDLE)
@@ -67,6 +71,18 @@ export function mapView(report) {
         h("ul", { class: "chips" }, chips, idle.length > MAX_IDLE && h("li", {}, `and ${idle.length - MAX_IDLE} more`)),
       ),
   ];
+}
+
+/** Return the width of a box that shortens neither its title nor its note. @param {MapNode} node */
+function widthOf({ title, note, fold }) {
+  const noteWidth = textWidth(note, NOTE_FONT) + (fold ? BUTTON_WIDTH : 0);
+  return PADDING + Math.max(textWidth(title, TITLE_FONT), noteWidth);
+}
+
+/** @param {string} text @param {string} font */
+function textWidth(text, font) {
+  textContext.font = font;
+  return Math.ceil(textContext.measureText(text).width);
 }
 
 function emptyText() {
@@ -130,7 +146,7 @@ function drawing(graph, placed) {
   const canvas = h(
     "div",
     {
-      class: placed.isStacked ? "canvas stacked" : "canvas",
+      class: "canvas",
       style: `width:${width}px;height:${height}px;zoom:${placed.zoom}`,
     },
     h("svg", { width, height, "aria-hidden": "true" }, edges),
@@ -141,7 +157,7 @@ function drawing(graph, placed) {
 
 /** @param {MapNode} node @param {Graph} graph @param {Layout} placed @param {boolean} isFar */
 function box(node, graph, placed, isFar) {
-  const { left, top, height } = boxOf(placed, node.key);
+  const { left, top, width, height } = boxOf(placed, node.key);
   const isSelected = [param("select"), param("to")].includes(node.key);
   const classes = ["node", `is-${parseKey(node.key)[0]}`, node.tone, isSelected && "selected", isFar && "far"];
   const servers = graph.edges.filter(({ from }) => from === node.key).map(({ to, port }) => `${nameOf(to)} ${port}`);
@@ -160,7 +176,7 @@ function box(node, graph, placed, isFar) {
       key: node.key,
       "data-key": node.key,
       class: classes.filter(Boolean).join(" "),
-      style: `left:${left}px;top:${top}px;width:${placed.width}px;height:${height}px`,
+      style: `left:${left}px;top:${top}px;width:${width}px;height:${height}px`,
     },
     h(
       "a",

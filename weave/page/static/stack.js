@@ -1,10 +1,9 @@
 // The map on a narrow screen: one column of boxes, clients above their servers, with the edges as arcs on the left.
 
-import { arrowhead, assignColumns, boxOf, PORT_ROW } from "./layout.js";
+import { arrowhead, assignColumns, boxOf, HEADER, heightOf, PORT_ROW } from "./layout.js";
 
 /** Below this width in pixels, the boxes are stacked. */
 export const MIN_COLUMNS_WIDTH = 600;
-const HEADER = 26;
 const GAP = 6;
 const GUTTER = 84;
 const MIN_REACH = 14;
@@ -25,11 +24,11 @@ export function stack(graph, available, before) {
   for (const key of new Set([...(before?.slots.keys() ?? []), ...sorted])) {
     const node = graph.nodes.get(key);
     if (!node) continue;
-    const height = HEADER + node.ports.length * PORT_ROW;
+    const height = heightOf(node);
     slots.set(key, { column: 0, top, height });
     top += height + GAP;
   }
-  return { lefts: [GUTTER], width: available - GUTTER - GAP, zoom: 1, slots, isStacked: true };
+  return { lefts: [GUTTER], widths: [available - GUTTER - GAP], zoom: 1, slots, isStacked: true };
 }
 
 /** Return the SVG paths of an edge's arc and arrowhead. @param {Layout} layout @param {Graph} graph @param {MapEdge} edge */

@@ -235,9 +235,9 @@ interface Neighbour {
 }
 
 interface Layout {
-  /** The left edge of each column, and the width of a box, in pixels. */
+  /** The left edge and the width of each column, in pixels. */
   lefts: number[];
-  width: number;
+  widths: number[];
   zoom: number;
   /** Whether the boxes form one column, as on a phone. */
   isStacked: boolean;
