@@ -60,7 +60,7 @@ GROUPS = {
         "revoke": ("host.revoke", "revoke", "Shut hosts out of the network, and replace the password."),
         "invitations": ("host.revoke", "invitations", "List or revoke the open invitations of this host."),
         "password": ("host.revoke", "password", "Print the password that this router uses."),
-        "cluster": ("cluster", "cluster", "Join clusters and sites into one network."),
+        "cluster": ("cluster", "cluster", "Join clusters and locations into one network."),
     },
     "Diagnosis": {
         "ping": ("diagnosis.check", "ping", "Send ICMP probes to a container or a host."),

@@ -29,7 +29,7 @@ RESTART_POLL_S = 0.5
     cls=GroupWithSuggestions, epilog="Example: weave cluster invite | ssh east1 weave cluster join west1 --name east"
 )
 def cluster() -> None:
-    """Join clusters and sites into one network."""
+    """Join clusters and locations into one network."""
 
 
 @cluster.command(name="name", epilog="Example: weave cluster name west")
@@ -291,7 +291,7 @@ def leave(name: str | None, yes: bool) -> None:
     if (relay := _find_sole_relay(name)) is not None:
         click.echo(
             f"weave: {relay} is the only relay between other clusters, so its removal disconnects them from each "
-            "other. To remove only one site, run `weave cluster leave SITE`. To restore a removed relay, follow "
+            "other. To remove only one cluster, run `weave cluster leave NAME`. To restore a removed relay, follow "
             '"Removal of the only relay" in docs/reference/clusters.md',
             err=True,
         )

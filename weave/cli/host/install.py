@@ -42,7 +42,9 @@ root_option = click.option(
 @click.argument("peers", nargs=-1, metavar="[ROUTER OPTION]... [PEER]...")
 @click.option("--join", "host", metavar="HOST", hidden=True, help="Same as `weave join HOST`.")
 @click.option(
-    "--relay", is_flag=True, help="Install and start a relay, which sites behind NAT join with `weave cluster join`."
+    "--relay",
+    is_flag=True,
+    help="Install and start a relay, which locations behind NAT join with `weave cluster join`.",
 )
 @click.option("--undo", is_flag=True, hidden=True, help="Same as `weave uninstall`.")
 @root_option
@@ -169,7 +171,7 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
         start, *other_steps = post_install_instructions(peers, start=command, program=program)
         _print_next_steps(other_steps if is_scripted and files.has_systemd(root) else [start, *other_steps])
         return
-    steps = [f"For each site, run `{program} cluster invite` here; it prints the command for the site's first host."]
+    steps = [f"For each location, run `{program} cluster invite` here; it prints the command for its first host."]
     if files.has_systemd(root):
         files.enable_and_start_service()
         click.echo("started the service weave; allow TCP and UDP to its port, 6783 by default")

@@ -58,7 +58,10 @@ ENFORCE_S = 30
 RECORDED = "1h"
 
 
-@click.command(epilog="Example: weave policy apply new-policy.yaml --watch 5m")
+@click.command(
+    short_help="Apply policies, with automatic rollback.",
+    epilog="Example: weave policy apply new-policy.yaml --watch 5m",
+)
 @click.argument("files", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path))
 @click.option(
     "--watch",

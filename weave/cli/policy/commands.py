@@ -54,7 +54,9 @@ policy.add_command(get_policies)
 policy.add_command(remove_policies)
 
 
-@policy.command(epilog="Example: weave policy trace shop/web 10.32.0.7 udp/53")
+@policy.command(
+    short_help="Explain the verdict for one connection.", epilog="Example: weave policy trace shop/web 10.32.0.7 udp/53"
+)
 @click.argument("source", metavar="FROM", shell_complete=completion.make_report_completer("endpoint_names"))
 @click.argument("destination", metavar="TO", shell_complete=completion.make_report_completer("endpoint_names"))
 @click.argument("port", metavar="[PROTOCOL/PORT]", required=False)
@@ -234,7 +236,9 @@ def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: obje
             click.echo(f"only these requests\n{limited}")
 
 
-@policy.command(epilog="Example: weave policy diff new-policy.yaml")
+@policy.command(
+    short_help="Show what new policies would open and close.", epilog="Example: weave policy diff new-policy.yaml"
+)
 @click.argument("files", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path))
 @click.option("--replace", is_flag=True, help="Treat FILEs as the complete set of policies, without any others.")
 @origin_option
@@ -287,7 +291,7 @@ def diff(
             click.echo(allowed_requests.http_access_changes_text(requests[family]))
 
 
-@policy.command(epilog="Example: weave policy status")
+@policy.command(short_help="Show the policy controller's status and warnings.", epilog="Example: weave policy status")
 @with_output_options
 def status(as_json: bool) -> None:
     """Show the status of the policy controller, and warnings about policies."""

@@ -58,7 +58,7 @@ class ListedPolicy:
         return LOCAL_PREFIX if self.source == LOCAL else ""
 
 
-@click.command("ls", epilog="Example: weave policy ls")
+@click.command("ls", short_help="List the policies and their sources.", epilog="Example: weave policy ls")
 @with_output_options
 def list_policies(as_json: bool) -> None:
     """List the policies of the network, of this host's files, and of the containers' labels."""

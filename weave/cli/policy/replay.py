@@ -18,7 +18,11 @@ if TYPE_CHECKING:
     from weave.npc.policy.model import ClusterSnapshot
 
 
-@click.command("try", epilog="Example: weave policy try new-policy.yaml")
+@click.command(
+    "try",
+    short_help="Test policies against the recorded connections.",
+    epilog="Example: weave policy try new-policy.yaml",
+)
 @click.argument("files", nargs=-1, metavar="[FILE...]", type=click.Path(path_type=Path))
 @click.option(
     "--remove",
@@ -76,7 +80,10 @@ def dry_run_policy_change(
         )
 
 
-@click.command(epilog="Example: weave policy suggest --for shop/db > db.yaml")
+@click.command(
+    short_help="Write policies from the recorded connections.",
+    epilog="Example: weave policy suggest --for shop/db > db.yaml",
+)
 @click.option(
     "--for",
     "word",
