@@ -21,6 +21,22 @@ ROOT = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by scripts/reference.py. Do not edit. -->"
 SEVERITY_LABELS = {BROKEN: "`BROKEN`", WARNING: "`?`", NOTE: "note", OK: "`ok`"}
 OPTION_DETAILS = tomllib.loads((ROOT / "scripts" / "option_details.toml").read_text(encoding="utf-8"))
+COMMAND_DETAILS = tomllib.loads((ROOT / "scripts" / "command_details.toml").read_text(encoding="utf-8"))
+INDEXED_SECTIONS = {
+    "Control API": ["api"],
+    "Report": ["api"],
+    "Metrics": ["metrics"],
+    "Sleeve apart": ["daemons"],
+    "Policy controller": ["daemons", "metrics"],
+    "Ports": ["ports-and-files"],
+    "Files, devices, tables": ["ports-and-files"],
+    "Environment": ["daemons"],
+    "Exit codes": ["daemons"],
+    "States and reasons": ["connection-states"],
+    "Limits": ["limits"],
+    "Older names": ["upgrade-notes"],
+}
+"""The headings of the index of names, each with the pages in docs/reference/ that have this heading."""
 
 
 def render_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -32,10 +48,8 @@ def render_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 def render_commands() -> Iterator[str]:
     """Yield the paragraphs of the page of commands."""
     yield "# Commands"
-    yield (
-        "`weave help COMMAND` prints the same text. Defaults are in parentheses. "
-        "See also the [arguments and limits of commands](../reference.md#commands)."
-    )
+    yield "This page has the text of `weave help COMMAND`, and further limits. Defaults are in parentheses."
+    yield COMMAND_DETAILS["weave"]
     root = click.Context(weave, info_name="weave")
     yield from _render_command_options(root)
     for heading, names in GROUPS.items():
@@ -61,6 +75,8 @@ def _render_command(parent: click.Context, name: str, prefix: str = "weave") -> 
         else:
             yield _quote_options(paragraph)
     yield from _render_command_options(context)
+    if path in COMMAND_DETAILS:
+        yield COMMAND_DETAILS[path]
     if isinstance(command, click.Group):
         for subcommand in command.list_commands(context):
             yield from _render_command(context, subcommand, path)
@@ -205,6 +221,26 @@ def render_bridge_differences() -> Iterator[str]:
     yield render_table(("with weave", "reason", "remedy"), rows)
 
 
+def render_index() -> Iterator[str]:
+    """Yield the paragraphs of the index of names: the keys of the reference's tables."""
+    yield "# Index of names"
+    yield "To see what a release adds or removes, compare this page between releases."
+    for heading, pages in INDEXED_SECTIONS.items():
+        yield f"## {heading}"
+        for page in pages:
+            text = (ROOT / "docs" / "reference" / f"{page}.md").read_text(encoding="utf-8")
+            section = text.split(f"# {heading}\n")[1].partition("\n#")[0]
+            yield f"See [{text.splitlines()[0].removeprefix('# ')}](reference/{page}.md)."
+            section = section.replace("](../", "](")  # the index is one directory above the page
+            yield from map(_render_table_keys, re.findall(r"(?m)(?:^\|.*\n)+", section))
+
+
+def _render_table_keys(table: str) -> str:
+    headings, _, *rows = [line.replace("\\|", "|").removeprefix("| ").split(" | ") for line in table.splitlines()]
+    key_columns = 2 if headings[0] == "method" else 1
+    return render_table(headings[:key_columns], [row[:key_columns] for row in rows])
+
+
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
     pages = {
@@ -212,6 +248,7 @@ def render_pages() -> dict[Path, str]:
         "reference/options": render_options,
         "reference/diagnosis": render_diagnosis,
         "reference/bridge-differences": render_bridge_differences,
+        "reference": render_index,
         "packet-path": render_packet_path,
     }
     return {ROOT / "docs" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n" for name, render in pages.items()}

@@ -44,7 +44,7 @@ def test_metrics_are_present_and_correct(shared: World) -> None:
 
 
 def test_the_reference_documents_every_metric_of_a_running_router(shared: World) -> None:
-    reference = (Path(__file__).parents[3] / "docs" / "reference.md").read_text()
+    reference = (Path(__file__).parents[3] / "docs" / "reference" / "metrics.md").read_text()
     lines = shared.python("h1", GET, "/metrics").splitlines()
     names = {line.split()[2] for line in lines if line.startswith("# TYPE weave_")}
     dns_counters = {name for name in names if name.startswith("weave_dns_") and name.endswith("_total")}  # one row

@@ -52,13 +52,13 @@ def test_the_reference_documents_every_metric() -> None:
     metrics = {name for path in modules("weave") for name in METRIC.findall(path.read_text())}
     metrics |= {f"weave_{name}" for name in KERNEL}
     assert {"weave_ready", "weave_bgp_routes", "weave_reconcile_failing"} <= metrics
-    assert sorted(name for name in metrics if f"`{name}`" not in REFERENCE) == []
+    assert sorted(name for name in metrics if f"`{name}`" not in REFERENCE["metrics"]) == []
 
 
 def test_the_reference_documents_every_metric_of_the_policy_controller() -> None:
     metrics = NPC_METRIC.findall((ROOT / "weave" / "npc" / "metrics.py").read_text())
     assert "weavenpc_ready" in metrics
-    assert [name for name in metrics if not re.search(rf"`{name}(_total)?[`{{]", REFERENCE)] == []
+    assert [name for name in metrics if not re.search(rf"`{name}(_total)?[`{{]", REFERENCE["metrics"])] == []
 
 
 @pytest.mark.slow

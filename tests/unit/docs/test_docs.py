@@ -2,17 +2,17 @@
 
 import re
 import runpy
+import tomllib
 from pathlib import Path
 
 import pytest
 
 from tests.unit.api.fake import OPERATIONS
 from weave.api import codes
-from weave.cli.app import COMMANDS, OLDER_SPELLINGS
 from weave.mesh.handshake.reasons import RefusalReason
 
 ROOT = Path(__file__).resolve().parents[3]
-REFERENCE = (ROOT / "docs" / "reference.md").read_text(encoding="utf-8")
+REFERENCE = {page.stem: page.read_text(encoding="utf-8") for page in (ROOT / "docs" / "reference").glob("*.md")}
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
@@ -47,23 +47,23 @@ def test_reference_documents_every_variable_of_router_and_commands() -> None:
     ]
     named = {name for source in sources for name in re.findall(r"WEAVE_[A-Z_]+", source.read_text(encoding="utf-8"))}
     assert len(named) > 4
-    assert sorted(name for name in named if f"| `{name}` |" not in REFERENCE) == []
+    assert sorted(name for name in named if f"| `{name}` |" not in REFERENCE["daemons"]) == []
 
 
 def test_reference_names_no_command_that_is_not_there() -> None:
-    named = set(re.findall(r"^\| `weave ([a-z-]+)", REFERENCE, re.MULTILINE))
-    assert named - COMMANDS.keys() - OLDER_SPELLINGS.keys() == set()
+    details = tomllib.loads((ROOT / "scripts" / "command_details.toml").read_text(encoding="utf-8"))
+    assert details.keys() - HEADING.findall(REFERENCE["commands"]) == {"weave"}
 
 
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: f"{operation.method} {operation.path}")
 def test_reference_documents_every_api_operation(operation: object) -> None:
     row = f"| {operation.method} | `{operation.path}` |"  # type: ignore[attr-defined]
-    assert row in REFERENCE
+    assert row in REFERENCE["api"]
 
 
 @pytest.mark.parametrize("reason", RefusalReason, ids=lambda reason: reason.name.lower())
 def test_reference_documents_every_error_reason(reason: RefusalReason) -> None:
-    assert f"| `{reason.name.lower()}` | {reason.message} |" in REFERENCE
+    assert f"| `{reason.name.lower()}` | {reason.message} |" in REFERENCE["connection-states"]
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
@@ -87,7 +87,7 @@ def _sources() -> str:
 def test_the_reference_lists_every_step_of_a_trace() -> None:
     steps = {finding_type.subject for finding_type in codes.finding_types_by_code().values()}
     assert len(steps) > 10
-    assert sorted(step for step in steps if f"`{step}`" not in REFERENCE) == []
+    assert sorted(step for step in steps if f"`{step}`" not in REFERENCE["api"]) == []
 
 
 def test_the_reference_lists_every_variable_of_the_environment() -> None:
@@ -103,7 +103,7 @@ def test_the_reference_lists_every_variable_of_the_environment() -> None:
         "KUBERNETES_SERVICE_HOST",
         "KUBERNETES_SERVICE_PORT",
     }
-    section = REFERENCE.partition("## Environment")[2].partition("\n## ")[0]
+    section = REFERENCE["daemons"].partition("## Environment")[2].partition("\n## ")[0]
     named = set(re.findall(r'environ(?:\.get\(|\[)"([A-Z_]+)"', _sources())) - of_systems
     assert len(named) > 10
     assert sorted(name for name in named if f"`{name}`" not in section) == []

@@ -26,7 +26,7 @@ def expressions() -> list[str]:
 
 
 def test_every_metric_in_use_is_documented() -> None:
-    reference = (ROOT / "docs/reference.md").read_text()
+    reference = (ROOT / "docs/reference/metrics.md").read_text()
     used = {name for text in expressions() for name in NAME.findall(text)}
     assert len(used) > 15
     documented = set(NAME.findall(reference)) | {"weave_dns_queries_total", "process_cpu_seconds_total"}

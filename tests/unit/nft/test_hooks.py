@@ -63,5 +63,5 @@ def test_every_table_is_named_in_places() -> None:
 
 
 def test_the_reference_lists_every_table() -> None:
-    reference = (ROOT / "docs" / "reference.md").read_text()
+    reference = (ROOT / "docs" / "reference" / "ports-and-files.md").read_text()
     assert [str(table) for table in tables_owned_by(*TableOwner) if f"`{table}`" not in reference] == []
