@@ -22,6 +22,8 @@ class Qualifier(StrEnum):
     The values appear in JSON and between routers.
     """
 
+    STARTING = "starting"
+    STOPPED = "stopped"
     PROBES_FILTERED = "probes-filtered"
     ROUTER_SILENT = "router-silent"
     PORT_NOT_SPECIFIED = "port-not-specified"

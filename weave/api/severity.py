@@ -13,7 +13,7 @@ from weave.api.findings import Finding, Qualifier
 
 Severity = Literal["broken", "doubt", "repaired", "note", "ok"]
 BROKEN: Final = "broken"
-"""A probe or real traffic failed, or a policy is not enforced."""
+"""Something declared stays dead, a probe or real traffic failed, or a policy is not enforced."""
 WARNING: Final = "doubt"
 """A risk, or something that could not be tested. The value is kept for JSON compatibility."""
 NOTE: Final = "note"
@@ -31,6 +31,8 @@ class Rule(NamedTuple):
 
 
 RULES: Final = (
+    Rule(Qualifier.STARTING, WARNING, "The container has just started, or is in the start period of its health check."),
+    Rule(Qualifier.STOPPED, WARNING, "What has failed is stopped, drained or scaled to zero."),
     Rule(
         Qualifier.PROBES_FILTERED,
         WARNING,

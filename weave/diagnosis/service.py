@@ -22,7 +22,7 @@ from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.links.linked_peers import MultiClusterMeshView
-from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, RpcChannel
+from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, Handler, RpcChannel
 from weave.defaults import NPC_SOCKET_NAME
 from weave.diagnosis.address_check import AddressChecker, Flows
 from weave.diagnosis.bundles import BundleCollector
@@ -41,6 +41,7 @@ from weave.diagnosis.prober import ContainerProber
 from weave.diagnosis.results import trace_to_json
 from weave.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
 from weave.diagnosis.site_probes import observe_sites
+from weave.diagnosis.startup_check import StartupChecker
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
@@ -89,6 +90,7 @@ class DiagnosisService:
         self._published_tracer = PublishedPortTracer(self.tracer, inventory, containers.attachments, foreign_interfaces)
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
         calls = RpcChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
+        self._startup_checker = StartupChecker(calls, status, inventory, containers.attached_at_by_mac)
         self._capture_server = CaptureServer(linked, reader, status, tunnels)
         prober = ContainerProber(linked, calls, reader, self._capture_server, components)
         self._name_checker = names = NameChecker(reader, policy, calls)
@@ -216,25 +218,19 @@ class DiagnosisService:
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         if request.get("o") in ("host", "ports") and not request.get("w"):  # the first request of a check
             self._cached_status.invalidate()
-        match request.get("o"):
-            case "host":
-                return await self._network_checker.handle_host_request(request)
-            case "container":
-                return await self._network_checker.handle_container_request(request)
-            case "alive":
-                return {}
-            case "path":
-                return await self._path_checker.handle_probe_request(request)
-            case "lan":
-                return await self._lan_checker.handle_probe_request(request)
-            case "ports":
-                return await self._path_checker.handle_listening_ports_request(request)
-            case "resolve":
-                return await self._name_checker.handle_resolve_request(self._cached_status(), request)
-            case "bundle":
-                return await self.support_bundles.serve_chunk(request)
-            case _:
-                return await self._capture_server.handle_capture_request(request)
+        if request.get("o") == "alive":
+            return {}
+        handlers: Mapping[str, Handler] = {
+            "host": self._network_checker.handle_host_request,
+            "container": self._network_checker.handle_container_request,
+            "starting": self._startup_checker.handle_request,
+            "path": self._path_checker.handle_probe_request,
+            "lan": self._lan_checker.handle_probe_request,
+            "ports": self._path_checker.handle_listening_ports_request,
+            "resolve": lambda body: self._name_checker.handle_resolve_request(self._cached_status(), body),
+            "bundle": self.support_bundles.serve_chunk,
+        }
+        return await handlers.get(str(request.get("o")), self._capture_server.handle_capture_request)(request)
 
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""

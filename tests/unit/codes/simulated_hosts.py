@@ -404,6 +404,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "veth": {},
     # What the router supplies.
     "are_admitted": True,
+    "attached_at_by_mac": {},
     "component": Component(name="none"),
     "edit_report": lambda _report: None,
     "features": (CHECKS_FEATURE, LAN_PROBES_FEATURE),
@@ -476,7 +477,9 @@ class _Router:
             "mesh": self,
             "linked": self,
             "datapath": datapath,
-            "containers": SimpleNamespace(attachments=lambda: [attachment], selector_keys=()),
+            "containers": SimpleNamespace(
+                attachments=lambda: [attachment], selector_keys=(), attached_at_by_mac=read("attached_at_by_mac")
+            ),
             "report": lambda: self._report,
             "is_gateway": lambda: True,
             "last_answered_name": str,

@@ -10,6 +10,8 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
+import trio
+
 from store import Store
 from store.changes import Change
 from weave.api.address_request import AddressRequest, StaticIpRequest
@@ -106,6 +108,8 @@ class AttachmentManager:
             resync_s=GC_RESYNC_S,
         )
         self.deleted_interface_tracker = DeletedInterfaceTracker()
+        self.attached_at_by_mac: dict[str, float] = {}
+        """When each interface was attached, unless an earlier router process has attached it."""
         self._before_attach = before_attach
         self._after_attach = after_attach
 
@@ -199,6 +203,8 @@ class AttachmentManager:
             self._name_registrar.publish_committed_names(names)
             await self._policy_gate.wait_for_policy(attachment.container, [address.ip for address in addresses])
             await self._after_attach(attachment)
+            if before is None:
+                self.attached_at_by_mac[attachment.mac] = trio.current_time()
         if before is None or before.addresses != attachment.addresses:
             log.info(
                 "attached",
@@ -476,6 +482,7 @@ class AttachmentManager:
             await self._attachment_records.delete(attachment, names)
             self._name_registrar.publish_committed_names(names)
             self._attachments.pop((container, interface), None)
+            self.attached_at_by_mac.pop(attachment.mac, None)
 
     async def _remove_unrecorded_attachments(self, container: str, interface: str | None) -> None:
         """Remove a container's interfaces and IPs that the state file does not list, as after a failed rollback."""
