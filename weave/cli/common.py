@@ -126,6 +126,15 @@ class GroupWithSuggestions(click.Group):
             args = [args[0], "--help"]
         return super().resolve_command(ctx, args)
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands. Wrap a long summary, which click would truncate."""
+        commands = {name: self.require_command(ctx, name) for name in self.list_commands(ctx)}
+        rows = [
+            (name, command.get_short_help_str(sys.maxsize)) for name, command in commands.items() if not command.hidden
+        ]
+        with formatter.section("Commands"):
+            formatter.write_dl(rows)
+
     def require_command(self, ctx: click.Context, name: str) -> click.Command:
         """Return the subcommand `name`; exit with status 2 if it is unknown."""
         command = self.get_command(ctx, name)

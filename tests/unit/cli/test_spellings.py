@@ -53,6 +53,13 @@ def test_the_help_starts_with_the_everyday_commands_and_omits_older_spellings(ru
     assert "--undo" not in run("install", "--help").stdout
 
 
+@pytest.mark.parametrize("group", ["policy", "sites", "sites domain", "cluster", "dns", "config", "lab"])
+def test_the_help_of_a_group_truncates_no_summary(group: str, run: Run) -> None:
+    summaries = run(*group.split(), "--help").stdout.partition("Commands:\n")[2]
+    assert summaries
+    assert "...\n" not in summaries
+
+
 @pytest.mark.parametrize(("older", "current"), OLDER_SPELLINGS.items())
 def test_an_older_spelling_is_the_same_command(older: str, current: str, run: Run) -> None:
     assert run(older, "--help").stdout.splitlines()[2:] == run(*current.split(), "--help").stdout.splitlines()[2:]
