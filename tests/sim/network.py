@@ -141,8 +141,8 @@ class Network:
         elif node.name == other.name:
             reason = "connected to ourselves" if node is other else "the same key on two machines"
             if node is not other:
-                for each in (node, other):
-                    each.on_clone()
+                node.on_clone(target)
+                other.on_clone(f"{node.ip}:0")
             self._dial_failed(node, life, target, reason, retry=node is not other)
         else:
             self._connect(node, other, target)

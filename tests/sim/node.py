@@ -275,9 +275,9 @@ class Node:
         if end.is_open and self.is_up:
             self._run(self.core.set_congested(end.conn, is_congested, self.world.now))
 
-    def on_clone(self) -> None:
+    def on_clone(self, address: str) -> None:
         """A handshake has shown our own key at the other end."""
-        self._run(self.core.on_clone_detected(self.world.now))
+        self._run(self.core.on_clone_detected(address, self.world.now))
 
     def on_dial_failed(self, target: str, reason: str, retry: bool) -> None:
         code = FailureCode.REFUSED if reason == "connection refused" else FailureCode.OTHER

@@ -174,16 +174,18 @@ def parse_finding(row: FindingReport) -> Finding:
     return as_reported(finding, row["State"])
 
 
-def build_verdict(
-    severities: Sequence[Severity], hosts: Sequence[str], unresponsive: Sequence[str], summary: str
-) -> VerdictReport:
-    """Return the verdict of `weave check`. It is `ok` only if all hosts answered without an error or a warning."""
-    if errors := severities.count(BROKEN):
-        return {"State": BROKEN, "Text": pluralise(errors, "problem")}
+def build_verdict(findings: Sequence[FindingReport], unresponsive: Sequence[str], summary: str) -> VerdictReport:
+    """Return the verdict of `weave check`, which names the most important of the sorted findings.
+
+    The verdict is `ok` only if all hosts answered without an error or a warning.
+    """
+    roots = [row for row in findings if not row.get("ExplainedBy")]
+    worst = next((row for state in (BROKEN, WARNING) for row in roots if row["State"] == state), None)
+    if worst is not None:
+        place = f"on {worst['Host']}: " if worst["Host"] else ""
+        return {"State": worst["State"], "Text": f"{place}{worst['Cause']}"}
     if unresponsive:
-        return {"State": WARNING, "Text": f"{len(hosts)} of {len(hosts) + len(unresponsive)} hosts answered"}
-    if warnings := severities.count(WARNING):
-        return {"State": WARNING, "Text": f"{summary}; {pluralise(warnings, 'warning')}"}
+        return {"State": WARNING, "Text": f"no answer from {', '.join(unresponsive)}"}
     return {"State": OK, "Text": summary}
 
 

@@ -183,7 +183,7 @@ def upgrade_legacy_check_report(received: object) -> CheckReport:
     if isinstance(received, dict) and "Verdict" in received:
         return {**report, "Findings": findings}
     paths: list[PathCheckReport] = [{**path, "Services": path.get("Services", [])} for path in report["Paths"]]
-    verdict = build_verdict([row["State"] for row in findings], report["Hosts"], report["Silent"], report["Summary"])
+    verdict = build_verdict(findings, report["Silent"], report["Summary"])
     return {**report, "Verdict": verdict, "Findings": findings, "Paths": paths}
 
 

@@ -86,6 +86,7 @@ class NetworkObservations:
     findings: Sequence[Finding]
     """The findings of each host about itself, and the differences between hosts."""
     checked_hosts: Sequence[str]
+    """The first host ran the check."""
     unresponsive_hosts: Sequence[str] = ()
     summary: str = ""
     addresses: Sequence[AddressObservations] = ()

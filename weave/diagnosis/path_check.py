@@ -22,6 +22,7 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.diagnosis.findings.packets import explain_send_error
+from weave.diagnosis.findings.path_warnings import select_path_warnings
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
 from weave.diagnosis.judge.path_verdict import FIREWALL_DENIALS, QUALITY, SILENT_UDP, is_path_working, list_faults
@@ -269,8 +270,8 @@ class PathChecker:
             except (OSError, WeaveError) as exc:
                 return [explain_send_error(src.display_name, flow.display_name, exc, self._reader.nsenter_prefix(src))]
             packets.append(sent)
-            if sent.has_failed and flow.port:  # such as the errors of failing reconcilers
-                steps += [warning.qualified(Qualifier.UNCONFIRMED) for warning in status.warnings]
+            if sent.has_failed and flow.port:
+                steps += select_path_warnings(status, src, dst)
             if sent.is_answered or sent.verdict.has_code(*SILENT_UDP):
                 steps += await self.traffic_checker.check_path(status, src, dst, flow)
             return steps

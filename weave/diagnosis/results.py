@@ -170,9 +170,10 @@ def trace_to_json(trace: TwoWayTrace) -> TraceReport:
 
 def check_result_to_json(result: CheckResult) -> CheckReport:
     """Render the result of a check for the API."""
+    findings = [*map(_judged_finding_to_json, result.findings)]
     return {
-        "Verdict": _verdict_to_json(result),
-        "Findings": [*map(_judged_finding_to_json, result.findings)],
+        "Verdict": _verdict_to_json(result, findings),
+        "Findings": findings,
         "Hosts": list(result.checked_hosts),
         "Silent": list(result.unresponsive_hosts),
         "Summary": result.summary,
@@ -190,11 +191,11 @@ def _judged_finding_to_json(finding: Finding) -> FindingReport:
     }
 
 
-def _verdict_to_json(result: CheckResult) -> VerdictReport:
-    severities = [severity_of(finding) for finding in result.findings if not finding.explained_by]
-    verdict = build_verdict(severities, result.checked_hosts, result.unresponsive_hosts, result.summary)
-    if result.errors and result.path_results:
-        verdict["Text"] = result.summary if result.has_failed_path else f"{result.summary}, with {verdict['Text']}"
+def _verdict_to_json(result: CheckResult, findings: Sequence[FindingReport]) -> VerdictReport:
+    verdict = build_verdict(findings, result.unresponsive_hosts, result.summary)
+    if verdict["State"] != OK and result.path_results:
+        is_failure = result.has_failed_path and result.errors
+        verdict["Text"] = result.summary if is_failure else f"{result.summary}; {verdict['Text']}"
     return verdict
 
 

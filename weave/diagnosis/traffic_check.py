@@ -81,8 +81,10 @@ class TrafficChecker:
         findings = []
         if flow.protocol == "tcp":
             findings += stalled_connection_findings(src.display_name, connections, dst.address, flow.port)
-        if checks_source:
-            findings += await self._check_source(status, src, connections)
+        if checks_source:  # a connection to the same port may use a former address of `dst`
+            related = [other for other in connections if other.address == dst.address or other.port == flow.port]
+            warnings = await self._check_source(status, src, related)
+            findings += [warning for warning in warnings if not warning.has_code(codes.ACCEPT_QUEUE_OVERFLOW)]
         return findings
 
     async def check_drop_counters(self, container: TraceEndpoint) -> list[Finding]:

@@ -20,14 +20,14 @@ class CloneTracker:
     """The recently detected clones of other peers and of this peer."""
 
     def __init__(self) -> None:
-        self._cloned_peers: dict[PeerName, tuple[str, float]] = {}
-        """For each cloned peer: the address of the rejected machine, and the time of the rejection."""
+        self._cloned_peers: dict[PeerName, tuple[tuple[str, str], float]] = {}
+        """For each cloned peer: the addresses of both machines, and the time of the rejection."""
         self._local_clone_seen_at = -inf
         """The time of the last evidence for a clone of this peer."""
         self._local_clone_alive_until = -inf
         """The time until which the clone counts as running without new evidence."""
-        self._had_clone_handshake = False
-        """Whether this peer has had a handshake with its clone."""
+        self._handshake_address = ""
+        """The address at which this peer has had a handshake with its clone, if any."""
         self._suspected_clone_addresses: tuple[str, ...] = ()
         self._last_clone_dial_at = -inf
         self._next_clone_dial_at = inf
@@ -35,9 +35,9 @@ class CloneTracker:
 
     # --- other peers ---------------------------------------------------------------------------------------------
 
-    def record_cloned_peer(self, peer: PeerName, address: str, now: float) -> None:
+    def record_cloned_peer(self, peer: PeerName, addresses: tuple[str, str], now: float) -> None:
         """Record that two machines run with a peer's key. `address` belongs to the machine that was rejected."""
-        self._cloned_peers[peer] = (address, now)
+        self._cloned_peers[peer] = (addresses, now)
 
     def expire_cloned_peers(self, now: float) -> None:
         """Forget the clones of other peers that were last detected at least `CLONE_WARNING_S` ago."""
@@ -45,10 +45,10 @@ class CloneTracker:
             name: seen for name, seen in self._cloned_peers.items() if now - seen[1] < limits.CLONE_WARNING_S
         }
 
-    def cloned_peers(self) -> Iterator[tuple[PeerName, str]]:
-        """Yield each cloned peer with the address of one of its machines, sorted."""
-        for name, (address, _) in sorted(self._cloned_peers.items()):
-            yield name, address
+    def cloned_peers(self) -> Iterator[tuple[PeerName, tuple[str, str]]]:
+        """Yield each cloned peer with the addresses of both machines, sorted."""
+        for name, (addresses, _) in sorted(self._cloned_peers.items()):
+            yield name, addresses
 
     # --- this peer -----------------------------------------------------------------------------------------------
 
@@ -59,20 +59,27 @@ class CloneTracker:
             self._dial_clone_until = max(self._dial_clone_until, now + limits.CLONE_SUSPECTED_S)
             self._next_clone_dial_at = max(now, self._last_clone_dial_at + limits.CLONE_DIAL_MIN_INTERVAL_S)
 
-    def record_local_peer_clone(self, now: float, *, has_handshake: bool = False, has_witness: bool = False) -> None:
+    def record_local_peer_clone(self, now: float, *, handshake_address: str = "", has_witness: bool = False) -> None:
         """Record evidence that a clone of this peer is running.
 
-        The evidence is a handshake (`has_handshake`) or another peer's report (`has_witness`). If neither flag is set,
+        The evidence is a handshake (`handshake_address`) or another peer's report (`has_witness`). If neither is set,
         the evidence is a gossip entry that another process signed with this peer's key.
         """
-        self._had_clone_handshake |= has_handshake
+        self._handshake_address = handshake_address or self._handshake_address
         self._local_clone_seen_at = now
         indirect_s = limits.CLONE_WITNESSED_S if has_witness else limits.CLONE_HIDDEN_S
-        lasts_s = limits.CLONE_TIMEOUT_S if self._had_clone_handshake else indirect_s
-        self._local_clone_alive_until = max(self._local_clone_alive_until if not has_handshake else -inf, now + lasts_s)
+        lasts_s = limits.CLONE_TIMEOUT_S if self._handshake_address else indirect_s
+        self._local_clone_alive_until = max(
+            self._local_clone_alive_until if not handshake_address else -inf, now + lasts_s
+        )
         self._dial_clone_until = self._local_clone_alive_until
         if self._suspected_clone_addresses:
             self._next_clone_dial_at = min(self._next_clone_dial_at, now + limits.CLONE_DIAL_INTERVAL_S)
+
+    @property
+    def local_clone_addresses(self) -> tuple[str, ...]:
+        """Return the address of this peer's clone, or else the addresses at which that clone is suspected."""
+        return (self._handshake_address,) if self._handshake_address else self._suspected_clone_addresses
 
     def clone_addresses_to_dial(self, now: float) -> tuple[str, ...]:
         """Return the suspected clone addresses that are due to be dialled."""

@@ -240,10 +240,10 @@ class MeshCore(MeshStatus):
         self._effects.append(ResumedFromSuspend())
         return self._collect_effects()
 
-    def on_clone_detected(self, now: float) -> list[Effect]:
+    def on_clone_detected(self, address: str, now: float) -> list[Effect]:
         """Record that a clone of this peer exists, because a remote router presented the local key in a handshake."""
         self._last_event_at = now
-        self._clone_tracker.record_local_peer_clone(now, has_handshake=True)
+        self._clone_tracker.record_local_peer_clone(now, handshake_address=address)
         return self._collect_effects()
 
     # --- connections -----------------------------------------------------------------------------------------
@@ -457,7 +457,11 @@ class MeshCore(MeshStatus):
         if rejection:
             return rejection
         if self._connections.is_from_cloned_peer(connection):
-            self._clone_tracker.record_cloned_peer(connection.peer, connection.address, self._last_event_at)
+            others = self._connections.connections_to(connection.peer)
+            connected = next(other.address for other in others if other.remote.uid != connection.remote.uid)
+            self._clone_tracker.record_cloned_peer(
+                connection.peer, (connection.address, connected), self._last_event_at
+            )
             self._unicast.route(self._build_clone_report(CLONE_KIND, connection))
             return CLONED
         return TOO_MANY if self._connections.exceeds_limit(connection) else ""

@@ -611,7 +611,7 @@ class MeshService:
         kind = exc.reason.name.lower() if isinstance(exc, HandshakeRefused) else "connection"
         self.handshake_failure_counts[kind] += 1
         if isinstance(exc, HandshakeRefused) and exc.reason is RefusalReason.CLONED_IDENTITY:
-            self._apply_effects(self.core.on_clone_detected(trio.current_time()))
+            self._apply_effects(self.core.on_clone_detected(address, trio.current_time()))
         host = address.rpartition(":")[0] or address  # without the port, which differs for each inbound connection
         held_back = self._log_rate_limit.admit_log_event(f"{kind} {host}", trio.current_time())
         if held_back is not None:

@@ -8,6 +8,7 @@ from weave.mesh import limits
 from weave.mesh.clones import CloneTracker
 from weave.mesh.connections import Connections
 from weave.mesh.dialing.attempts import DialTargetView
+from weave.mesh.dialing.dial_address import host_of
 from weave.mesh.dialing.planner import DialPlanner
 from weave.mesh.gossip.channel import live_keys
 from weave.mesh.gossip.entries import INCARNATION_SHIFT, ChannelChange
@@ -132,14 +133,30 @@ class MeshStatus:
     def warnings(self) -> list[Finding]:
         """Return the warnings about cloned peers and an outdated state file."""
         warnings = [
-            codes.PEER_CLONED.finding(name=name, nickname=self._topology_view.nickname(name), address=address)
-            for name, address in self._clone_tracker.cloned_peers()
+            codes.PEER_CLONED.finding(
+                name=name,
+                nickname=self._topology_view.nickname(name),
+                address=host_of(rejected),
+                other_address=host_of(connected),
+            )
+            for name, (rejected, connected) in self._clone_tracker.cloned_peers()
         ]
         if self._clone_tracker.is_local_peer_clone_alive(self._last_event_at):
-            warnings.append(codes.HOST_CLONED.finding(name=self._local_peer.name))
+            warnings.append(self._local_clone_warning())
         elif (
             not self.is_local_peer_cloned()
             and self._last_event_at - self._gossip.own_versions.unknown_own_version_seen_at < limits.CLONE_WARNING_S
         ):
             warnings.append(codes.STATE_OUTDATED.finding())
         return warnings
+
+    def _local_clone_warning(self) -> Finding:
+        """Identify both machines by their addresses, because a copy has the same nickname."""
+        local = self._local_peer
+        remote = [ip for ip in map(host_of, self._clone_tracker.local_clone_addresses) if ip not in local.addresses]
+        return codes.HOST_CLONED.finding(
+            name=local.name,
+            nickname=local.nickname or local.name,
+            address=", ".join(local.addresses) or "its local address",
+            other_address=", ".join(remote) or "an unknown address",
+        )

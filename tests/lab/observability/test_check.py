@@ -323,7 +323,7 @@ def test_check_reports_a_denying_policy(place: Place, rules: object, other: str,
 def test_check_reports_a_missing_controller(place: Place) -> None:
     place.running.kill("h2")
     try:
-        place.sees("BROKEN policy on h2: weave-npc is not running on this host")
+        place.sees("BROKEN policy on h2: weave-npc is not running on h2")
     finally:
         place.running.start("h2")
 

@@ -93,9 +93,9 @@ def test_only_a_network_that_was_seen_whole_is_ok() -> None:
     assert [(verdict["State"], verdict["Text"]) for verdict in verdicts] == [
         ("ok", "1 host"),
         ("ok", "1 host"),
-        ("doubt", "1 host; 1 warning"),
-        ("doubt", "1 of 2 hosts answered"),
-        ("broken", "1 problem"),
+        ("doubt", f"on h1: {link('h1', 'h2').cause}"),
+        ("doubt", "no answer from h2"),
+        ("broken", f"on h1: {link('h1', 'h2').cause}"),
     ]
     assert not is_healthy(check_report([], hosts=["h1"], unresponsive=["h2"], summary=""))
 

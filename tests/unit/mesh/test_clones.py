@@ -14,9 +14,9 @@ THERE = ("10.0.0.9:6783",)
 
 def test_a_clone_of_another_peer_is_forgotten_when_it_is_seen_no_more() -> None:
     clones = CloneTracker()
-    clones.record_cloned_peer(name(2), "10.0.0.9:6783", 10.0)
+    clones.record_cloned_peer(name(2), ("10.0.0.9:6783", "10.0.0.2:6783"), 10.0)
     clones.expire_cloned_peers(60.0)
-    assert list(clones.cloned_peers()) == [(name(2), "10.0.0.9:6783")]
+    assert list(clones.cloned_peers()) == [(name(2), ("10.0.0.9:6783", "10.0.0.2:6783"))]
     clones.expire_cloned_peers(limits.CLONE_WARNING_S + 30.0)
     assert list(clones.cloned_peers()) == []
 
@@ -44,12 +44,12 @@ def test_many_reports_of_a_suspect_cause_few_dials_and_an_empty_one_changes_noth
 def test_a_clone_that_answered_is_dialled_until_it_has_been_silent_for_long_enough() -> None:
     clones = CloneTracker()
     clones.schedule_clone_dials(THERE, 0.0)
-    clones.record_local_peer_clone(1.0, has_handshake=True)
+    clones.record_local_peer_clone(1.0, handshake_address="10.0.0.9:6783")
     now = 1.0
     while now < 100.0:
         now = clones.deadline(now)
         if clones.clone_addresses_to_dial(now):
-            clones.record_local_peer_clone(now, has_handshake=True)
+            clones.record_local_peer_clone(now, handshake_address="10.0.0.9:6783")
     last = now
     while (now := clones.deadline(now)) < inf and clones.is_local_peer_clone_alive(now):
         assert clones.clone_addresses_to_dial(now) == THERE
@@ -123,3 +123,10 @@ def test_two_clones_detect_each_other_and_back_off() -> None:
     assert min(proofs) > 3
     assert leaps[3] < 10.0
     assert len(leaps) < 40
+
+
+def test_the_advice_to_delete_a_clone_has_the_addresses_of_both_machines() -> None:
+    host = Wiring().add(2)
+    host.core.on_clone_detected("10.0.0.77:40000", 1.0)
+    [warning] = host.core.warnings()
+    assert warning.cause.endswith("at 10.0.0.2, and the other is at 10.0.0.77")

@@ -12,14 +12,16 @@ RECONCILE_FAILED = FindingType(
 HOST_CLONED = FindingType(
     "host-cloned",
     "router",
-    "another machine runs with the key of this peer ({name}), so IP allocation is suspended on both",
-    remedy="stop the clone and delete its state directory, and allocation resumes on the original",
+    "another machine runs with the key of this peer ({name}), so IP allocation is suspended on both: "
+    "one machine is {nickname} at {address}, and the other is at {other_address}",
+    remedy="find out by the addresses which machine is the copy, stop its router and delete its state directory; "
+    "allocation then resumes on the original",
 )
 PEER_CLONED = FindingType(
     "peer-cloned",
     "router",
-    "two machines run with the key of peer {name} ({nickname}), one of them at {address}",
-    remedy="stop one and delete its state directory",
+    "two machines run with the key of peer {name} ({nickname}), at {address} and at {other_address}",
+    remedy="find out by the addresses which machine is the copy, stop its router and delete its state directory",
 )
 STATE_OUTDATED = FindingType(
     "state-outdated",

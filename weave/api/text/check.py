@@ -6,17 +6,19 @@
 from collections.abc import Collection, Iterable, Sequence
 
 from weave.api.check import LABELS, CheckReport, FindingReport, PathCheckReport, ProbeHopReport
-from weave.api.severity import BROKEN
+from weave.api.severity import BROKEN, OK, WARNING
 from weave.api.trace import DIRECTIONS, TraceReport, format_endpoint
 from weave.model.addresses import is_address
 
 
 def render_check(report: CheckReport) -> str:
-    """Render the verdict, the findings and the probe results as text."""
-    state = report["Verdict"]["State"]
-    text = report["Verdict"]["Text"]
-    lines = [] if state == BROKEN else [f"ok: {text}" if state == "ok" else f"{LABELS[state]} {text}"]
-    lines += map(format_finding, report["Findings"])
+    """Render the findings and the probe results as text. The first line is the worst finding, or else the verdict."""
+    state, text = report["Verdict"]["State"], report["Verdict"]["Text"]
+    lines = [*map(format_finding, report["Findings"])]
+    if not any(finding["State"] in (BROKEN, WARNING) for finding in report["Findings"]):
+        lines.insert(0, f"ok: {text}" if state == OK else f"{LABELS[state]} {text}")
+    elif state == WARNING and report["Summary"]:
+        lines.append(f"summary: {report['Summary']}")
     lines += [text for path in report["Paths"] for text in format_probe_results(path)]
     return "".join(f"{text}\n" for text in lines)
 

@@ -7,16 +7,20 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.check import LABELS, PACKETS
+from weave.api.check import LABELS, PACKETS, pluralise
 from weave.api.findings import Basis, Finding, Qualifier
 from weave.api.severity import NOTE, is_broken, severity_of
+from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.findings.underlay import FILTER, MTU, QUEUE
 from weave.diagnosis.firewall.required_flows import LIMIT
+from weave.diagnosis.judge.host_names import HOST_SEPARATOR
 
 MAX_HOSTS = 3
 """The maximum number of hosts that one finding lists."""
 LINK = "link"
 """The category (`Subject`) of findings that report loss or latency between two hosts, but no cause."""
+TIMEOUTS = (codes.ADDRESS_TIMED_OUT, codes.HOST_CHECK_TIMED_OUT, codes.NPC_TIMED_OUT)
+"""The findings that a slow host causes for many tests at once."""
 _ORDER = tuple(LABELS)
 _RANKS = {LINK: 0, "mesh": 1, "router": 1, "sleeve": 1, "firewall": 2, "route": 2, "underlay": 2}
 """The root-cause rank of each finding category for a host pair. A finding explains findings of a lower rank."""
@@ -46,9 +50,30 @@ def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
     A possible cause of packet loss, such as a qdisc, is dropped if no loss was traced to it.
     """
     linked = _link_causes(_drop_link_symptoms(findings), _is_about_same_host)
-    return _merge_identical_findings(
-        finding for finding in linked if finding.subject not in _EXPLAINS or _explains_symptom(finding)
+    kept = [finding for finding in linked if finding.subject not in _EXPLAINS or _explains_symptom(finding)]
+    return sorted(_merge_identical_findings(_merge_timeouts(kept)), key=_importance)
+
+
+def _importance(finding: Finding) -> tuple[int, bool, bool, bool]:
+    """Return the sort key of plain `weave check`. A silent router changes the exit status, unlike other warnings."""
+    return (
+        _ORDER.index(severity_of(finding)),
+        bool(finding.explained_by),
+        not finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.ROUTER_MUST_RESTART),
+        codes.basis_of(finding) is Basis.NOT_TESTED,
     )
+
+
+def _merge_timeouts(findings: list[Finding]) -> list[Finding]:
+    """Replace the findings about tests that timed out with the first of them, which then counts the others."""
+    timeouts = list(dict.fromkeys(finding for finding in findings if finding.has_code(*TIMEOUTS)))
+    if len(timeouts) < 2:
+        return findings
+    first, *others = timeouts
+    hosts = abbreviate_list(sorted({finding.host for finding in others} - {""}), MAX_HOSTS)
+    more = f"{pluralise(len(others), 'more test')} timed out" + (f" on {hosts}" if hosts else "")
+    merged = replace(first, cause=f"{first.cause} ({more})")
+    return [*(finding for finding in findings if not finding.has_code(*TIMEOUTS)), merged]
 
 
 def link_path_causes(
@@ -213,4 +238,4 @@ def _merge_across_hosts(identical: Sequence[Finding]) -> Finding:
     if len(hosts) == 1:
         return identical[0]
     more = f" and {len(hosts) - MAX_HOSTS} others" if len(hosts) > MAX_HOSTS else ""
-    return replace(identical[0], host=", ".join(hosts[:MAX_HOSTS]) + more, is_safe_to_fix=False)
+    return replace(identical[0], host=HOST_SEPARATOR.join(hosts[:MAX_HOSTS]) + more, is_safe_to_fix=False)

@@ -11,6 +11,7 @@ from weave.diagnosis.judge.addresses import address_findings, untested_address_n
 from weave.diagnosis.judge.causes import link_path_causes, merge_host_findings, sort_by_severity
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
+from weave.diagnosis.judge.host_names import name_remote_hosts
 from weave.diagnosis.judge.path_findings import hosts_by_loss
 from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
 from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
@@ -20,8 +21,17 @@ from weave.diagnosis.results import CheckResult, check_result_to_json
 
 def build_report(observations: Observations, *, record: bool = False) -> CheckReport:
     """Judge the observations, and render the result for the API. With `record`, include the observations."""
-    report = check_result_to_json(judge(observations))
+    result = judge(observations)
+    findings = name_remote_hosts(result.findings, _find_checking_host(observations))
+    report = check_result_to_json(replace(result, findings=findings))
     return {**report, "Observations": observations_to_json(observations)} if record else report
+
+
+def _find_checking_host(observations: Observations) -> str:
+    """Return the host that ran the check; empty if the observations do not name it."""
+    if isinstance(observations, NetworkObservations):
+        return next(iter((*observations.checked_hosts, *observations.unresponsive_hosts)), "")
+    return observations.host if isinstance(observations, ConnectionObservations) else ""
 
 
 def judge(observations: Observations) -> CheckResult:
