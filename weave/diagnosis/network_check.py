@@ -2,7 +2,7 @@
 
 operation  message   keys
 host       request   "v": 2 to ask for structured findings; "s": true to ask only for the findings about settings,
-                     without probes. An older router ignores "s".
+                     without probes. An older router ignores "s". "p": true to run the workload probes too.
            response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings (see `trace.messages`)
 container  request   "n": the name of a container that is not on the weave network
            response  "g": the findings that say why
@@ -94,6 +94,7 @@ class NetworkChecker:
         status: Callable[[], RouterStatus],
         host_checker: HostChecker,
         host_checks: Sequence[HostCheck],
+        workload_probes: Sequence[HostCheck],
         addresses: AddressChecker,
         flows: Flows,
         components: ComponentRegistry,
@@ -105,6 +106,8 @@ class NetworkChecker:
         self._host_checker = host_checker
         self._host_checks = host_checks
         self._address_checker = addresses
+        self._workload_probes = workload_probes
+        """The checks that connect from or to applications. They run only if an operator has asked for the check."""
         self._query_flow_reports = flows
         self._components = components
         self._inventory = inventory
@@ -156,7 +159,7 @@ class NetworkChecker:
         )
 
     async def _find_local_problems(
-        self, status: RouterStatus, *, is_initiator: bool
+        self, status: RouterStatus, *, is_initiator: bool, probes_workloads: bool
     ) -> tuple[list[Finding], list[AddressObservations]]:
         """Return this host's findings, and its probes of egress IPs. The initiator also probes service IPs and VIPs."""
         servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
@@ -175,6 +178,7 @@ class NetworkChecker:
             *(partial(check, status) for check in self._host_checks),
             probe_addresses,
         ]
+        jobs += [partial(probe, status) for probe in self._workload_probes if probes_workloads]
         checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
         checked += [
             replace(finding, host=finding.host and host)
@@ -184,7 +188,7 @@ class NetworkChecker:
         service_ips = {str(server.address) for server in self._components.virtual_servers()}
         return [*checked, *stale_record_findings(status, service_ips)], addresses
 
-    async def observe_network(self) -> NetworkObservations:
+    async def observe_network(self, *, probes_workloads: bool = False) -> NetworkObservations:
         """Collect the observations of all hosts."""
         status = self._cached_status()
         local: list[Finding] = []
@@ -194,7 +198,9 @@ class NetworkChecker:
         host = status.nickname
 
         async def check_host() -> None:
-            findings, probed = await self._find_local_problems(status, is_initiator=True)
+            findings, probed = await self._find_local_problems(
+                status, is_initiator=True, probes_workloads=probes_workloads
+            )
             local.extend(findings)
             addresses.extend(probed)
 
@@ -211,7 +217,7 @@ class NetworkChecker:
 
         async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:
             try:
-                response = await self._query_host(peer, name)
+                response = await self._query_host(peer, name, probes_workloads=probes_workloads)
             except* PeerMustRestartError:
                 must_restart.append(name)
                 response = None
@@ -256,7 +262,7 @@ class NetworkChecker:
             usage=observe_usage(status, self._components.virtual_servers()),
         )
 
-    async def _query_host(self, peer: PeerName, host: str) -> HostCheckResponse:
+    async def _query_host(self, peer: PeerName, host: str, *, probes_workloads: bool) -> HostCheckResponse:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""
 
         async def extend_deadline() -> None:
@@ -266,7 +272,7 @@ class NetworkChecker:
         async with trio.open_nursery() as nursery:
             with trio.fail_after(TIMEOUT_S) as scope:
                 nursery.start_soon(extend_deadline)
-                body = await self._rpc.call(peer, {"o": "host", "v": STRUCTURED})
+                body = await self._rpc.call(peer, {"o": "host", "v": STRUCTURED, "p": probes_workloads})
             nursery.cancel_scope.cancel()
         return HostCheckResponse(decode_findings(body, host), decode_host_settings(body))
 
@@ -277,7 +283,9 @@ class NetworkChecker:
             return encode_findings(
                 [*await self._host_checker.check_settings(status), *status.warnings], structured=True
             )
-        findings, addresses = await self._find_local_problems(status, is_initiator=False)
+        findings, addresses = await self._find_local_problems(
+            status, is_initiator=False, probes_workloads=request.get("p") is True
+        )
         findings += [finding for address in addresses for finding in address_findings(address)]
         structured = request.get("v") == STRUCTURED  # that router merges the findings, and needs the symptoms
         return {

@@ -115,6 +115,7 @@ class DiagnosisService:
                 check_guest_bridges,
             ),
             addresses=addresses,
+            workload_probes=(),
             flows=flows,
             components=components,
             inventory=inventory,
@@ -165,9 +166,14 @@ class DiagnosisService:
         *,
         repair: bool = True,
         record: bool = False,
+        probes_workloads: bool = True,
     ) -> CheckReport:
-        """Check all hosts, or the path between two endpoints. With `record`, include the observations."""
-        report = build_report(await self._observe(source, destination, port, repair=repair), record=record)
+        """Check all hosts, or the path between two endpoints. With `record`, include the observations.
+
+        A periodic check of all hosts must clear `probes_workloads`, because applications log and limit connections.
+        """
+        observed = await self._observe(source, destination, port, repair=repair, probes_workloads=probes_workloads)
+        report = build_report(observed, record=record)
         # The codes of newer routers must not add labels without a limit.
         known = {*codes.finding_types_by_code(), *codes.RETIRED_CODES}
         self._finding_counts.update(
@@ -189,11 +195,11 @@ class DiagnosisService:
         ]
 
     async def _observe(
-        self, source: str | None, destination: str | None, port: str | None, *, repair: bool
+        self, source: str | None, destination: str | None, port: str | None, *, repair: bool, probes_workloads: bool
     ) -> Observations:
         self._cached_status.invalidate()
         if source is None and destination is None:
-            return await self._observe_network_and_sites()
+            return await self._observe_network_and_sites(probes_workloads=probes_workloads)
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         destination, port = split_destination(destination, port)
@@ -204,7 +210,7 @@ class DiagnosisService:
             return observed
         return await self._connection_checker.observe_connection(source, destination, flow)
 
-    async def _observe_network_and_sites(self) -> NetworkObservations:
+    async def _observe_network_and_sites(self, *, probes_workloads: bool) -> NetworkObservations:
         sites: list[SiteObservations] = []
 
         async def probe_sites() -> None:
@@ -212,7 +218,7 @@ class DiagnosisService:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(probe_sites)
-            network = await self._network_checker.observe_network()
+            network = await self._network_checker.observe_network(probes_workloads=probes_workloads)
         return replace(network, sites=sites)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:

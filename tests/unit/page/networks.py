@@ -189,7 +189,7 @@ class Network(FakeControl):
         )
         self.flows.reply["Missing"][host] = "is not reachable"
 
-    async def check(self, source, destination, port, *, repair=True):
+    async def check(self, source, destination, port, *, repair=True, probes_workloads=True):
         known = self.the_report
         if source is None:
             found = [
