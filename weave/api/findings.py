@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from weave.model.addresses import IPAddress
+
 UNCLASSIFIED = "unclassified"
 """The code of a message that has no code of its own, such as a finding of an older router."""
 THIS_HOST = "this host"
@@ -72,6 +74,18 @@ class ContainerRef:
 
 
 @dataclass(frozen=True, slots=True)
+class NameLookup:
+    """The outcome of resolving a name in a client."""
+
+    client: IPAddress
+    name: str
+    addresses: tuple[IPAddress, ...] = ()
+    unresponsive_servers: tuple[IPAddress, ...] = ()
+    """The nameserver that sent no response, and the server to which a resolver in the client forwards the query."""
+    uses_tcp: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Finding:
     """A fault, a risk or a harmless condition that was observed, or a trace step that passed."""
 
@@ -96,6 +110,8 @@ class Finding:
     explained_by: str = ""
     """The code of another finding of the same result that is the root cause of this finding."""
     breakdown: Breakdown | None = None
+    lookup: NameLookup | None = None
+    """The lookup that the finding describes. The check probes its addresses, or its unresponsive servers."""
 
     @property
     def text(self) -> str:
@@ -118,6 +134,15 @@ class Finding:
     def qualified_if(self, applies: bool, qualifier: Qualifier) -> "Finding":
         """Return this finding, with one more qualifier if that qualifier applies."""
         return self.qualified(qualifier) if applies else self
+
+    def reported_by(self, host: str) -> "Finding":
+        """Return this finding as one of `host`. If it is about another host, the cause and the fix name that host."""
+        if self.host in ("", host):
+            return self
+        fix = join_cause_and_fix("", self.remedy, self.fix_command).replace(THIS_HOST, self.host)
+        cause = f"{self.cause.replace(THIS_HOST, self.host)} (on {self.host})"
+        remedy = fix and f"on {self.host}, {fix}"
+        return replace(self, host=host, cause=cause, remedy=remedy, fix_command="", is_safe_to_fix=False)
 
     def with_root_cause(self, root_cause: "Finding") -> "Finding":
         """Return this symptom, extended with the message, the fix and the evidence of its root cause."""

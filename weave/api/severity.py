@@ -36,8 +36,8 @@ RULES: Final = (
     Rule(
         Qualifier.PROBES_FILTERED,
         WARNING,
-        "The probes may have tripped a connection limit, or their own host's reverse path filter, and no other fault "
-        "was found.",
+        "The probes may have tripped a connection limit, their own host's reverse path filter or another "
+        "program's network policy, and no other fault was found.",
     ),
     Rule(Qualifier.ROUTER_SILENT, WARNING, "A router did not send the probes, or did not evaluate its policies."),
     Rule(
@@ -171,6 +171,11 @@ FAILURES: Final = {
     "ipam-owners-unreachable",
     "ipam-subnet-full",
     "ipv6-disabled",
+    "kube-service-no-endpoints",
+    "kube-service-no-local-endpoint",
+    "kube-service-not-forwarded",
+    "kube-service-not-ready",
+    "kube-service-target-port-unknown",
     "labels-unknown",
     "large-pings-lost",
     "large-replies-lost",
@@ -204,6 +209,7 @@ FAILURES: Final = {
     "peer-misrouted",
     "peer-unreachable",
     "peer-unroutable",
+    "pod-network-down",
     "pods-not-attached",
     "policy-bypassed-by-interface",
     "policy-change-missed",
@@ -294,6 +300,8 @@ NOTES: Final = {
     "connections-denied",
     "external-ip-denied",
     "external-path-not-tested",
+    "kube-services-not-probed",
+    "kube-services-not-read",
     "lan-unreachable",
     "link-behind-nat",
     "link-not-direct",

@@ -35,7 +35,17 @@ class VirtualServer:
     port_conflicts: Mapping[tuple[str, int], Finding] = field(default_factory=dict, hash=False)
     """The protocols and ports that another service also uses on this address. That service may answer the probes."""
     is_foreign: bool = False
-    """Another program, such as kube-proxy, DNATs the address. Only the backends that got a probe are known."""
+    """Another program, such as kube-proxy, DNATs the address."""
+    backend_ports: Mapping[tuple[IPAddress, str, int], int] = field(default_factory=dict, hash=False)
+    """The target port by backend, protocol and port, if backends can differ, as with a named port of pods."""
+
+    def backend_port(self, backend: IPAddress, protocol: str, port: int) -> int | None:
+        """Return the port of one backend to which a port is DNATed; None if the backend does not serve that port."""
+        return (
+            self.backend_ports.get((backend, protocol, port))
+            if self.backend_ports
+            else self.target_port(protocol, port)
+        )
 
     def target_port(self, protocol: str, port: int) -> int | None:
         """Return the backend port to which a port of this virtual server is DNATed; None if it is not forwarded."""
@@ -54,7 +64,7 @@ class VirtualServer:
         return [
             backend
             for backend in self.backends
-            if backend != client and (self.is_clusterset_ip or backend in (subnet or ()))
+            if backend != client and (self.is_clusterset_ip or self.is_foreign or backend in (subnet or ()))
         ]
 
 

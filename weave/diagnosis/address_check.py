@@ -14,6 +14,7 @@ from weave.api.flows import FlowQuery, FlowReport
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.diagnosis.judge.check_result import build_check_result
+from weave.diagnosis.judge.kubernetes import explain_cluster_ip_failure
 from weave.diagnosis.judge.path_findings import partly_tested_warnings
 from weave.diagnosis.judge.path_verdict import failed_flow_names, is_ipv6_disabled_in_source, is_path_working
 from weave.diagnosis.judge.reassessment import has_unexplained_loss
@@ -23,7 +24,7 @@ from weave.diagnosis.observations import ProbedPaths
 from weave.diagnosis.path_check import MAX_SERVICES, PathChecker, recently_used_flows
 from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.status import RouterStatus
-from weave.diagnosis.trace.endpoints import EndpointKind, TraceEndpoint, named_endpoint_at
+from weave.diagnosis.trace.endpoints import EndpointKind, EndpointPairs, TraceEndpoint, named_endpoint_at
 from weave.diagnosis.trace.path import PING, TracedFlow, parse_flow
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
@@ -105,6 +106,10 @@ class AddressChecker:
         has_link_changed = is_any_link_changing_mode(first_status, self._cached_status())
         return ProbedPaths(latest, first_attempt, has_link_changed)
 
+    async def check_once(self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> list[PathCheckResult]:
+        """Check a path on which a packet has already been lost. Return that path, and the paths to its backends."""
+        return await self._check_path_to_address(src, dst, flow, is_fallback=False, is_thorough=False)
+
     async def _check_path_to_address(
         self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, *, is_fallback: bool, is_thorough: bool
     ) -> list[PathCheckResult]:
@@ -158,7 +163,8 @@ class AddressChecker:
         backend_count = len(self._backends_to_probe(server, src))
         skipped = partly_tested_warnings(dst.user_argument, "backends", backend_count, MAX_BACKENDS)
         path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *skipped])
-        return [path, *await self._check_backends(path, server, flows, is_thorough=is_thorough)]
+        backends = await self._check_backends(path, server, flows, is_thorough=is_thorough)
+        return [explain_cluster_ip_failure(path, server, backends) if server.is_foreign else path, *backends]
 
     async def _choose_ports_to_probe(
         self, src: TraceEndpoint, dst: TraceEndpoint
@@ -191,17 +197,25 @@ class AddressChecker:
         """Check the paths to the backends of the service at the end of `path`, beginning with the failed ports."""
         src = path.trace.source
         status, failed = self._cached_status(), failed_flow_names(path)
-        targets = [
-            replace(flow, port=port, runs_extra_tests=False)
-            for flow in sorted(flows, key=lambda flow: flow.display_name not in failed)
-            if (port := server.target_port(flow.protocol, flow.port))
-        ][:MAX_SERVICES]
-        backends = self._backends_to_probe(server, src)
-        tried = [*targets, PING] if is_thorough else targets
-        paths = await gather(
-            lambda address: self._path_checker.probe_and_trace(src, named_endpoint_at(status, address), tried, targets),
-            backends[:MAX_BACKENDS],
-        )
+
+        async def check(backend: IPAddress) -> PathCheckResult:
+            targets = [
+                replace(flow, port=port, runs_extra_tests=False)
+                for flow in sorted(flows, key=lambda flow: flow.display_name not in failed)
+                if (port := server.backend_port(backend, flow.protocol, flow.port))
+            ][:MAX_SERVICES]
+            dst = named_endpoint_at(status, backend)
+            sends_pings = is_thorough and (dst.is_on_overlay or not server.is_foreign)
+            return await self._path_checker.probe_and_trace(
+                src, dst, [*targets, PING] if sends_pings else targets, targets
+            )
+
+        backends = [
+            backend
+            for backend in self._backends_to_probe(server, src)
+            if any(server.backend_port(backend, flow.protocol, flow.port) for flow in flows)
+        ]
+        paths = await gather(check, backends[:MAX_BACKENDS])
         remaining = {backend for current in self._components.virtual_servers() for backend in current.backends}
         return [
             backend_path
@@ -210,8 +224,23 @@ class AddressChecker:
         ]
 
 
+def select_services_with_port(pairs: EndpointPairs, flow: TracedFlow) -> EndpointPairs:
+    """Select the services that forward the flow's port, because services with different ports can share a VIP."""
+    if not flow.is_explicit_port or pairs[0][1].virtual_server is None:
+        return pairs
+    forwarding = [
+        (src, dst)
+        for src, dst in pairs
+        if dst.virtual_server and dst.virtual_server.target_port(flow.protocol, flow.port)
+    ]
+    return forwarding or pairs[:1]
+
+
 def find_cluster_ip(path: PathCheckResult) -> VirtualServer | None:
-    """Return the service that an address is, if the sender's host has DNATed the probes of `path` to pods."""
+    """Return the service that an address is, if the sender's host has DNATed the probes of `path` to pods.
+
+    This finds the pods behind a NodePort, and behind a ClusterIP whose Service could not be read.
+    """
     translated = [probes for probes in path.probe_results if probes.pod_targets]
     if not translated:
         return None

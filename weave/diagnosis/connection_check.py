@@ -6,25 +6,37 @@ This module asks the judge only to decide what to probe next.
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+import trio
+
 from weave.api import codes
 from weave.api.errors import NotFound
 from weave.api.findings import Finding, Qualifier
 from weave.api.virtual_servers import vip_without_backends_warnings
 from weave.controllers.component import ComponentRegistry
-from weave.diagnosis.address_check import AddressChecker
+from weave.diagnosis.address_check import AddressChecker, select_services_with_port
 from weave.diagnosis.findings.mesh import unreachable_hosts
 from weave.diagnosis.judge.path_findings import partly_tested_warnings
+from weave.diagnosis.judge.path_verdict import is_path_working
 from weave.diagnosis.judge.verdict import judge, may_have_cause_on_host
-from weave.diagnosis.name_check import NameChecker, ResolvedName, status_with_resolved_name
+from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
+from weave.diagnosis.name_check import (
+    ANSWERS,
+    NameChecker,
+    ResolvedName,
+    has_unanswered_query,
+    status_with_resolved_name,
+)
 from weave.diagnosis.network_check import NetworkChecker
 from weave.diagnosis.observations import ConnectionObservations
+from weave.diagnosis.query_check import QueryChecker
 from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import (
     LAN,
-    TraceEndpoint,
+    EndpointPairs,
     UntestablePathError,
     find_endpoint_pairs,
+    find_pairs_for_addresses,
     find_source_per_ip_version,
     is_dns_name,
     is_external_source,
@@ -39,12 +51,12 @@ from weave.errors import WeaveError
 
 MAX_ADDRESSES = 8
 """The maximum number of addresses of one name that are probed."""
+FOLLOW_UP_DEADLINE_S = 23.0
+"""When a check stops following DNS queries and answers, so that it ends before the API's timeout."""
 NAME_OVERRIDES = (codes.HOSTS_FILE_CONFLICT, codes.DNS_WRONG_ANSWER)
 """The findings that a client resolves a weave name to another address, such as that of a proxy."""
 MISSING_RECORDS = (codes.DNS_NO_RECORD, codes.DNS_QUERY_REJECTED)
 """The findings that a router with another DNS domain causes for the names of its containers."""
-
-EndpointPairs = list[tuple[TraceEndpoint, TraceEndpoint]]
 
 
 class ConnectionChecker:
@@ -54,12 +66,16 @@ class ConnectionChecker:
         self,
         addresses: AddressChecker,
         names: NameChecker,
+        queries: QueryChecker,
+        kube_services: KubeServiceChecker,
         network: NetworkChecker,
         components: ComponentRegistry,
         status: Callable[[], RouterStatus],
     ) -> None:
         self._address_checker = addresses
         self._name_checker = names
+        self._query_checker = queries
+        self._kube_services = kube_services
         self._network_checker = network
         self._components = components
         self._cached_status = status
@@ -67,14 +83,19 @@ class ConnectionChecker:
     async def observe_connection(self, source: str, destination: str, flow: TracedFlow) -> ConnectionObservations:
         """Probe the path from the source to each address of the destination. After a failure, read its hosts."""
         source, destination = normalise_address_argument(source), normalise_address_argument(destination)
+        deadline = trio.current_time() + FOLLOW_UP_DEADLINE_S
         try:
-            observed = await self._observe_all_addresses(source, destination, flow)
+            observed = await self._observe_all_addresses(source, destination, flow, deadline)
         except UntestablePathError as exc:
             host = self._cached_status().nickname
             untested = codes.ADDRESS_NOT_TESTED.finding(host, target=destination, error=str(exc))
             return ConnectionObservations(source, destination, host, findings=[untested])
         except NotFound as exc:
             return await self._observe_absent_container(source, destination, exc)
+        with trio.move_on_at(deadline):
+            findings = judge(observed).findings
+            queries = await self._query_checker.follow_unanswered_queries(self._cached_status(), findings, source)
+            observed = replace(observed, unanswered_queries=queries)
         result = judge(observed)
         if result.path_results and any(error.has_code(*MISSING_RECORDS) for error in result.errors):
             mismatches = _domain_mismatches((await self._network_checker.observe_network()).findings)
@@ -92,18 +113,46 @@ class ConnectionChecker:
             return ConnectionObservations(source, destination, status.nickname, findings=absent)
         raise error
 
-    async def _observe_all_addresses(self, source: str, destination: str, flow: TracedFlow) -> ConnectionObservations:
+    async def _observe_all_addresses(
+        self, source: str, destination: str, flow: TracedFlow, deadline: float
+    ) -> ConnectionObservations:
         status = status_with_resolved_name(self._cached_status(), destination, self._components.resolve_name)
-        not_found, pairs = None, []
-        observed = ConnectionObservations(source, destination, status.nickname, is_explicit_port=flow.is_explicit_port)
         try:
             pairs = find_endpoint_pairs(status, source, destination, self._components.virtual_servers())
         except NotFound as exc:
-            not_found = exc
-        if not_found is not None:
-            pairs, causes = await self._resolve_unknown_argument(status, source, destination, not_found)
-            if not pairs:
-                return replace(observed, findings=causes)
+            return await self._observe_external_name(status, source, destination, flow, exc)
+        observed = await self._observe_pairs(status, source, destination, pairs, flow)
+        if (answer := _find_differing_answer(observed, pairs)) is None or answer.lookup is None:
+            return observed
+        overrides = [replace(answer, host=pairs[0][0].host)] if answer.has_code(*NAME_OVERRIDES) else []
+        servers, name = self._components.virtual_servers(), "" if overrides else destination
+        answered = find_pairs_for_addresses(status, pairs[0][0], answer.lookup.addresses, servers, name)
+        with trio.move_on_at(deadline):
+            flow = replace(flow, runs_extra_tests=not overrides)
+            return replace(
+                await self._observe_pairs(status, source, destination, answered, flow), name_overrides=overrides
+            )
+        untested = codes.ADDRESS_NOT_TESTED.finding(target=answered[0][1].address, error="the check ran out of time")
+        return replace(observed, findings=[*observed.findings, untested])
+
+    async def _observe_external_name(
+        self, status: RouterStatus, source: str, name: str, flow: TracedFlow, not_found: NotFound
+    ) -> ConnectionObservations:
+        """Resolve a name that weave does not know in the client, and probe the addresses in the answer."""
+        pairs, causes = await self._resolve_unknown_argument(status, source, name, not_found)
+        if not pairs:
+            return ConnectionObservations(source, name, status.nickname, findings=causes)
+        answer = [dst.address for _, dst in pairs]
+        pairs = find_pairs_for_addresses(status, pairs[0][0], answer, self._components.virtual_servers(), name)
+        observed = await self._observe_pairs(status, source, name, pairs, flow)
+        if not observed.probed.paths or answer[0].version == 6:
+            return observed
+        return replace(observed, ipv6_paths=await self._probe_ipv6_addresses(status, source, name, flow))
+
+    async def _observe_pairs(
+        self, status: RouterStatus, source: str, destination: str, pairs: EndpointPairs, flow: TracedFlow
+    ) -> ConnectionObservations:
+        observed = ConnectionObservations(source, destination, status.nickname, is_explicit_port=flow.is_explicit_port)
         pairs = [
             (
                 src,
@@ -111,7 +160,9 @@ class ConnectionChecker:
             )
             for src, dst in pairs
         ]
-        pairs = _select_services_with_port(pairs, flow)
+        pairs, declared = await self._kube_services.resolve_cluster_ips(select_services_with_port(pairs, flow), flow)
+        if not pairs:
+            return replace(observed, findings=declared)
         unserved = vip_without_backends_warnings([dst.virtual_server for _, dst in pairs if dst.virtual_server])
         pairs = _omit_unserved_vips(pairs)
         probed = await self._address_checker.check_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
@@ -122,21 +173,15 @@ class ConnectionChecker:
         ]
         if lost := _detached_container_findings(await self._check_hosts_for(gone), gone):
             return replace(observed, findings=lost)
-        if not_found is not None and pairs[0][1].address.version == 4:
-            observed = replace(observed, ipv6_paths=await self._probe_ipv6_addresses(status, source, destination, flow))
         skipped = partly_tested_warnings(destination, "addresses", len(pairs), MAX_ADDRESSES)
         skipped += untested_source_notes(status, source, [src for src, _ in pairs[:MAX_ADDRESSES]])
-        observed = replace(
+        return replace(
             observed,
             probed=probed,
-            findings=[*unserved, *skipped],
+            findings=[*declared, *unserved, *skipped],
             is_partitioned=bool(unreachable_hosts(status)),
             router_warnings=status.warnings,
         )
-        lookups = (step for path in probed.paths for step in path.dns_and_quality_findings)
-        if flow.runs_extra_tests and any(step.has_code(*NAME_OVERRIDES) for step in lookups):
-            return await self._observe_overridden_name(status, pairs[0][0], destination, flow) or observed
-        return observed
 
     async def _resolve_unknown_argument(
         self, status: RouterStatus, source: str, destination: str, not_found: NotFound
@@ -160,7 +205,14 @@ class ConnectionChecker:
             raise NotFound(message) from None
         if resolved.pairs:
             return resolved
-        if not is_external_name or find_source_per_ip_version(status, source)[0].is_host:
+        client = find_source_per_ip_version(status, source)[0]
+        if has_unanswered_query(resolved.causes):
+            if client.pod_key:  # weave does not know the names of Services
+                return resolved
+        elif faults := await self._kube_services.explain_missing_record(client, destination):
+            return ResolvedName([], faults)
+        is_cluster_name = client.pod_key is not None and "svc" in destination.split(".")
+        if not (is_external_name or is_cluster_name) or client.is_host:
             raise NotFound(message)
         errors = [cause for cause in resolved.causes if Qualifier.BLOCKS_PATH in cause.qualifiers]
         if "." not in destination and errors:  # more likely the mistyped name of a container
@@ -178,24 +230,28 @@ class ConnectionChecker:
     ) -> Sequence[PathCheckResult]:
         """Probe the IPv6 addresses of an external name, if the source has an IPv6 address."""
         pairs, _ = await self._name_checker.resolve_external_name(status, source, name, versions=(6,))
+        pairs, _ = await self._kube_services.resolve_cluster_ips(pairs, flow)  # IPv4 has shown the Service's faults
         if not pairs:
             return ()
         flow = replace(flow, runs_extra_tests=False)
         return (await self._address_checker.check_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=False)).paths
 
-    async def _observe_overridden_name(
-        self, status: RouterStatus, src: TraceEndpoint, name: str, flow: TracedFlow
-    ) -> ConnectionObservations | None:
-        """Check the address that a local container's hosts file or nameserver gives for a weave name, if possible."""
-        if not src.is_local:
+
+def _find_differing_answer(observed: ConnectionObservations, pairs: EndpointPairs) -> Finding | None:
+    """Return the client's lookup of the destination, if the probes do not show whether that answer works.
+
+    To save time, the registered addresses of a name are probed while the client resolves the name.
+    """
+    (src, first), paths = pairs[0], observed.probed.paths
+    registered = {dst.address for _, dst in pairs if dst.address.version == src.address.version}
+    for step in (step for path in paths for step in path.dns_and_quality_findings if step.has_code(*ANSWERS)):
+        if step.lookup is None or (step.lookup.client, step.lookup.name) != (src.address, observed.destination):
+            continue
+        answer, is_override = set(step.lookup.addresses) - {src.address}, step.has_code(*NAME_OVERRIDES)
+        if not answer or answer == registered or (first.is_host and not is_override):  # a nickname means the bridge
             return None
-        steps, addresses = await self._name_checker.resolve_name_as_container(status, src, name)
-        overrides = [step for step in steps if step.has_code(*NAME_OVERRIDES)]
-        if not overrides or not addresses or addresses[0] == src.address:
-            return None
-        flow = replace(flow, runs_extra_tests=False)
-        observed = await self._observe_all_addresses(src.user_argument, str(addresses[0]), flow)
-        return replace(observed, name_overrides=[replace(overrides[0], host=src.host)])
+        return step if is_override or answer.isdisjoint(registered) or not all(map(is_path_working, paths)) else None
+    return None
 
 
 def _detached_container_findings(network: Sequence[Finding], args: Sequence[str]) -> list[Finding]:
@@ -209,18 +265,6 @@ def _detached_container_findings(network: Sequence[Finding], args: Sequence[str]
 
 def _domain_mismatches(network: Sequence[Finding]) -> list[Finding]:
     return [finding for finding in network if finding.has_code(codes.DNS_DOMAIN_MISMATCH)]
-
-
-def _select_services_with_port(pairs: EndpointPairs, flow: TracedFlow) -> EndpointPairs:
-    """Select the services that forward the flow's port, because services with different ports can share a VIP."""
-    if not flow.is_explicit_port or pairs[0][1].virtual_server is None:
-        return pairs
-    forwarding = [
-        (src, dst)
-        for src, dst in pairs
-        if dst.virtual_server and dst.virtual_server.target_port(flow.protocol, flow.port)
-    ]
-    return forwarding or pairs[:1]
 
 
 def _omit_unserved_vips(pairs: EndpointPairs) -> EndpointPairs:

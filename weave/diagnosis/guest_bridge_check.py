@@ -8,6 +8,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.diagnosis.findings.host import UNUSUAL_PORT
 from weave.diagnosis.firewall import explanation
+from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.firewall.required_flows import forward_hooks
 from weave.diagnosis.status import RouterStatus
 from weave.errors import WeaveError
@@ -33,11 +34,10 @@ async def check_guest_bridges(status: RouterStatus) -> list[Finding]:
         if drops := list(_find_drops(rules, bridge, host.filtered_versions)):
             commands = dict.fromkeys(explanation.build_interface_accept_command(drop, bridge, bridge) for drop in drops)
             cause = explanation.describe_drop(drops[0], f"the frames within the bridge {bridge}")
-            findings.append(
-                codes.GUEST_BRIDGE_FILTERED.finding(
-                    status.nickname, subject=bridge, cause=cause, command="; ".join(commands)
-                )
+            finding = codes.GUEST_BRIDGE_FILTERED.finding(
+                status.nickname, subject=bridge, cause=cause, command="; ".join(commands)
             )
+            findings.append(defer_to_chain_owner(finding, *drops))
     return findings
 
 

@@ -15,10 +15,13 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import Finding, NameLookup, Qualifier
 from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.findings.names import (
     DEFAULT_NAMESERVER,
+    DnsResponse,
+    ResolverFiles,
+    add_unresponsive_servers,
     dns_resolution_findings,
     escalate_if_dns_down_for_all,
     host_resolver_findings,
@@ -26,6 +29,7 @@ from weave.diagnosis.findings.names import (
     resolver_file_findings,
     search_list_findings,
 )
+from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
 from weave.diagnosis.gather import names
 from weave.diagnosis.host_check import add_upstream_firewall_cause
 from weave.diagnosis.status import DnsRecord, Endpoint, RouterStatus
@@ -36,6 +40,7 @@ from weave.diagnosis.trace.endpoints import (
     endpoint_at,
     find_source_per_ip_version,
     is_dns_name,
+    is_weave_dns_name,
     named_endpoint_at,
 )
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
@@ -66,6 +71,8 @@ RESOLVER_FAULTS = (
     codes.RESOLV_CONF_CRLF,
 )
 """The faults that affect every weave name that a container resolves."""
+ANSWERS = (codes.DNS_OK, codes.DNS_WRONG_ANSWER, codes.HOSTS_FILE_OK, codes.HOSTS_FILE_CONFLICT)
+"""The findings that list the addresses of a name."""
 INCONCLUSIVE_LOOKUPS = (codes.FIREWALL_MATCHES_CLIENT, codes.DNS_NOT_CHECKED, codes.ADDRESS_NOT_TESTED)
 """The findings that a real client may resolve a name, although the check could not."""
 
@@ -114,6 +121,8 @@ class NameChecker:
                 return None
             if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
                 return None
+            if await self._npc_client.find_dns_denial(status, src) is not None:
+                return None
             try:
                 steps, _ = await self.resolve_name_as_container(status, src, name, src)
                 faults = [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
@@ -138,6 +147,8 @@ class NameChecker:
                 return ResolvedName(
                     [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)], []
                 )
+            if has_unanswered_query(steps):  # a query for the other IP version would only double the wait
+                break
         host = find_source_per_ip_version(status, source)[0].host
         is_conclusive = not any(step.has_code(*INCONCLUSIVE_LOOKUPS) for step in steps)
         return ResolvedName(
@@ -176,29 +187,49 @@ class NameChecker:
         self, status: RouterStatus, src: TraceEndpoint, name: str, dst: TraceEndpoint | None = None
     ) -> tuple[list[Finding], list[IPAddress]]:
         """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
-        dns, is_requested = status.dns, dst is None or name == dst.user_argument
-        full = bare_and_qualified_names(dns, name)
+        full = bare_and_qualified_names(status.dns, name)
         netns = HOST_NETNS if src.is_host else self._reader.netns_path_of(src)
         files = await trio.to_thread.run_sync(names.find_resolver_files, netns, [name, *full])
         if files is None:
             return [codes.DNS_NOT_CHECKED.finding(source=src.display_name)], []
         rows = [record for record in status.dns_records if record.hostname.rstrip(".") in full]
         known = [record.ip for record in rows]
-        if file_steps := resolver_file_findings(src.display_name, name, files, known, is_requested=is_requested):
-            return file_steps, [
+        is_requested = dst is None or name == dst.user_argument
+        responses: list[DnsResponse] = []
+        if steps := resolver_file_findings(src.display_name, name, files, known, is_requested=is_requested):
+            addresses = [
                 address for address in map(ip_address, files.hosts_file_ips) if address.version == src.address.version
             ]
-        responses = await gather(
-            lambda server: self._reader.run_in_endpoint_netns(
-                src, partial(names.resolve_as_stub_resolver, server, files.resolv_conf, name, src.address.version)
-            ),
-            files.resolv_conf.servers or [DEFAULT_NAMESERVER],
-        )
+        else:
+            responses = await gather(
+                lambda server: self._reader.run_in_endpoint_netns(
+                    src, partial(names.resolve_as_stub_resolver, server, files.resolv_conf, name, src.address.version)
+                ),
+                files.resolv_conf.servers or [DEFAULT_NAMESERVER],
+            )
+            steps, addresses = await self._evaluate_responses(status, src, name, dst, files, rows, responses)
+        answer = NameLookup(src.address, name, tuple(sorted(set(addresses), key=int)))
+        failure = add_unresponsive_servers(answer, files.resolv_conf, responses)
+        return [adapt_fix_to_runtime(_add_lookup(step, answer, failure), src) for step in steps], addresses
+
+    async def _evaluate_responses(
+        self,
+        status: RouterStatus,
+        src: TraceEndpoint,
+        name: str,
+        dst: TraceEndpoint | None,
+        files: ResolverFiles,
+        rows: Sequence[DnsRecord],
+        responses: Sequence[DnsResponse],
+    ) -> tuple[list[Finding], list[IPAddress]]:
+        """Return the findings about the nameservers' responses, and the addresses that the client uses."""
+        dns, known = status.dns, [record.ip for record in rows]
         lost = dst.host if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
         weave_dns = [] if dns is None else [*map(str, status.bridge.ips), *dns.anycast_server_ips]
-        is_forwarded = dns and not dst and not name.lower().rstrip(".").endswith(f".{dns.domain.rstrip('.')}")
-        upstream = dns.upstream_servers if dns and is_forwarded else ()
+        is_weave_name = dst is not None or is_weave_dns_name(status, name)
+        upstream = dns.upstream_servers if dns and not is_weave_name else ()
         has_servfail = any(response.lookup_error == "SERVFAIL" for response in responses)
+        lacks_stub_zone = bool(known) and not any(response.is_unresponsive for response in responses)
         steps = dns_resolution_findings(
             src.display_name,
             name,
@@ -206,13 +237,13 @@ class NameChecker:
             responses,
             known,
             weave_dns,
-            is_requested=is_requested,
+            is_requested=dst is None or name == dst.user_argument,
             lost=lost,
             upstream=upstream,
             tcp_blocked=await _find_tcp_blocked_dns_servers(upstream, name, src.address.version)
             if has_servfail
             else (),
-            denial=None if src.is_host else await self._npc_client.find_dns_denial(status, src),
+            needs_weave_dns=lacks_stub_zone if src.pod_key else is_weave_name,
         )
         steps = await add_upstream_firewall_cause(steps, upstream)
         if any(step.has_code(codes.DNS_SERVER_ORDER, codes.DNS_SINKHOLE) for step in steps):
@@ -230,6 +261,20 @@ class NameChecker:
                 src.display_name, answer, await self._reader.run_in_endpoint_netns(src, query)
             )
         return steps, [*map(ip_address, answer.addresses)]
+
+
+def _add_lookup(step: Finding, answer: NameLookup, failure: NameLookup) -> Finding:
+    """Return a step with the answer or the failed query that the step describes, if any."""
+    if step.has_code(*ANSWERS):
+        return replace(step, lookup=answer)
+    is_failure = not answer.addresses or step.has_code(codes.DNS_FIRST_SERVER_DOWN)
+    is_misconfigured = step.has_code(codes.DNS_NO_NAMESERVER, codes.DNS_SERVER_ORDER, codes.DNS_SINKHOLE)
+    return replace(step, lookup=failure) if is_failure and not is_misconfigured else step
+
+
+def has_unanswered_query(findings: Sequence[Finding]) -> bool:
+    """Return whether a finding is about a nameserver that sent no response."""
+    return any(finding.lookup and finding.lookup.unresponsive_servers for finding in findings)
 
 
 def status_with_resolved_name(

@@ -95,6 +95,7 @@ class NetworkChecker:
         host_checker: HostChecker,
         host_checks: Sequence[HostCheck],
         workload_probes: Sequence[HostCheck],
+        initiator_probes: Sequence[HostCheck],
         addresses: AddressChecker,
         flows: Flows,
         components: ComponentRegistry,
@@ -105,6 +106,8 @@ class NetworkChecker:
         self._cached_status = status
         self._host_checker = host_checker
         self._host_checks = host_checks
+        self._initiator_probes = initiator_probes
+        """The workload probes that only the initiator runs."""
         self._address_checker = addresses
         self._workload_probes = workload_probes
         """The checks that connect from or to applications. They run only if an operator has asked for the check."""
@@ -179,6 +182,7 @@ class NetworkChecker:
             probe_addresses,
         ]
         jobs += [partial(probe, status) for probe in self._workload_probes if probes_workloads]
+        jobs += [partial(probe, status) for probe in self._initiator_probes if probes_workloads and is_initiator]
         checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
         checked += [
             replace(finding, host=finding.host and host)

@@ -7,7 +7,7 @@ judged again on any machine, and the project's tests replay them (`weave.diagnos
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from weave.api.findings import Finding
+from weave.api.findings import Finding, NameLookup
 from weave.diagnosis.results import PathCheckResult
 
 
@@ -20,6 +20,17 @@ class ProbedPaths:
     """The paths before the check repeated them because of an unexplained loss."""
     has_link_changed: bool = False
     """A link between hosts changed its mode during the attempts."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueryObservations:
+    """The path of a DNS query that got no response."""
+
+    lookup: NameLookup
+    paths: Sequence[PathCheckResult] = ()
+    """The paths to one nameserver, and to the backends behind its address."""
+    service_faults: Sequence[Finding] = ()
+    """Why the nameserver's Kubernetes Service has no backend, so that no probe was sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +54,7 @@ class ConnectionObservations:
     """Why the client resolves the destination to the probed address, and not to the address in weave DNS."""
     suspects: Sequence[Finding] = ()
     """The findings about the hosts on the path. The result has only those that explain a symptom."""
+    unanswered_queries: Sequence[QueryObservations] = ()
 
 
 @dataclass(frozen=True, slots=True)

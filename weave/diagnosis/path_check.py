@@ -1,7 +1,8 @@
 """Check the path between two endpoints: send probes, and trace the settings.
 
 operation  message   keys
-path       request   the keys of a trace request (see `trace.messages`)
+path       request   the keys of a trace request (see `trace.messages`); "v": the backends, if the
+                     destination is a ClusterIP
            response  "v", "x": probe results (`encode_probe_results`); "s", "d": DNS steps
 ports      request   "t": destination IP; "w": true to ask for the warnings about its traffic instead
            response  "l": the open ports, each as [protocol, port]; "b": the TCP ports bound to other addresses;
@@ -18,11 +19,13 @@ import trio
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
 from weave.api.flows import FlowReport
+from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.diagnosis.findings.packets import explain_send_error
 from weave.diagnosis.findings.path_warnings import select_path_warnings
+from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
 from weave.diagnosis.judge.path_verdict import FIREWALL_DENIALS, QUALITY, SILENT_UDP, is_path_working, list_faults
@@ -179,7 +182,7 @@ class PathChecker:
         self, src: TraceEndpoint, dst: TraceEndpoint
     ) -> tuple[list[TracedFlow], list[Finding]]:
         """Return the listening TCP ports of `dst`, or else its UDP ports, and warnings about the other ports."""
-        ports, warnings = await self._list_listening_ports(dst)
+        ports, warnings = await self.list_listening_ports(dst)
         flows = _ports_to_flows(ports)
         if not dst.is_host:  # the router's own ports would exceed the limit
             tcp_port_count = sum(protocol == "tcp" for protocol, _ in ports)
@@ -199,7 +202,7 @@ class PathChecker:
         ]
         return flows, [*warnings, *denials]
 
-    async def _list_listening_ports(self, endpoint: TraceEndpoint) -> tuple[Sequence[tuple[str, int]], list[Finding]]:
+    async def list_listening_ports(self, endpoint: TraceEndpoint) -> tuple[Sequence[tuple[str, int]], list[Finding]]:
         """Return the protocol and port of an endpoint's servers. Also warn if no server can be probed."""
         if endpoint.overlay_endpoint is None:
             return [], []
@@ -253,6 +256,8 @@ class PathChecker:
         peer, display_name = PeerName(src.overlay_endpoint.peer), src.overlay_endpoint.nickname
         decoded = messages.TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
         request = {**messages.encode_request(decoded), "o": "path"}
+        if dst.virtual_server is not None and dst.virtual_server.is_foreign:
+            request["v"] = messages.encode_addresses(dst.virtual_server.backends)
         with trio.move_on_after(TIMEOUT_S):
             try:
                 response = await self._rpc.call(peer, request)
@@ -269,7 +274,7 @@ class PathChecker:
                 sent, steps = await self._prober.probe(status, src, dst, flow)
             except (OSError, WeaveError) as exc:
                 return [explain_send_error(src.display_name, flow.display_name, exc, self._reader.nsenter_prefix(src))]
-            packets.append(sent)
+            packets.append(replace(sent, verdict=adapt_fix_to_runtime(sent.verdict, src)))
             if sent.has_failed and flow.port:
                 steps += select_path_warnings(status, src, dst)
             if sent.is_answered or sent.verdict.has_code(*SILENT_UDP):
@@ -289,9 +294,10 @@ class PathChecker:
         src = endpoint_at(status, decoded.source, decoded.source_and_destination_args[0])
         if not src.is_on_overlay or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
-        packets, steps = await self._probe_locally(
-            status, src, self.resolve_request_destination(status, decoded), decoded.flow
-        )
+        dst = self.resolve_request_destination(status, decoded)
+        if backends := messages.decode_addresses(request.get("v", [])):
+            dst = replace(dst, virtual_server=VirtualServer(dst.user_argument, dst.address, backends=backends))
+        packets, steps = await self._probe_locally(status, src, dst, decoded.flow)
         return {**messages.encode_steps(steps), **messages.encode_probe_results(packets)}
 
     def resolve_request_destination(self, status: RouterStatus, request: messages.TraceRequest) -> TraceEndpoint:

@@ -31,6 +31,8 @@ from weave.diagnosis.connection_check import ConnectionChecker
 from weave.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.diagnosis.host_check import HostChecker
 from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.kubernetes.cluster_check import ClusterChecker
+from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
 from weave.diagnosis.lan_check import LanPathChecker
 from weave.diagnosis.name_check import NameChecker
 from weave.diagnosis.network_check import NetworkChecker
@@ -38,6 +40,7 @@ from weave.diagnosis.observations import NetworkObservations, Observations, Site
 from weave.diagnosis.path_check import MAX_PROBES, PathChecker
 from weave.diagnosis.policy_check import PolicyCoverageChecker
 from weave.diagnosis.prober import ContainerProber
+from weave.diagnosis.query_check import QueryChecker
 from weave.diagnosis.results import trace_to_json
 from weave.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
 from weave.diagnosis.site_probes import observe_sites
@@ -97,6 +100,9 @@ class DiagnosisService:
         self._path_checker = paths = PathChecker(self.tracer, prober, reader, calls, status, components, names)
         self._lan_checker = LanPathChecker(mesh, calls, paths, prober, self.tracer, status)
         addresses = AddressChecker(paths, self._lan_checker, components, status, flows)
+        kube_services = KubeServiceChecker(is_in_pod=settings.is_in_pod)
+        queries = QueryChecker(names, addresses, kube_services, components)
+        cluster = ClusterChecker(self.tracer, paths, addresses, kube_services, self._startup_checker)
         coverage = PolicyCoverageChecker(
             policy, components, inventory, containers.attachments, foreign_interfaces, lambda: containers.selector_keys
         )
@@ -109,18 +115,21 @@ class DiagnosisService:
             ),
             host_checks=(
                 coverage.check,
-                names.check_local_resolvers,
+                queries.check_local_resolvers,
                 paths.traffic_checker.check_local_containers,
                 RuntimeBridgeChecker(reader, inventory).check,
                 check_guest_bridges,
             ),
+            initiator_probes=(cluster.check_services,),
             addresses=addresses,
-            workload_probes=(),
+            workload_probes=(cluster.check_pod_network,),
             flows=flows,
             components=components,
             inventory=inventory,
         )
-        self._connection_checker = ConnectionChecker(addresses, names, self._network_checker, components, status)
+        self._connection_checker = ConnectionChecker(
+            addresses, names, queries, kube_services, self._network_checker, components, status
+        )
         self.support_bundles = BundleCollector(settings, calls, report)
         self._finding_counts = Counter[tuple[str, str]]()
         self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: calls, CAPTURE: self._capture_server.rpc}

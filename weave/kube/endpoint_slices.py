@@ -16,12 +16,12 @@ DISCOVERY = "/apis/discovery.k8s.io"
 async def watch_slices(client: KubeClient, deliver: Deliver, rng: random.Random) -> None:
     """Watch EndpointSlices and pass all changes to the callback; never returns."""
     resource = await retry_until_done(
-        "slice-discovery", partial(_discover_slice_api, client), impact="cannot watch EndpointSlices"
+        "slice-discovery", partial(discover_slice_api, client), impact="cannot watch EndpointSlices"
     )
     await list_and_watch(client, resource, deliver, rng=rng)
 
 
-async def _discover_slice_api(client: KubeClient) -> ApiResource:
+async def discover_slice_api(client: KubeClient) -> ApiResource:
     """Return the EndpointSlice API to watch: v1 if served, otherwise v1beta1 (as in Kubernetes 1.20)."""
     with trio.fail_after(limits.REQUEST_DEADLINE_S):
         group = await client.get(DISCOVERY)

@@ -196,3 +196,15 @@ def test_check_names_what_policy_cannot_govern(site: Site) -> None:
     assert re.search(r"of native, .* the host's network", broken[0])
     assert re.search(r"of outsider, .* the network backend", broken[1])
     assert re.search(r"selects db, .* interface eth\d \(macvlan\)", broken[2])
+
+
+@pytest.mark.exhaustive
+@pytest.mark.variant
+def test_the_policy_that_blocks_docker_s_resolver_is_named(site: Site) -> None:
+    with site.running("offline"):
+        site.net.until(
+            lambda: site.net.lab.execute("h1", "weave", "check", "offline", "api.example", "80", timeout=60).stdout,
+            lambda output: "network policy blocks DNS queries" in output and "default/offline" in output,
+            "the policy is not named",
+            60,
+        )

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 SERVER = "192.0.2.91"
 """An external server, which h2 plays."""
 NO_TABLE = "nft delete table inet fw"
+NO_BRIDGE_TABLE = "nft delete table bridge fw"
 BRIDGE_NF = "sysctl -w net.bridge.bridge-nf-call-iptables"
 DB_VETH = "$(ip -o link | grep -o 'vethwe[^@:]*')"
 RESTORE_DB = "ip address replace <db6>/64 dev ethwe nodad; ip route replace default via <h2>"
@@ -21,6 +22,11 @@ def rule(hook: str, text: str, family: str = "inet") -> str:
         f"nft add table {family} fw; nft add chain {family} fw c '{{ type filter hook {hook} priority 0; }}'; "
         f"nft 'add rule {family} fw c {text}'"
     )
+
+
+def opaque_drop(hook: str, match: str) -> str:
+    """Return the commands that drop frames on the bridge, with a match that the check cannot evaluate."""
+    return rule(hook, f"ip hdrlength 5 {match} drop", "bridge")
 
 
 @dataclass(frozen=True, slots=True)

@@ -306,7 +306,7 @@ def test_check_reports_the_root_cause(place: Place, what: Break) -> None:
             policy("names", "web", egress=[{"to": [{"podSelector": {"matchLabels": {"app": "db"}}}]}]),
             "db",
             "BROKEN names on h1: web cannot resolve db: network policy blocks DNS queries "
-            "from {web} to {bridge} (udp/53)",
+            "from {web} to {bridge}: udp/53: egress is denied: default/names",
         ),
     ],
     ids=["denied", "peer without pods", "policy without pods", "no names"],

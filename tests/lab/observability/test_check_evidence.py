@@ -15,7 +15,16 @@ from typing import Any
 import pytest
 
 from tests.lab.observability import echo
-from tests.lab.observability.remedies import BRIDGE_NF, FAULTS, NO_TABLE, SERVER, Fault, rule
+from tests.lab.observability.remedies import (
+    BRIDGE_NF,
+    FAULTS,
+    NO_BRIDGE_TABLE,
+    NO_TABLE,
+    SERVER,
+    Fault,
+    opaque_drop,
+    rule,
+)
 from tests.lab.world import LAB, TRUSTED, World, peer, world
 from weave.diagnosis.gather import probes as gather_probes
 from weave.lab.names import namespace, underlay_address
@@ -98,6 +107,25 @@ def test_a_host_firewall_that_blocks_dns_is_the_cause_in_both_kinds_of_check(net
         assert network.problems("web", "db", "tcp/80")[:2] == expected
         remote = network.check("web", "db", "tcp/80", host="h2")["Findings"]
         assert [(row["Code"], row["Host"]) for row in remote if not row["ExplainedBy"]] == [(expected[0][0], "h1")]
+
+
+def test_a_name_is_followed_to_the_hop_that_loses_the_query_or_the_connection(network: Network) -> None:
+    def list_errors(name: str) -> str:
+        findings = network.check("web", name, "tcp/80", host="h2")["Findings"]
+        return "\n".join(row["Text"] for row in findings if row["State"] == "broken")
+
+    def wait_for_error(name: str, text: str) -> None:
+        network.net.until(lambda: list_errors(name), lambda errors: text in errors, "the hop is not named", 90)
+
+    assert network.check("web", "h1", "udp/53")["Paths"][0]["Packets"][0]["Answered"]
+    with network.changed("h1", opaque_drop("input", "udp dport 53"), NO_BRIDGE_TABLE):
+        wait_for_error("db", "udp/53: the packets were lost on h1, between the veth of web and the bridge")
+    hosts = Path("/etc/netns") / namespace(network.net.lab.name, "h1", "web") / "hosts"
+    with (
+        network.changed("h1", f"echo '<db> spare' > {hosts}", f"rm {hosts}"),
+        network.changed("h2", opaque_drop("forward", "tcp dport 80"), NO_BRIDGE_TABLE),
+    ):
+        wait_for_error("spare", "tcp/80: the packets were lost on h2, between tunnel")
 
 
 def test_probes_are_not_flows(network: Network) -> None:

@@ -41,6 +41,7 @@ from weave.diagnosis.facts import BridgePort, ListeningSocket, ProbeBurstResult,
 from weave.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
 from weave.diagnosis.findings.packets import ANSWERED, ANSWERS
 from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
+from weave.diagnosis.kubernetes import api_reader
 from weave.diagnosis.results import HopPacketCounts
 from weave.diagnosis.service import DiagnosisService
 from weave.features.traffic.services import findings as services
@@ -243,8 +244,9 @@ def _query_nameserver(server: str, names: Sequence[str], *_args: Any, **_kwargs:
     return DnsResponse(server, name, (records[name],))
 
 
-def _probe_outcome(protocol: str) -> str:
-    return read("probe_outcomes").get(protocol, ANSWERED)
+def _probe_outcome(protocol: str, destination: IPAddress) -> str:
+    outcomes = read("probe_outcomes")
+    return outcomes.get(str(destination), outcomes.get(protocol, ANSWERED))
 
 
 class _Probe(NamedTuple):
@@ -255,7 +257,7 @@ class _Probe(NamedTuple):
     socket: Any = nullcontext()
 
     async def send(self, padding: int) -> ProbeOutcome:
-        status = _probe_outcome("padded icmp" if padding else self.protocol)
+        status = _probe_outcome("padded icmp" if padding else self.protocol, self.destination)
         if not status:
             await trio.sleep_forever()
         await trio.sleep(rtt_s := read("rtt_s"))
@@ -278,7 +280,7 @@ def _open_probes(protocol: str, destination: IPAddress, port: int, *_args: Any, 
 
 def _open_packet_counter(probe: Any, devices: Mapping[Any, str]) -> Any:
     """Count all probes at each interface, and the replies if there are any, unless `captured` has other counts."""
-    counts = PROBES, PROBES * (_probe_outcome(probe.protocol) in ANSWERS)
+    counts = PROBES, PROBES * (_probe_outcome(probe.protocol, probe.destination) in ANSWERS)
     captured = {**{kind: counts for kind in HopKind if kind is not HopKind.PROXY}, **read("captured")}
     points = [point for point in devices if point.kind in captured]
     points = [point for point in points if point.kind is not HopKind.TUNNEL or point.name == TUNNEL]
@@ -325,6 +327,10 @@ async def _run_without_thread(job: Callable[..., Any], *args: Any, **_options: A
     return job(*args)
 
 
+async def _read_cluster_services(select: Callable[..., Any]) -> Any:
+    return select(read("kube_services"))
+
+
 async def _read_packet_counters(_table: object) -> dict[str, int]:
     return {}
 
@@ -361,6 +367,7 @@ COLLECTORS: Mapping[str, Any] = {
     "path_mtu": MTU,
     "probe_large_segments": SegmentTest.PASSED,
     "query_nameserver": _query_nameserver,
+    api_reader.read_cluster_services.__name__: _read_cluster_services,
     "read_counters": Counter(),
     "read_disk_facts": None,
     "read_forwarded_packet_count": 0,
@@ -392,6 +399,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "dns_records": {},
     "forwarding_entries": {},
     "host_netns": {},
+    "kube_services": [],
     "mss": MTU - 52,
     "netns": {},
     "npc_responses": {},
@@ -410,6 +418,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "features": (CHECKS_FEATURE, LAN_PROBES_FEATURE),
     "foreign_interfaces": (),
     "inspect": _inspect_container,
+    "is_in_pod": False,
     "last_unanswered_query": None,
     "runtime_containers": (),
     "next_hop": _find_next_hop,
@@ -449,8 +458,8 @@ def _build_report() -> Report:
 
 
 @cache
-def _parse_options(options: tuple[str, ...]) -> Any:
-    return parse_settings(list(options), {})
+def _parse_options(options: tuple[str, ...], is_in_pod: bool) -> Any:
+    return parse_settings(list(options), {"KUBERNETES_SERVICE_HOST": "127.0.0.1"} if is_in_pod else {})
 
 
 class _Router:
@@ -490,7 +499,7 @@ class _Router:
             "inventory": inventory_of(*read("runtime_containers")),
             "foreign_interfaces": partial(read, "foreign_interfaces"),
         }
-        self.diagnosis = DiagnosisService(_parse_options(read("options")), **dependencies)
+        self.diagnosis = DiagnosisService(_parse_options(read("options"), read("is_in_pod")), **dependencies)
 
     async def run(self) -> None:
         _current.set(self.place)

@@ -12,7 +12,6 @@ import trio
 from dnslib import RCODE, RR, DNSRecord
 
 from tests.unit.api.fake import report
-from tests.unit.diagnosis.builders import finding
 from tests.unit.diagnosis.test_trace_steps import network
 from weave.api import codes
 from weave.api.findings import Qualifier
@@ -35,6 +34,7 @@ from weave.diagnosis.findings.names import (
 from weave.diagnosis.gather import kernel, names
 from weave.diagnosis.name_check import NameChecker
 from weave.diagnosis.status import parse_status
+from weave.diagnosis.trace.policy import NpcClient
 from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
@@ -173,23 +173,6 @@ def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
     )
     assert severity_of(step) == "broken"
     assert "web cannot resolve db: its host h2 is unreachable" in step.text
-
-
-def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> None:
-    assert [
-        dns_resolution_findings(
-            "web",
-            "db",
-            CONF,
-            [response],
-            (),
-            [WEAVE_DNS],
-            is_requested=True,
-            upstream=["192.0.2.53"],
-            denial=finding("doubt", "names", "", "policy blocks DNS"),
-        )[0].text
-        for response in (SILENT, FOUND)
-    ] == ["web cannot resolve db: policy blocks DNS", "web resolves db to 10.40.0.1 via 10.32.0.1"]
 
 
 def test_an_external_name_depends_on_the_upstream_server() -> None:
@@ -375,7 +358,7 @@ def test_a_nameserver_line_with_crlf_is_noticed(
 
 
 @pytest.mark.parametrize(("is_attached", "expected"), [(True, [codes.ADDRESS_NOT_TESTED.code]), (False, [])])
-def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expected: list[str]) -> None:
+def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expected: list[str], tmp_path: Path) -> None:
     async def resolv_conf(_: object) -> ResolvConf:
         return CONF
 
@@ -386,7 +369,7 @@ def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expect
     reported["DNS"]["Entries"].append({**reported["DNS"]["Entries"][0], "Hostname": "c1.", "Address": "10.32.0.9"})
     status = parse_status(reported)
     host: Any = SimpleNamespace(resolv_conf=resolv_conf, netns_path_of=netns_path_of, is_attached=lambda _: is_attached)
-    findings = trio.run(NameChecker(host, host, host).check_local_resolvers, status)
+    findings = trio.run(NameChecker(host, NpcClient(tmp_path / "npc.sock"), host).check_local_resolvers, status)
     assert [(fault.code, severity_of(fault)) for fault in findings] == [(code, "doubt") for code in expected]
 
 

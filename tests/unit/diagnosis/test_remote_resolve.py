@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -16,7 +15,6 @@ from weave.api import codes
 from weave.controllers.rpc import Body, Handler, RpcChannel
 from weave.diagnosis.capture import CaptureServer
 from weave.diagnosis.name_check import NameChecker
-from weave.diagnosis.service import DiagnosisService
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import endpoint_at
 from weave.errors import EnvironmentFailure
@@ -35,8 +33,7 @@ def current_router(lookup: AsyncMock) -> Handler:
     """Return the request handler of h2, whose DNS lookups `lookup` replaces."""
     names: Any = NameChecker(Mock(), Mock(), Mock())
     names.resolve_name_as_container = lookup
-    service: Any = SimpleNamespace(_name_checker=names, _cached_status=lambda: H2_STATUS)
-    return lambda request: DiagnosisService._handle_check_request(service, request)
+    return lambda request: names.handle_resolve_request(H2_STATUS, request)
 
 
 async def older_router(request: Body) -> Mapping[str, Plain]:

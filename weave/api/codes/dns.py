@@ -74,7 +74,7 @@ DNS_QUERY_DENIED = FindingType(
     "dns-query-denied",
     "names",
     "{container} cannot resolve {name}: {cause}",
-    remedy="{remedy}",
+    remedy="allow udp/53 and tcp/53 to the nameserver in the policy",
     basis=Basis.MEASURED,
     meaning="a name does not resolve, because network policy blocks DNS queries",
 )

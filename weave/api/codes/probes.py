@@ -52,7 +52,7 @@ UDP_ARRIVED = FindingType("udp-arrived", "packets", "{flow}: {sent} datagrams pa
 UDP_UNCONFIRMED = FindingType(
     "udp-unconfirmed",
     "packets",
-    "{flow}: {sent} empty datagrams to {destination} got neither a reply nor an error",
+    "{flow}: {sent} datagrams to {destination} got neither a reply nor an error",
     remedy="test with the application's own client",
     basis=Basis.NOT_TESTED,
 )
@@ -340,7 +340,7 @@ DOWNLOADS_NOT_TESTED = FindingType(
 UDP_REPLIES_NOT_TESTED = FindingType(
     "udp-replies-not-tested",
     "probe",
-    "{flow}: the datagrams arrive, but the replies were not tested, because the server ignores empty datagrams",
+    "{flow}: the datagrams arrive, but the replies were not tested, because the server ignores the probes",
     remedy="test with the application's own client; if that fails, check the server's access rules",
     basis=Basis.NOT_TESTED,
 )

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from shlex import quote
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import Finding, NameLookup, Qualifier
 from weave.defaults import EXTERN_OWNER_ID
 from weave.diagnosis.facts import DOCKER_DNS, RouteLookup
 from weave.diagnosis.findings.host import local_underlay_ips
@@ -52,6 +52,8 @@ class ResolvConf:
     """The options without a value, such as `rotate`, `use-vc` and `edns0`."""
     docker_upstream: tuple[str, ...] = ()
     """The servers to which Docker's resolver forwards queries. Docker 26 and later list them in a comment."""
+    docker_container_upstream: tuple[str, ...] = ()
+    """Those of the servers that Docker queries from the container's network namespace, and not from the host's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +109,10 @@ def parse_resolv_conf(text: str) -> ResolvConf:
     flags = frozenset(token for token in options if ":" not in token)
     comment = next((" ".join(tokens[2:]) for tokens in lines if tokens[:2] == ["#", "ExtServers:"]), "")
     upstream = tuple(filter(is_address, re.split(r"[][() ]", comment)))
-    return ResolvConf(parse_name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags, upstream)
+    from_container = tuple(server for server in upstream if f"host({server})" not in comment)
+    return ResolvConf(
+        parse_name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags, upstream, from_container
+    )
 
 
 def has_crlf_nameserver(text: str) -> bool:
@@ -175,7 +180,7 @@ def dns_resolution_findings(
     lost: str = "",
     upstream: Collection[str] = (),
     tcp_blocked: Collection[str] = (),
-    denial: Finding | None = None,
+    needs_weave_dns: bool = True,
 ) -> list[Finding]:
     """Return the trace steps that report whether a container can resolve a name.
 
@@ -183,7 +188,7 @@ def dns_resolution_findings(
     `is_requested` means that the user gave this name as the destination, so a failure is an error rather than a
     warning. `lost` names the host that registered the name, if that host is unreachable. `upstream` has the upstream
     DNS servers if the name is external, and `tcp_blocked` those that truncate the answer but accept no TCP connection.
-    `denial` explains that network policy blocks queries to weave DNS.
+    Without `needs_weave_dns`, any nameserver may know the name.
     """
     if not conf.servers and not any(response.addresses for response in responses):
         return [codes.DNS_NO_NAMESERVER.finding(container=display_name)]
@@ -194,18 +199,32 @@ def dns_resolution_findings(
         findings = [codes.DNS_HOST_UNREACHABLE.finding(container=display_name, name=name, lost=lost)]
     elif conf.servers == (DOCKER_DNS,) and not known:
         findings = [_explain_docker_resolver_failure(display_name, name, conf, failed)]
+    elif set(conf.servers).isdisjoint(weave_dns) and not needs_weave_dns:
+        findings = [_explain_server_failure(display_name, name, conf, failed)]
     elif set(conf.servers).isdisjoint(weave_dns):
         findings = [_explain_foreign_server_failure(display_name, name, conf, failed, weave_dns)]
-    elif failed and tcp_blocked and denial is None:
+    elif failed and tcp_blocked:
         findings = [codes.DNS_TCP_BLOCKED.finding(container=display_name, name=name, upstream=", ".join(tcp_blocked))]
     elif failed:
-        findings = [_explain_weave_dns_failure(display_name, name, failed[0], upstream, denial)]
+        findings = [_explain_weave_dns_failure(display_name, name, failed[0], upstream)]
     else:
         findings = [_explain_missing_record(display_name, name, conf, upstream)]
     return [
         finding.qualified_if(not (is_requested or finding.has_code(codes.DNS_OK)), Qualifier.UNUSED)
         for finding in findings
     ]
+
+
+def add_unresponsive_servers(lookup: NameLookup, conf: ResolvConf, responses: Sequence[DnsResponse]) -> NameLookup:
+    """Return a lookup with the servers on whose paths its first failed query may have been lost."""
+    failed = next((response for response in responses if response.lookup_error not in ("", "NXDOMAIN")), None)
+    if failed is None:
+        return lookup
+    servers = [failed.server] if failed.is_unresponsive else []
+    if failed.server == DOCKER_DNS:
+        servers += conf.docker_container_upstream[:1]
+    addresses = tuple(ip_address(server) for server in servers if is_address(server) and "%" not in server)
+    return replace(lookup, unresponsive_servers=addresses, uses_tcp=failed.uses_tcp)
 
 
 def _answered_lookup_findings(
@@ -252,6 +271,17 @@ def _explain_docker_resolver_failure(
     )
 
 
+def _explain_server_failure(display_name: str, name: str, conf: ResolvConf, failed: Sequence[DnsResponse]) -> Finding:
+    """Return the reason why a nameserver that rightly is not weave DNS, such as the cluster DNS, gave no address."""
+    if not failed:
+        return _explain_missing_record(display_name, name, conf, ())
+    if not failed[0].is_unresponsive:
+        return _rejected_query_finding(display_name, name, failed[0], "check the name, and that nameserver")
+    return codes.DNS_SERVER_DOWN.finding(
+        container=display_name, name=name, server=failed[0].server, failure=failed[0].lookup_error
+    )
+
+
 def _explain_foreign_server_failure(
     display_name: str, name: str, conf: ResolvConf, failed: Sequence[DnsResponse], weave_dns: Collection[str]
 ) -> Finding:
@@ -291,13 +321,9 @@ def _explain_missing_record(display_name: str, name: str, conf: ResolvConf, upst
 
 
 def _explain_weave_dns_failure(
-    display_name: str, name: str, response: DnsResponse, upstream: Collection[str], denial: Finding | None
+    display_name: str, name: str, response: DnsResponse, upstream: Collection[str]
 ) -> Finding:
     """Return the reason why weave DNS gave no answer to a container."""
-    if denial is not None:
-        return codes.DNS_QUERY_DENIED.finding(
-            container=display_name, name=name, cause=denial.cause, remedy=denial.remedy
-        )
     if response.is_dropped_by_client_firewall:
         return codes.DNS_BLOCKED_IN_CONTAINER.finding(container=display_name, name=name, server=response.server)
     if response.uses_tcp and response.lookup_error not in REFUSALS:
@@ -309,7 +335,7 @@ def _explain_weave_dns_failure(
         if response.lookup_error == "REFUSED":
             remedy += ". weave DNS itself refuses clients outside the container range"
         return _rejected_query_finding(display_name, name, response, remedy)
-    if upstream:
+    if not response.is_unresponsive:
         return codes.DNS_UPSTREAM_FAILED.finding(container=display_name, name=name, upstream=", ".join(upstream))
     if response.is_server_unroutable:
         return codes.DNS_SERVER_UNROUTABLE.finding(
@@ -453,10 +479,10 @@ def explain_upstream_failure(
         failure.host,
         upstream=", ".join(map(str, routes)),
         cause=drops[0].cause,
-        command="; ".join(list(dict.fromkeys(drop.fix_command for drop in drops))[:MAX_COMMANDS]),
+        command="; ".join(list(dict.fromkeys(drop.fix_command for drop in drops if drop.fix_command))[:MAX_COMMANDS]),
         symptom=failure.cause,
     )
-    return replace(blocked, qualifiers=failure.qualifiers)
+    return replace(blocked, remedy=drops[0].remedy, qualifiers=failure.qualifiers)
 
 
 def _upstream_dns_flows(server: IPAddress, route: RouteLookup) -> Iterator[RequiredFlow]:

@@ -15,6 +15,7 @@ from weave.api.findings import Finding, Qualifier
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup, interface_forwarding_sysctl
 from weave.diagnosis.findings.host import UNUSUAL_PORT, forwarding_findings
 from weave.diagnosis.firewall import explanation
+from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.firewall.required_flows import forward_hooks, forward_hooks_after_nat
 from weave.model.addresses import IPAddress, int_to_address
 from weave.model.runtime_containers import PublishedPort
@@ -71,6 +72,7 @@ def _firewall_findings(
     finding = codes.FIREWALL_DROPS_ROUTED.finding(
         cause=explanation.describe_drop(drop, f"the {what} of the containers on {bridge}"), command="; ".join(commands)
     )
+    finding = defer_to_chain_owner(finding, request_drop, reply_drop, port_drop)
     return [finding.qualified_if(not (outbound_drop and port_drop), Qualifier.UNCONFIRMED)]
 
 

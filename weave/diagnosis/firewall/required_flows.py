@@ -9,6 +9,7 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, MODE_WIREGUARD, PLAIN, LinkCondition
 from weave.diagnosis.facts import RouteLookup
 from weave.diagnosis.firewall import explanation
+from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.status import PeerLink
 from weave.model.addresses import IPAddress, IPNetwork, int_to_address
 from weave.model.names import PeerName
@@ -76,7 +77,8 @@ def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> 
             dropped.setdefault((drop.chain.display_name, str(drop.rule), drop is partial), []).append((drop, flow))
     for (_, _, is_partial), victims in dropped.items():
         drop, flow = max(victims, key=lambda victim: victim[1].is_needed_for_connectivity)
-        yield _drop_to_finding(rules, drop, flow, _firewall_accept_commands(rules, victims), is_partial=is_partial)
+        finding = _drop_to_finding(rules, drop, flow, _firewall_accept_commands(rules, victims), is_partial=is_partial)
+        yield finding if drop.is_connection_limit else defer_to_chain_owner(finding, drop)
 
 
 def client_specific_drop_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> list[Finding]:
@@ -85,9 +87,8 @@ def client_specific_drop_findings(rules: FirewallRuleset, flows: Iterable[Requir
         if drop := find_client_specific_drop(rules, flow.packet, flow.hooks):
             place = f"in {flow.container}, " if flow.container else ""
             cause = f"{place}{explanation.describe_rule(drop)} drops {flow.description}"
-            return [
-                codes.FIREWALL_MAY_DROP.finding(cause=cause, command=_firewall_accept_commands(rules, [(drop, flow)]))
-            ]
+            command = _firewall_accept_commands(rules, [(drop, flow)])
+            return [defer_to_chain_owner(codes.FIREWALL_MAY_DROP.finding(cause=cause, command=command), drop)]
     return []
 
 

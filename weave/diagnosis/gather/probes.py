@@ -18,6 +18,7 @@ from struct import Struct, pack
 
 import trio
 
+from weave.diagnosis.findings.names import DNS_PORT
 from weave.diagnosis.findings.packets import ANSWERED, REFUSED, STALLED, UNROUTABLE
 from weave.model.addresses import IPAddress, ip_address
 from weave.netlink.conntrack import FiveTuple
@@ -49,6 +50,8 @@ _IPV6_DONTFRAG = 62  # the socket module of conda's Python lacks it
 _IP_LOCAL_PORT_RANGE = 51
 _EPHEMERAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
 MIN_PORTS_PER_PROBE = 1000
+DNS_STATUS_REQUEST = pack("!6HB2H", 0, 2 << 11, 1, 0, 0, 0, 0, 2, 1)
+"""The UDP probe of port 53: opcode STATUS, for `. IN NS`. A nameserver answers NOTIMP, without its upstream servers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +70,7 @@ class ProbeOutcome:
 
 
 class ConnectivityProbe:
-    """One probe: a TCP connection, an empty UDP datagram or an ICMP echo request."""
+    """One probe: a TCP connection, a UDP datagram or an ICMP echo request."""
 
     def __init__(
         self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None, source_ports: range
@@ -152,7 +155,7 @@ class ConnectivityProbe:
         if code == errno.EINPROGRESS:
             await trio.lowlevel.wait_writable(self.socket)
         elif code == 0 and self.socket.type == socket.SOCK_DGRAM:
-            self.socket.send(b"")
+            self.socket.send(DNS_STATUS_REQUEST if self._destination_sockaddr[1] == DNS_PORT else b"")
             await trio.lowlevel.wait_readable(self.socket)
         else:
             return code

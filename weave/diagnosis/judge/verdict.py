@@ -13,6 +13,7 @@ from weave.diagnosis.judge.check_result import build_check_result, combine_ip_ve
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.judge.host_names import name_remote_hosts
 from weave.diagnosis.judge.path_findings import hosts_by_loss
+from weave.diagnosis.judge.queries import explain_failed_lookup
 from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
 from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
 from weave.diagnosis.recording import observations_to_json
@@ -41,13 +42,12 @@ def judge(observations: Observations) -> CheckResult:
     if isinstance(observations, SiteObservations):
         return _judge_site(observations)
     result = _judge_paths(observations) if observations.probed.paths else _judge_without_probes(observations)
+    explained = [explain_failed_lookup(finding, observations.unanswered_queries) for finding in result.findings]
     overrides = [
         override.qualified_if(bool(result.errors), Qualifier.EXPLAINS_FAILURE)
         for override in observations.name_overrides
     ]
-    findings = link_path_causes(
-        [*overrides, *result.findings], observations.suspects, hosts_by_loss(result.path_results)
-    )
+    findings = link_path_causes([*overrides, *explained], observations.suspects, hosts_by_loss(result.path_results))
     return replace(result, findings=findings)
 
 

@@ -25,7 +25,7 @@ from weave.diagnosis.findings.host import hosts_by_underlay_ip, local_underlay_i
 from weave.diagnosis.status import DnsStatus, EgressIp, Endpoint, PeerLink, RouterStatus
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address, strip_zone_id, unmap_ipv4
-from weave.model.labels import namespace_and_pod_name
+from weave.model.labels import namespace_and_pod_name, pod_key_of
 from weave.model.networks import most_specific_subnet
 
 THIS_HOST = "host"
@@ -128,6 +128,11 @@ class TraceEndpoint:
         """Return the peer name of the endpoint's host; empty if there is no endpoint."""
         return "" if self.overlay_endpoint is None else self.overlay_endpoint.peer
 
+    @property
+    def pod_key(self) -> tuple[str, str] | None:
+        """Return the namespace and the name of the endpoint's pod; None if the endpoint is no pod."""
+        return None if self.overlay_endpoint is None else pod_key_of(self.overlay_endpoint.labels)
+
     def to_json(self) -> TraceEndpointReport:
         """Render the endpoint for the API."""
         record = self.overlay_endpoint or _NO_ENDPOINT
@@ -140,6 +145,9 @@ class TraceEndpoint:
             "Peer": record.peer,
             "NickName": record.nickname,
         }
+
+
+EndpointPairs = list[tuple[TraceEndpoint, TraceEndpoint]]
 
 
 def find_endpoints(status: RouterStatus, source: str, destination: str) -> tuple[TraceEndpoint, TraceEndpoint]:
@@ -196,6 +204,31 @@ def find_endpoint_pairs(
         and all(dst != other for _, other in pairs)
     ]
     return sorted([pairs[0], *unassigned, *pairs[1:]], key=lambda pair: pair[0].address.version)
+
+
+def find_pairs_for_addresses(
+    status: RouterStatus,
+    client: TraceEndpoint,
+    addresses: Sequence[IPAddress],
+    servers: Sequence[VirtualServer],
+    name: str = "",
+) -> EndpointPairs:
+    """Return the pairs for a client that connects to some addresses, such as those in the DNS answer for `name`."""
+    if (own := client.overlay_endpoint) is None:
+        raise NotFound(f"no container or host has the source address {client.address}")
+    interfaces = (
+        other for other in status.endpoints if (other.peer, other.container_id) == (own.peer, own.container_id)
+    )
+    senders = [client, *(src for other in interfaces for src in _endpoint_per_address(client.user_argument, other))]
+    receivers = []
+    for address in addresses:
+        services = [
+            TraceEndpoint(name or str(address), address, None, server)
+            for server in servers
+            if server.address == address
+        ]
+        receivers += services or [endpoint_at(status, address, name)]
+    return _choose_endpoint_pairs(status, senders, receivers)
 
 
 def is_external_source(status: RouterStatus, source: str) -> bool:

@@ -13,6 +13,7 @@ from weave.api.findings import Finding
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL, bridge_port_findings
 from weave.diagnosis.firewall.explanation import build_mark_accept_command, describe_rule
+from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.firewall.required_flows import (
     IP,
     RequiredFlow,
@@ -138,7 +139,7 @@ def _reverse_path_steps(path: TraceContext, host: HostNetnsFacts, uplink: str) -
             f"{packet.display_name} from {packet.source} that another host forwards"
         )
         command = build_mark_accept_command(rule, sum(mark.bits for mark in RP_FILTER_MARKS[version]), path.bridge_name)
-        return [codes.FIREWALL_MAY_DROP.finding(cause=cause, command=command)]
+        return [defer_to_chain_owner(codes.FIREWALL_MAY_DROP.finding(cause=cause, command=command), rule)]
     rule = find_unevaluated_rule(host.firewall_ruleset, packet, [hook], is_reverse_path_match)
     if rule is None or uplink != "lo":
         return []
@@ -209,7 +210,7 @@ def _bridged_flows(path: TraceContext, host: HostNetnsFacts) -> Iterator[Require
             what,
             bridged_subnet=subnet,
         )
-        if not path.src.is_host and host.is_sysctl_enabled(BRIDGE_NF_CALL[version]):
+        if hook == "forward" and host.is_sysctl_enabled(BRIDGE_NF_CALL[version]):
             yield RequiredFlow(
                 packet,
                 forward_hooks(version, path.bridge_name, path.bridge_name),

@@ -7,7 +7,8 @@
               "k": `Flow.transit_container_ip` or nil; "e": `Flow.lan_ingress_ip_and_port` as [IP, port] or nil
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
               "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
-              "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP
+              "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP;
+              "j": for each step nil, or its lookup: [client IP, name, IPs, unresponsive nameservers, whether TCP]
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
 are limited in length.
@@ -18,7 +19,7 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from weave.api.check import LABELS
-from weave.api.findings import ContainerRef, Finding, Qualifier
+from weave.api.findings import ContainerRef, Finding, NameLookup, Qualifier
 from weave.api.legacy_text import (
     HOP_LABELS,
     parse_hop_label,
@@ -47,6 +48,7 @@ MAX_FINDINGS_CHARACTERS = 40_000
 MAX_HOPS = 16
 MAX_PORTS = 16
 MAX_PODS = 8
+MAX_ADDRESSES = 32
 MAX_QUALIFIERS = 32
 MAX_MACS = 16
 MAX_NICS = 64
@@ -111,7 +113,34 @@ def encode_steps(steps: Sequence[Finding]) -> Mapping[str, Plain]:
         "s": [_encode_step(step) for step in shown],
         "d": [_encode_step_fix(step) for step in shown],
         "k": [step.code for step in shown],
+        "j": [None if step.lookup is None else _encode_lookup(step.lookup) for step in shown],
     }
+
+
+def _encode_lookup(lookup: NameLookup) -> Plain:
+    addresses, servers = encode_addresses(lookup.addresses), encode_addresses(lookup.unresponsive_servers)
+    return [lookup.client.packed, lookup.name[:MAX_TEXT], addresses, servers, lookup.uses_tcp]
+
+
+def _decode_lookup(value: object) -> NameLookup:
+    client, name, addresses, servers, uses_tcp = expect_list(value, "a lookup", size=5)
+    return NameLookup(
+        decode_address(client),
+        expect_str(name, "a name", max_len=MAX_TEXT),
+        decode_addresses(addresses),
+        decode_addresses(servers),
+        expect_bool(uses_tcp, "whether the query used TCP"),
+    )
+
+
+def encode_addresses(addresses: Sequence[IPAddress]) -> Plain:
+    """Encode a list of IPs, truncated to the limit."""
+    return [address.packed for address in addresses[:MAX_ADDRESSES]]
+
+
+def decode_addresses(value: object) -> tuple[IPAddress, ...]:
+    """Decode a list of IPs; raise `WireError` if it is invalid."""
+    return tuple(map(decode_address, expect_list(value, "addresses", max_len=MAX_ADDRESSES)))
 
 
 def _encode_step(step: Finding) -> Plain:
@@ -128,8 +157,10 @@ def decode_steps(body: Mapping[str, object]) -> list[Finding]:
     """Decode the steps of a peer's response; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("s"), "steps", max_len=MAX_STEPS)
     fields = expect_list(body.get("d", [[]] * len(rows)), "parts of steps", size=len(rows))
+    lookups = expect_list(body.get("j", [None] * len(rows)), "lookups of steps", size=len(rows))
     return [
-        _decode_step(*columns) for columns in zip(rows, fields, _decode_finding_codes(body, len(rows)), strict=True)
+        replace(_decode_step(row, fix, code), lookup=None if lookup is None else _decode_lookup(lookup))
+        for row, fix, code, lookup in zip(rows, fields, _decode_finding_codes(body, len(rows)), lookups, strict=True)
     ]
 
 

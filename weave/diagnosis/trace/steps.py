@@ -25,6 +25,7 @@ from weave.diagnosis.trace.path import TraceContext
 from weave.diagnosis.trace.routes import route_steps, unassigned_address_step
 from weave.model.addresses import ip_network
 from weave.net import ContainerLinkState, NextHop
+from weave.net.bridge import dns_port
 
 MAX_PORTS_SHOWN = 8
 
@@ -208,8 +209,9 @@ def _summarise_link(link: PeerLink) -> str:
 
 def _listener_step(path: TraceContext, netns: NetnsFactsForDestination) -> Finding:
     flow, display_name = path.flow, path.src.display_name
+    ports = (flow.port, dns_port.LISTEN_PORT) if path.src.is_host and flow.port == dns_port.PORT else (flow.port,)
     listeners = [
-        listener for listener in netns.listeners if (listener.protocol, listener.port) == (flow.protocol, flow.port)
+        listener for listener in netns.listeners if listener.protocol == flow.protocol and listener.port in ports
     ]
     stuck = next(
         (listener for listener in listeners if listener.is_stuck and listener.serves_address(path.src.address)), None

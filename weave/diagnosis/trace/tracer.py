@@ -12,6 +12,7 @@ import trio
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
+from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
 from weave.diagnosis.judge.path_verdict import HOST_STEPS, list_faults, list_problems
 from weave.diagnosis.results import OneWayTrace, TwoWayTrace
 from weave.diagnosis.status import RouterStatus
@@ -88,7 +89,7 @@ class Tracer:
         if flow.should_repair_datapath and any(map(_is_repairable_by_reconcile, list_faults(steps))):
             await self._reader.repair_datapath()
             steps = await self._build_local_steps(self._cached_status(), src, dst, flow)
-        return [*steps, *self._reader.recent_drift_repair_findings()]
+        return [*(adapt_fix_to_runtime(step, src) for step in steps), *self._reader.recent_drift_repair_findings()]
 
     async def _build_local_steps(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow

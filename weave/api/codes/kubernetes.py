@@ -1,0 +1,53 @@
+"""The codes for Kubernetes Services and the pod network."""
+
+from weave.api.findings import Basis, FindingType
+
+KUBE_SERVICE_NO_ENDPOINTS = FindingType(
+    "kube-service-no-endpoints",
+    "service",
+    "the Service {service} has no endpoints: {reason}",
+    remedy="compare its selector with `kubectl -n {namespace} get pods --show-labels`, or scale the workload up",
+)
+KUBE_SERVICE_NOT_READY = FindingType(
+    "kube-service-not-ready",
+    "service",
+    "no endpoint of the Service {service} is ready: {endpoints}",
+    remedy="check the containers and their readiness probes with `kubectl -n {namespace} describe pods`",
+)
+KUBE_SERVICE_TARGET_PORT_UNKNOWN = FindingType(
+    "kube-service-target-port-unknown",
+    "service",
+    "the Service {service} forwards {flow} to the targetPort {target}, which none of its endpoints has",
+    remedy="set targetPort to the name or the number of a container port; in an EndpointSlice of your own, use the "
+    "port names of the Service",
+)
+KUBE_SERVICE_NO_LOCAL_ENDPOINT = FindingType(
+    "kube-service-no-local-endpoint",
+    "service",
+    "the Service {service} has `internalTrafficPolicy: Local`, and no endpoint on {node}",
+    remedy="run one of its pods on {node}, or set the policy to `Cluster`",
+)
+KUBE_SERVICE_NOT_FORWARDED = FindingType(
+    "kube-service-not-forwarded",
+    "packets",
+    "{flow}: the endpoints of {service} answer {source}, but the ClusterIP {address} fails on {node}",
+    remedy="on {node}, check the log of kube-proxy, the firewall rules for {address}, and that "
+    "net.bridge.bridge-nf-call-iptables is 1",
+    basis=Basis.MEASURED,
+)
+KUBE_SERVICES_NOT_READ = FindingType(
+    "kube-services-not-read", "service", "Services and EndpointSlices were not checked: {error}", basis=Basis.NOT_TESTED
+)
+KUBE_SERVICES_NOT_PROBED = FindingType(
+    "kube-services-not-probed",
+    "service",
+    "the check found no pod on {node} that can probe the Services {services}",
+    remedy="specify a client as FROM, and the DNS name of the Service as TO",
+    basis=Basis.NOT_TESTED,
+)
+POD_NETWORK_DOWN = FindingType(
+    "pod-network-down",
+    "forwarding",
+    "the pods on {source_node} do not reach the pods on {node}, such as {source} to {destination}",
+    basis=Basis.MEASURED,
+)

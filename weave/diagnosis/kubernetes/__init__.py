@@ -1,0 +1,1 @@
+"""The parts of `weave check` for Kubernetes: Services, and the pod network."""
