@@ -41,7 +41,6 @@ from weave.diagnosis.findings.underlay import (
     setting_mismatch_findings,
 )
 from weave.diagnosis.host_check import HostChecker
-from weave.diagnosis.judge.addresses import address_findings
 from weave.diagnosis.judge.causes import LINK, merge_host_findings, sort_by_severity
 from weave.diagnosis.observations import AddressObservations, NetworkObservations
 from weave.diagnosis.results import PathCheckResult
@@ -55,7 +54,7 @@ from weave.diagnosis.trace.messages import (
     encode_host_settings,
 )
 from weave.diagnosis.trace.path import TracedFlow
-from weave.diagnosis.vip_check import probe_vips_and_egress_ips
+from weave.diagnosis.vip_check import probe_virtual_servers
 from weave.errors import WeaveError
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
@@ -164,7 +163,7 @@ class NetworkChecker:
     async def _find_local_problems(
         self, status: RouterStatus, *, is_initiator: bool, probes_workloads: bool
     ) -> tuple[list[Finding], list[AddressObservations]]:
-        """Return this host's findings, and its probes of egress IPs. The initiator also probes service IPs and VIPs."""
+        """Return this host's findings. The initiator also probes service IPs and VIPs."""
         servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
         addresses: list[AddressObservations] = []
 
@@ -172,7 +171,7 @@ class NetworkChecker:
             return (await self._address_checker.check_with_retry([(src, dst)], flow, is_thorough=False)).paths
 
         async def probe_addresses() -> list[Finding]:
-            probed, untested = await probe_vips_and_egress_ips(status, servers, probe_path)
+            probed, untested = await probe_virtual_servers(status, servers, probe_path)
             addresses.extend(probed)
             return untested
 
@@ -287,10 +286,9 @@ class NetworkChecker:
             return encode_findings(
                 [*await self._host_checker.check_settings(status), *status.warnings], structured=True
             )
-        findings, addresses = await self._find_local_problems(
+        findings, _ = await self._find_local_problems(
             status, is_initiator=False, probes_workloads=request.get("p") is True
         )
-        findings += [finding for address in addresses for finding in address_findings(address)]
         structured = request.get("v") == STRUCTURED  # that router merges the findings, and needs the symptoms
         return {
             **encode_findings(

@@ -59,7 +59,7 @@ class ConnectionObservations:
 
 @dataclass(frozen=True, slots=True)
 class AddressObservations:
-    """The probes that plain `weave check` has sent to a service IP or a VIP, or from an egress IP."""
+    """The probes that plain `weave check` has sent to a service IP or a VIP."""
 
     target: str
     """The description of the address, for messages."""

@@ -382,6 +382,20 @@ class ContainerProber:
         ) as burst:
             return (await burst.measure())[dst.address]
 
+    async def probe_through_gateway(
+        self, src: TraceEndpoint, gateway: TraceEndpoint | None, destination: IPAddress, flow: TracedFlow
+    ) -> tuple[ProbeOutcomesAndHops, list[int]]:
+        """Send probes, and count them up to the bridge of an egress gateway. Also return their source ports."""
+        devices = self._capture_server.devices_by_capture_point(src, is_first=True)
+        if gateway is not None and gateway.is_local:
+            devices = {point: device for point, device in devices.items() if point.kind is not HopKind.TUNNEL}
+            devices |= self._reader.bridge_port_by_capture_point(gateway)
+            gateway = None
+        job = partial(open_probes, flow.probe_protocol, destination, flow.port, is_load_balanced=False)
+        attempts = await self._reader.run_in_endpoint_netns(src, job)
+        sent = await self._send_and_capture_probes(attempts, flow, src, gateway, devices)
+        return sent, [attempt.source_port_or_echo_id for attempt in attempts]
+
     async def probe_from_lan(
         self, status: RouterStatus, dst: TraceEndpoint, ingress: TraceEndpoint, flow: TracedFlow
     ) -> tuple[ProbeResult, IPAddress] | None:

@@ -28,6 +28,8 @@ from weave.diagnosis.address_check import AddressChecker, Flows
 from weave.diagnosis.bundles import BundleCollector
 from weave.diagnosis.capture import CaptureServer
 from weave.diagnosis.connection_check import ConnectionChecker
+from weave.diagnosis.egress.checker import EgressChecker
+from weave.diagnosis.egress.gateway import handle_gateway_request
 from weave.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.diagnosis.host_check import HostChecker
 from weave.diagnosis.judge.verdict import build_report
@@ -118,6 +120,7 @@ class DiagnosisService:
                 queries.check_local_resolvers,
                 paths.traffic_checker.check_local_containers,
                 RuntimeBridgeChecker(reader, inventory).check,
+                EgressChecker(mesh, calls, reader, prober, self.tracer).check,
                 check_guest_bridges,
             ),
             initiator_probes=(cluster.check_services,),
@@ -243,6 +246,8 @@ class DiagnosisService:
             "lan": self._lan_checker.handle_probe_request,
             "ports": self._path_checker.handle_listening_ports_request,
             "resolve": lambda body: self._name_checker.handle_resolve_request(self._cached_status(), body),
+            "uplink": lambda body: handle_gateway_request(self._cached_status(), body),
+            "snat": lambda body: handle_gateway_request(self._cached_status(), body),
             "bundle": self.support_bundles.serve_chunk,
         }
         return await handlers.get(str(request.get("o")), self._capture_server.handle_capture_request)(request)

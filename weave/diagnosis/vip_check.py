@@ -1,21 +1,17 @@
-"""Probe the service IPs, VIPs and egress IPs end to end, for `weave check` without arguments."""
+"""Probe the service IPs and VIPs end to end, for `weave check` without arguments."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import replace
 
 import trio
 
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
-from weave.diagnosis.findings.host import EXTERNAL
-from weave.diagnosis.gather import kernel
-from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.observations import AddressObservations
 from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.status import RouterStatus
-from weave.diagnosis.trace.endpoints import LAN, TraceEndpoint, endpoint_at, find_bridge_endpoint, named_endpoint_at
-from weave.diagnosis.trace.path import ANY_FLOW, PING, TracedFlow
+from weave.diagnosis.trace.endpoints import LAN, TraceEndpoint, endpoint_at, find_bridge_endpoint
+from weave.diagnosis.trace.path import ANY_FLOW, TracedFlow
 from weave.errors import WeaveError
 from weave.model.addresses import ip_address
 from weave.system.concurrency import gather
@@ -23,15 +19,13 @@ from weave.system.concurrency import gather
 MAX_ADDRESSES = 32
 DEADLINE_S = 16.0
 """Less than the time for which a router waits for the findings of another host."""
-QUICK_PING = replace(PING, is_explicit_port=False, runs_extra_tests=False)
-"""Three echo requests, without a probe burst."""
 Check = Callable[[TraceEndpoint, TraceEndpoint, TracedFlow], Awaitable[Sequence[PathCheckResult]]]
 
 
-async def probe_vips_and_egress_ips(
+async def probe_virtual_servers(
     status: RouterStatus, servers: Sequence[VirtualServer], check: Check
 ) -> tuple[list[AddressObservations], list[Finding]]:
-    """Probe the service IPs and VIPs in `servers`, and the egress IPs of local containers.
+    """Probe the service IPs and VIPs in `servers`.
 
     Return the probes, and the findings about the addresses that could not be probed.
     """
@@ -41,46 +35,21 @@ async def probe_vips_and_egress_ips(
         src, dst, what = job
         with trio.move_on_after(DEADLINE_S):
             try:
-                if dst.is_service:
-                    return AddressObservations(what, await check(src, dst, ANY_FLOW))
-                if not await _is_gateway_pingable(find_bridge_endpoint(status, host, src), dst, check):
-                    return codes.EGRESS_NOT_TESTED.finding(host, target=what, host=host, source=src.display_name)
-                paths = await check(src, dst, QUICK_PING)
-                if build_check_result(paths).errors:  # the gateway may answer ping only from known addresses
-                    paths = await check(src, dst, replace(ANY_FLOW, runs_extra_tests=False))
+                return AddressObservations(what, await check(src, dst, ANY_FLOW))
             except WeaveError as exc:
                 return codes.ADDRESS_NOT_TESTED.finding(host, target=what, error=exc)
-            return AddressObservations(what, paths)
         sender = src.display_name if src.is_on_overlay else LAN
         return codes.ADDRESS_TIMED_OUT.finding(
             host, target=what, deadline_s=DEADLINE_S, sender=sender, address=dst.address
         )
 
-    jobs = [*_egress_paths_to_probe(status), *_virtual_server_paths_to_probe(status, servers)]
+    jobs = [*_virtual_server_paths_to_probe(status, servers)]
     outcomes = await gather(probe, jobs[:MAX_ADDRESSES])
     findings = [outcome for outcome in outcomes if isinstance(outcome, Finding)]
     if len(jobs) > MAX_ADDRESSES:
         findings.append(codes.TOO_MANY_ADDRESSES.finding(host, max_addresses=MAX_ADDRESSES, count=len(jobs)))
     probed = [outcome for outcome in outcomes if isinstance(outcome, AddressObservations)]
     return probed, [*findings, *vip_without_backends_warnings(servers)]
-
-
-async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpoint, check: Check) -> bool:
-    """Return whether the default gateway answers this host's ping. If not, pings from containers prove nothing."""
-    if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
-        return False
-    return any(probes.answered_count for probes in (await check(bridge, gateway, QUICK_PING))[0].probe_results)
-
-
-def _egress_paths_to_probe(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
-    """For each egress IP, yield the path from one local container that uses it to the egress IP's default gateway."""
-    for egress in (egress for egress in status.egress_ips if not egress.via_host):
-        clients = (named_endpoint_at(status, ip_address(ip)) for ip in egress.client_ips if egress.owner)
-        if (client := next((endpoint for endpoint in clients if endpoint.is_local), None)) is not None:
-            external = EXTERNAL[client.address.version]
-            route = kernel.find_egress_route(external, egress.address)
-            gateway = endpoint_at(status, route.gateway or external)
-            yield client, gateway, f"the egress IP {egress.address} (owned by {egress.owner})"
 
 
 def _virtual_server_paths_to_probe(

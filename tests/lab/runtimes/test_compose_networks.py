@@ -157,6 +157,12 @@ def test_an_egress_ip_applies_to_a_container_with_published_ports(hosts: DockerH
     assert lan.sources() == {str(FIXED)}, "not even the first packet has the host's IP"
     assert answers_on_lan(hosts, f"{underlay_address(1)}:8080") == {"bank"}
     assert_check_is_quiet(hosts, "bank", str(OUTSIDE), f"{PORT}/tcp")
+    net.until(
+        lambda: net.lab.execute("h1", "weave", "check", timeout=60).stdout,
+        lambda findings: findings and "egress" not in findings,
+        "the egress probes of a rerouted container do not pass",
+        120.0,
+    )
     net.weave("h1", "egress", "rm", str(FIXED))
     net.until(source, str(underlay_address(1)).__eq__, "the container has lost its default route")
     assert "6785" not in docker.run("exec", "bank", "ip", "rule")

@@ -16,7 +16,6 @@ from tests.unit.codes.simulated_hosts import (
     Change,
     c1,
     c2,
-    egress_ip,
     everywhere,
     h1,
     h2,
@@ -296,7 +295,6 @@ SERVICES = [
     case("service-down", BROKEN, service(Backends=backends("down"))),
     case("vip-without-backends", WARNING, service(Outside=[IPV6_VIP])),
     case("external-ip-denied", OK, service(vip_owner="h2"), INGRESS_DENIED, everywhere(probe_outcomes={"tcp": ""})),
-    case("egress-not-tested", WARNING, egress_ip("h2"), everywhere(probe_outcomes={"icmp": ""})),
     case(
         "address-timed-out",
         WARNING,

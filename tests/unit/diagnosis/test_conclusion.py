@@ -13,13 +13,13 @@ from tests.unit.diagnosis.builders import step
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import Finding, Qualifier
-from weave.api.severity import is_broken, severity_of
+from weave.api.severity import severity_of
 from weave.api.text.check import format_probe_results
 from weave.api.virtual_servers import VirtualServer
 from weave.diagnosis.facts import GatewayArpReplies
 from weave.diagnosis.findings.packets import SIZE, explain_partial_external_failure
 from weave.diagnosis.findings.underlay import add_gateway_fault
-from weave.diagnosis.judge.addresses import DROPS_INSIDE_WEAVE, first_unintended_path_fault
+from weave.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
 from weave.diagnosis.judge.external_clients import unevaluated_policy_warnings
 from weave.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
@@ -424,17 +424,6 @@ def test_a_silent_external_server_is_broken_only_at_a_known_port(services: tuple
     lost = replace(SHUT, verdict=step("packets", "broken", "no reply", code="probes-lost-outside"))
     result = build_check_result([path(lost, services=services, destination=EXTERNAL)])
     assert verdict_of(reassess_check_without_port(result))[0] == state
-    assert [severity_of(fault) for fault in first_unintended_path_fault(result, "the egress IP")] == ["doubt"]
-
-
-@pytest.mark.parametrize(
-    "code",
-    [code for code, known in codes.finding_types_by_code().items() if known.subject in ("packets", "quality", "size")],
-)
-def test_probes_to_the_gateway_are_an_error_only_if_dropped_inside_weave(code: str) -> None:
-    lost = replace(SHUT, verdict=step(codes.finding_types_by_code()[code].subject, "broken", "", code=code))
-    faults = first_unintended_path_fault(build_check_result([path(lost, destination=EXTERNAL)]), "the egress IP")
-    assert not any(is_broken(fault) for fault in faults) or lost.verdict.has_code(*DROPS_INSIDE_WEAVE)
 
 
 def test_a_router_that_sends_no_probes_leaves_the_path_untested() -> None:

@@ -52,10 +52,31 @@ CLIENT_POLICY_NOT_EVALUATED = FindingType(
     fix_command="weave policy status",
     basis=Basis.NOT_TESTED,
 )
+EGRESS_PROBES_LOST = FindingType(
+    "egress-probes-lost",
+    "packets",
+    "{target} does not work: the probes of {source} are lost between {before} and {after}",
+    remedy="check the routes, ip rules, firewalls and tc filters {place}",
+    evidence="no probe of {flow} was seen after SNAT",
+    basis=Basis.MEASURED,
+)
+EGRESS_WRONG_SOURCE = FindingType(
+    "egress-wrong-source",
+    "egress",
+    "{target} does not work: after SNAT on {host}, the probes of {source} have the source {actual}",
+    remedy="check {host} for another SNAT rule, and for a firewall rule that overwrites the packet mark",
+    basis=Basis.MEASURED,
+)
+EGRESS_GATEWAY_DOWN = FindingType(
+    "egress-gateway-down",
+    "egress",
+    "the egress rule via {via_host} does not work: that host does not forward, so the outbound traffic is dropped",
+    remedy="`weave egress ls` shows the reason",
+)
 EGRESS_NOT_TESTED = FindingType(
     "egress-not-tested",
     "probe",
-    "{target} was not tested, because the default gateway of {host} is missing, is link-local or does not answer ping",
+    "{target} was not tested, because {reason}",
     remedy="test a connection from {source} to an external server",
     basis=Basis.NOT_TESTED,
 )

@@ -139,18 +139,6 @@ def find_route(destination: IPAddress) -> RouteLookup:
         return query_route(netlink, destination)
 
 
-def find_egress_route(destination: IPAddress, egress_ip: IPAddress) -> RouteLookup:
-    """Return the route to an address from this host's own address in the subnet of an egress IP."""
-    with Netlink() as netlink:
-        on_link = (
-            local.cidr.ip
-            for local in inspection.list_addresses(netlink)
-            if egress_ip in local.cidr.network and not local.is_vip
-        )
-        # With DHCPv6, the host's address is a /128. Only IPv6 looks up a route from an address that is not local.
-        return query_route(netlink, destination, next(on_link, egress_ip if egress_ip.version == 6 else None))
-
-
 def find_routes(addresses: Iterable[IPAddress]) -> Mapping[IPAddress, RouteLookup]:
     """Return the route to each address, together with the interface on which the address is on-link."""
     with Netlink() as netlink:

@@ -1,4 +1,4 @@
-"""Judge the probes that plain `weave check` sends to service IPs and VIPs, and from egress IPs. No I/O.
+"""Judge the probes that plain `weave check` sends to service IPs and VIPs. No I/O.
 
 No client has asked for these connections, so a block that weave enforces on purpose is no fault.
 """
@@ -10,13 +10,10 @@ from weave.api import codes
 from weave.api.check import PACKETS
 from weave.api.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
-from weave.diagnosis.findings.packets import SIZE
 from weave.diagnosis.judge.check_result import build_check_result
-from weave.diagnosis.judge.path_verdict import QUALITY
 from weave.diagnosis.judge.reassessment import LOSSES_BEYOND_GATEWAY
 from weave.diagnosis.observations import AddressObservations
 from weave.diagnosis.results import CheckResult
-from weave.diagnosis.trace.endpoints import EndpointKind
 
 MAX_LISTED = 3
 """The maximum number of untested addresses that the note names."""
@@ -25,15 +22,7 @@ INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_I
 ALLOW_LISTS = (codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_MAY_DROP)
 """The firewall rules that drop the probes, but may accept real clients."""
 PROBE_FILTERS = (codes.CONNECTION_LIMIT, codes.FIREWALL_FILTERS_MAC, codes.FIREWALL_MATCHES_CLIENT)
-INCONCLUSIVE = (codes.EGRESS_IP_NOT_SEEN, codes.ADDRESS_NOT_TESTED, codes.PADDED_SYNS_DROPPED)
-DROPS_INSIDE_WEAVE = (
-    codes.PROBES_LOST_ON_HOST,
-    codes.PROBES_LOST_IN_TUNNEL,
-    codes.PROBES_LOST_ON_LAN,
-    codes.NEIGHBOUR_UNRESOLVED,
-    codes.REPLIES_FAIL_RP_FILTER,
-)
-"""The only verdicts on probes to the gateway that the gateway's own filters cannot cause."""
+INCONCLUSIVE = (codes.ADDRESS_NOT_TESTED, codes.PADDED_SYNS_DROPPED)
 LOSSES_BEFORE_INGRESS = (codes.PROBES_LOST_ON_LAN, *LOSSES_BEYOND_GATEWAY)
 """The verdicts that a switch ACL, a security group or a router without hairpinning causes for the probing host."""
 PARTIAL_FAILURES = (codes.PROBES_PARTLY_LOST, codes.HANDSHAKE_INCOMPLETE)
@@ -97,10 +86,6 @@ def _is_inconclusive(finding: Finding) -> bool:
 def _may_affect_only_probes(fault: Finding, result: CheckResult) -> bool:
     """Return whether a fault may be a filter that drops the probes, but passes the traffic of real clients."""
     path = result.path_results[0]
-    destination = path.trace.destination
-    is_gateway = destination.kind is EndpointKind.EXTERNAL
-    if is_gateway and fault.subject in (PACKETS, QUALITY, SIZE) and not fault.has_code(*DROPS_INSIDE_WEAVE):
-        return True  # no container needs a reply from the gateway itself, which may still forward its packets
     is_from_lan = not path.trace.source.is_on_overlay
     if fault.has_code(codes.PROBES_LOST_ON_LAN) or (is_from_lan and fault.has_code(*LOSSES_BEFORE_INGRESS)):
         return not any(hop.probe_count for probes in path.probe_results for hop in probes.hops[1:])

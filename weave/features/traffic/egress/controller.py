@@ -20,6 +20,7 @@ from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.records import attachment_to_endpoint
 from weave.controllers.hosts.directory import HostDirectory
+from weave.controllers.rpc import EGRESS_PROBES_FEATURE
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.traffic.egress.clients import EgressClientTracker
 from weave.features.traffic.egress.container_routing import ContainerRoutingController
@@ -87,7 +88,7 @@ class EgressController:
             on_peers_changed=lambda _reachable: self._tables.trigger_reconcile(),
             on_containers_changed=self._tables.trigger_reconcile,
             before_attach=self.apply_rules_before_attach,
-            capabilities={FEATURE: True, HAS_VIA: self._allows_via},
+            capabilities={FEATURE: True, EGRESS_PROBES_FEATURE: True, HAS_VIA: self._allows_via},
             warnings=codes.EGRESS_FAULT.make_warnings_callback(self._warnings),
             check=CheckInputs(
                 virtual_servers=lambda: [

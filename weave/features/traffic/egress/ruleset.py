@@ -41,6 +41,7 @@ from weave.model.networks import outermost_subnets
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
+from weave.nft import egress_probes
 from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import (
     EGRESS,
@@ -178,9 +179,10 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
                 *snat_sets,
                 *address_sets("masqueraded", state.masqueraded_clients),
                 *_hold_sets(state),
+                *egress_probes.probe_sets(),
                 *_source_route_sets(state),
             ],
-            [*_snat_chains(state, bridge), *_source_route_chains(state, bridge.name)],
+            [egress_probes.probe_chain(), *_snat_chains(state, bridge), *_source_route_chains(state, bridge.name)],
         ),
     ]
 
@@ -472,6 +474,7 @@ def _snat_chains(state: EgressTableContents, bridge: EgressBridge) -> list[Chain
                 *_expand_for_ip_versions(to_internal, "snat {ip} to {ip} saddr map @snat_to{v}"),
             ],
             "check_source": [
+                f"tcp flags & (syn | ack) == syn oifname != {name} jump {egress_probes.CHAIN}",
                 f"{_IS_UNMARKED} {INBOUND_REPLY.mismatch()} accept",
                 skip_foreign,
                 f'oifname {{ "lo", {name} }} accept',

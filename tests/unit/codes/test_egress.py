@@ -1,0 +1,70 @@
+"""The probes of egress rules (see `simulated_hosts`). c1 is the client, and h2 the gateway."""
+
+import errno
+from collections.abc import Sequence
+
+import pytest
+
+from tests.unit.codes.assertions import assert_checked, case
+from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, egress_ip, everywhere, h1, h2, iptables, npc, run_check
+from tests.unit.codes.test_network_check import DENIAL
+from weave.api.check import CheckReport, HopKind
+from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.controllers.rpc import CHECKS_FEATURE, EGRESS_PROBES_FEATURE
+from weave.diagnosis.facts import RouteLookup
+from weave.model.addresses import ip_address
+from weave.nft.egress_probes import DESTINATIONS
+
+VIA = egress_ip("h2", "100::1", Via="h2")
+SNAT, MASQUERADE = (h2(read_snat_source=ip_address(source)) for source in ("10.0.0.60", H2.underlay_ip))
+NO_ROUTE = {DESTINATIONS[4]: RouteLookup(error="Network is unreachable", errno=errno.ENETUNREACH)}
+NO_PROBES = c1(open_probes=AssertionError("no probe may be sent"))
+
+
+def check(*changes: Change) -> CheckReport:
+    silent = everywhere(probe_outcomes={"tcp": ""}, features=(CHECKS_FEATURE, EGRESS_PROBES_FEATURE))
+    return run_check("", silent, egress_ip("h2"), *changes)
+
+
+def unseen(*kinds: HopKind) -> dict[HopKind, tuple[int, int]]:
+    return dict.fromkeys(kinds, (0, 0))
+
+
+@pytest.mark.parametrize("changes", [[SNAT], [VIA, MASQUERADE], [SNAT, everywhere(routes=NO_ROUTE)]])
+def test_a_probe_with_the_source_of_its_rule_passes(changes: Sequence[Change]) -> None:
+    assert check(*changes)["Findings"] == []
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "changes"),
+    [
+        case("egress-probes-lost", BROKEN, VIA),
+        case("egress-wrong-source", BROKEN, MASQUERADE),
+        case("egress-wrong-source", BROKEN, VIA, SNAT),
+        case("egress-wrong-source", BROKEN, VIA, h1(read_snat_source=ip_address(H1.underlay_ip))),
+        case("egress-gateway-down", BROKEN, egress_ip("", "100::1", Via="h3")),
+        case("egress-not-tested", OK, NO_PROBES, npc(kernel={"egress": DENIAL})),
+        case("egress-not-tested", OK, NO_PROBES, h2(features=(CHECKS_FEATURE,))),
+        case("egress-not-tested", WARNING, NO_PROBES, c1(routes=NO_ROUTE)),
+        case("egress-not-tested", WARNING, NO_PROBES, c1(routes={DESTINATIONS[4]: RouteLookup("tun0")})),
+        case("egress-not-tested", WARNING, everywhere(probe_outcomes={})),
+        case("address-timed-out", WARNING, NO_PROBES, h2(rpc_responses={"uplink": None})),
+        case("firewall-drops-routed", WARNING, SNAT, h2(read_ruleset=iptables("FORWARD", "-d 10.32.0.9/32 -j DROP"))),
+    ],
+)
+def test_a_fault_is_reported_and_replayed(code: str, verdict: Severity, changes: Sequence[Change]) -> None:
+    assert_checked(code, verdict, check(*changes))
+
+
+@pytest.mark.parametrize(
+    ("change", "host", "hops"),
+    [
+        (everywhere(captured=unseen(*HopKind)), "h1", "c1 and the veth of c1 on h1"),
+        (h2(captured=unseen(*HopKind)), "h1", "tunnel vxlan-6784 on h1 and tunnel vxlan-6784 on h2"),
+        (h2(), "h2", "the bridge on h2 and the SNAT on h2"),
+        (h2(read_ruleset=iptables("FORWARD", "-s 10.32.0.9/32 -j DROP")), "h2", "the SNAT on h2: a rule in chain"),
+    ],
+)
+def test_a_loss_names_its_hop(change: Change, host: str, hops: str) -> None:
+    [finding] = [row for row in check(change)["Findings"] if row["Code"] == "egress-probes-lost"]
+    assert (finding["Host"], hops in finding["Cause"]) == (host, True), finding["Cause"]

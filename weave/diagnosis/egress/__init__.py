@@ -1,0 +1,1 @@
+"""The probes of egress rules, for plain `weave check`."""
