@@ -69,7 +69,7 @@ class FindingReport(TypedDict):
     Safe: bool
     """`weave check --fix` may run the command on this host."""
     Container: NotRequired[ContainerRefReport]
-    """The container that has lost its interface, and that therefore no longer appears in the router's report."""
+    """The container that has lost its interface or could not start, and so is not in the router's report."""
     Breakdown: NotRequired[BreakdownReport]
     Basis: NotRequired[str]
     """How the finding is known: measured, reported, inferred or not-tested."""

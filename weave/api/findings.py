@@ -105,7 +105,7 @@ class Finding:
     is_safe_to_fix: bool = False
     """`weave check --fix` may run the command."""
     container: ContainerRef | None = None
-    """The container that has lost its interface, and that therefore no longer appears in the router's report."""
+    """The container that has lost its interface or could not start, and so is not in the router's report."""
     qualifiers: frozenset[Qualifier] = frozenset()
     explained_by: str = ""
     """The code of another finding of the same result that is the root cause of this finding."""

@@ -259,7 +259,9 @@ def _detached_container_findings(network: Sequence[Finding], args: Sequence[str]
     return [
         finding
         for finding in network
-        if finding.container is not None and any(refers_to_container(arg, finding.container) for arg in args)
+        if not finding.has_code(codes.CONTAINER_START_FAILED)
+        and finding.container is not None
+        and any(refers_to_container(arg, finding.container) for arg in args)
     ]
 
 

@@ -156,9 +156,16 @@ class NetworkChecker:
         name, status = expect_str(request.get("n"), "a name", max_len=MAX_TEXT), self._cached_status()
         containers = await self._inventory.list_containers(includes_stopped=True)
         attached = {endpoint.container_id for endpoint in status.endpoints if endpoint.is_local}
+        failures = await self._list_runtime_failures(status.nickname)
         return encode_findings(
-            [*absent_container_findings(status.nickname, name, containers, attached)], structured=True
+            [*absent_container_findings(status.nickname, name, containers, attached, failures)], structured=True
         )
+
+    async def _list_runtime_failures(self, host: str) -> list[Finding]:
+        try:
+            return [replace(failure, host=host) for failure in await self._inventory.list_failures()]
+        except WeaveError as exc:
+            return [codes.ADDRESS_NOT_TESTED.finding(host, target="the container runtime", error=exc)]
 
     async def _find_local_problems(
         self, status: RouterStatus, *, is_initiator: bool, probes_workloads: bool
@@ -178,6 +185,7 @@ class NetworkChecker:
         jobs: list[Callable[[], Awaitable[list[Finding]]]] = [
             partial(self._host_checker.check_host, status, is_initiator=is_initiator),
             *(partial(check, status) for check in self._host_checks),
+            partial(self._list_runtime_failures, host),
             probe_addresses,
         ]
         jobs += [partial(probe, status) for probe in self._workload_probes if probes_workloads]

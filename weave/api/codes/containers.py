@@ -267,3 +267,18 @@ POD_ANNOTATION_INTENDED = FindingType(
     "{key} has no effect on pod {pod}, because it is a label or an unknown annotation",
     remedy="if you meant the annotation {intended}, correct the pod's template",
 )
+CONTAINER_START_FAILED = FindingType(
+    "container-start-failed",
+    "container",
+    "Docker cannot start the container {container} in {networks}: {error}",
+    remedy="correct that error and start the container again, or remove the container",
+)
+DOCKER_NETWORK_UNUSABLE = FindingType(
+    "docker-network-unusable", "network", "no container can join the Docker network {network}: {reason}"
+)
+DOCKER_NETWORK_REFUSED = FindingType(
+    "docker-network-refused", "network", "the last attempt to create a Docker network has failed: {error}"
+)
+DOCKER_JOIN_REFUSED = FindingType(
+    "docker-join-refused", "network", "the last attempt to connect a container to {network} has failed: {error}"
+)

@@ -1,6 +1,6 @@
 """`RuntimeInventory`: what Docker and Podman know about this host's containers.
 
-The runtimes register here, and the check, sites, DNS and CNI ADD read here. The two lists are read on demand, so a
+The runtimes register here, and the check, sites, DNS and CNI ADD read here. The lists are read on demand, so a
 check sees the current state, and a host without sites polls no runtime. Runtimes push the health of their containers.
 """
 
@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Collection, Sequence
 from pathlib import Path
 from typing import TypeVar
 
+from weave.api.findings import Finding
 from weave.hooks import Hook, QueryHook
 from weave.model.bridge_services import BridgeServices
 from weave.model.labels import Labels
@@ -22,6 +23,7 @@ class RuntimeInventory:
     def __init__(self) -> None:
         self.container_sources = QueryHook[[], Awaitable[Sequence[RuntimeContainer]]]()
         self.detail_sources = QueryHook[[], Awaitable[Sequence[ContainerDetails]]]()
+        self.failure_sources = QueryHook[[], Awaitable[Sequence[Finding]]]()
         self.label_sources = QueryHook[[str, Path], Awaitable[Labels]]()
         """A source takes a container's id and network namespace, and returns None for another runtime's container."""
         self.reverse_proxy_sources = QueryHook[[], Collection[str]]()
@@ -43,6 +45,10 @@ class RuntimeInventory:
     async def list_details(self) -> list[ContainerDetails]:
         """Return the running containers with all their labels, which may have secrets."""
         return await _collect(self.detail_sources)
+
+    async def list_failures(self) -> list[Finding]:
+        """Return the findings about unusable networks, and about containers that could not start."""
+        return await _collect(self.failure_sources)
 
     async def read_labels(self, container: str, netns: Path) -> Labels:
         """Return the labels of a container whose runtime passes no labels to CNI plugins; otherwise no labels."""

@@ -1,6 +1,7 @@
 """Explain why the container that a user has named is not on the weave network. No I/O."""
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 
 from weave.api import codes
 from weave.api.findings import Finding
@@ -10,17 +11,24 @@ from weave.model.runtime_containers import RuntimeContainer
 
 
 def absent_container_findings(
-    host: str, name: str, containers: Sequence[RuntimeContainer], attached_ids: Collection[str]
+    host: str,
+    name: str,
+    containers: Sequence[RuntimeContainer],
+    attached_ids: Collection[str],
+    failures: Sequence[Finding] = (),
 ) -> Iterator[Finding]:
     """Yield a finding for each stopped or unattached container with a name, a Compose service or a PROJECT/SERVICE."""
     outside = {
         container.container_id: networks
         for container, networks in list_containers_outside_weave(containers, attached_ids)
     }
+    failed = {failure.container.container_id: failure for failure in failures if failure.container is not None}
     for container in (container for container in containers if _has_name(container, name)):
         networks = outside.get(container.container_id)
+        if container.container_id in failed:  # the user has asked for this container, so its age is no excuse
+            yield replace(failed[container.container_id], qualifiers=frozenset())
         # In a restart loop, Docker may list a container as running while it has no interface.
-        if not container.is_running or (networks is not None and container.networking.uses_weave_driver):
+        elif not container.is_running or (networks is not None and container.networking.uses_weave_driver):
             yield codes.CONTAINER_NOT_RUNNING.finding(host, container=container.name, status=container.status)
         elif networks is not None:
             yield codes.CONTAINER_OUTSIDE_WEAVE.finding(host, container=container.name, networks=networks)

@@ -34,6 +34,7 @@ from weave.features.runtimes.docker.driver.protocol import build_plugin_app
 from weave.features.runtimes.docker.engine import DockerApiClient
 from weave.features.runtimes.docker.events import DockerEventWatcher
 from weave.features.runtimes.docker.extra_networks import DockerSecondaryNetworks
+from weave.features.runtimes.docker.failures import DockerFailures
 from weave.features.runtimes.docker.forward_policy import ForwardPolicyManager
 from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.images import LabelOriginRecord
@@ -66,6 +67,7 @@ class DockerIntegration:
     api_socket: Path
     daemon: DockerDaemon
     driver: DockerDriver
+    failures: DockerFailures
     dns_controller: DockerDnsController
     reattacher: ContainerReattacher
     secondary_networks: DockerSecondaryNetworks
@@ -155,10 +157,9 @@ class DockerIntegration:
             for task in (self.dns_controller.run, self.driver.run, late_start.run, self.event_watcher.run):
                 await nursery.start(task)
             path = socket_path(plugins, DRIVER)
+            app = build_plugin_app(self.driver.handlers_by_plugin_method, self.failures.record_response)
             try:
-                await nursery.start(
-                    serve_app, build_plugin_app(self.driver.handlers_by_plugin_method), path, ApiStatistics()
-                )
+                await nursery.start(serve_app, app, path, ApiStatistics())
             except WeaveError as exc:
                 log.warning(
                     "cannot serve the Docker plugin socket, so Docker cannot use the weave driver",
@@ -215,6 +216,9 @@ def build_docker_integration(
     watcher.on_changed.subscribe(runtime_inventory.on_changed)
     watcher.on_connected.subscribe(inventory.resync_health, inventory.resync_label_origins)
     watcher.on_event.subscribe(inventory.handle_event, inventory.track_label_origin)
+    provisioner = NetworkProvisioner(daemon, networks)
+    failures = DockerFailures(daemon, provisioner.unusable_networks)
+    runtime_inventory.failure_sources.subscribe(failures.list_findings)
     driver = DockerDriver(
         local_peer=local_peer,
         daemon=daemon,
@@ -224,7 +228,7 @@ def build_docker_integration(
         names=names,
         networks=networks,
         addresses=addresses,
-        provisioner=NetworkProvisioner(daemon, networks),
+        provisioner=provisioner,
         hairpin=hairpin,
         connectivity=connectivity,
         policy_labels=PolicyLabelRecord(store),
@@ -236,6 +240,7 @@ def build_docker_integration(
         api_socket,
         daemon,
         driver,
+        failures,
         names,
         ContainerReattacher(store, engine, containers, datapath),
         secondary_networks,

@@ -73,6 +73,8 @@ class NetworkProvisioner:
         self._subnet_allocator = networks.subnet_allocator
         self.provisioning_network_ids: set[str] = set()
         """The ids of the networks that Docker may not list yet, or that may still be recreated."""
+        self.unusable_networks: dict[str, str] = {}
+        """The reason why no container can join a network, by its id. Each resync renews the reason."""
         self._network_recreations_by_id: dict[str, _NetworkRecreation] = {}
         """The running recreations, by the id of the old network."""
 
@@ -84,6 +86,7 @@ class NetworkProvisioner:
 
     def handle_network_deleted(self, network_id: str) -> None:
         """Handle Docker's `DeleteNetwork`, which means that the name of the network is free."""
+        self.unusable_networks.pop(network_id, None)
         if network_id in self._network_recreations_by_id:
             self._network_recreations_by_id[network_id].is_old_network_deleted = True
             self._network_recreations_by_id[network_id].deletion_finished.set()
@@ -151,11 +154,11 @@ class NetworkProvisioner:
             await self.publish_network(network)
             return
         chosen = () if network.uses_weave_ipam or _has_automatic_subnets(network) else network.subnets
-        if any(not self._subnet_allocator.is_in_ipam_range(subnet) for subnet in chosen):
-            log.warning(
-                "a Docker network has a subnet outside weave's range, so no container can join it",
-                extra=fields(network=network.name, subnets=",".join(map(str, chosen))),
-            )
+        try:
+            for subnet in chosen:
+                self._subnet_allocator.check_subnet_in_range(subnet)
+        except LocalError as exc:
+            self._mark_unusable(network, exc)
             return
         with self._subnet_allocator.reserve_subnets(spec, desired):
             await self._recreate_network(network, desired)
@@ -187,10 +190,15 @@ class NetworkProvisioner:
         try:
             self._subnet_allocator.check_not_owned_by_other_network(network.subnets, self._cluster_wide_name(network))
         except LocalError as exc:
-            log.warning("no container can join a Docker network", extra=fields(reason=exc))
+            self._mark_unusable(network, exc)
             await self._network_registry.remove(network.network_id)
             return True
+        self.unusable_networks.pop(network.network_id, None)
         return False
+
+    def _mark_unusable(self, network: DockerNetworkInfo, reason: LocalError) -> None:
+        log.warning("no container can join a Docker network", extra=fields(network=network.name, reason=reason))
+        self.unusable_networks[network.network_id] = str(reason)
 
     def _cluster_wide_name(self, network: DockerNetworkInfo) -> str:
         return self._network_registry.cluster_wide_network_name(network.name, parse_options(network.options))

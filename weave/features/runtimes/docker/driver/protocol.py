@@ -23,16 +23,22 @@ DEADLINE_S = 25.0
 
 Request = Mapping[str, object]
 Handler = Callable[[Request], Awaitable[Mapping[str, object]]]
+ResponseObserver = Callable[[str, Request, str], None]
+"""Takes the method, the request, and the error, which is empty after a success."""
 
 
-def build_plugin_app(handlers: Mapping[str, Handler]) -> RequestLimitMiddleware:
+def build_plugin_app(
+    handlers: Mapping[str, Handler], on_response: ResponseObserver = lambda *_: None
+) -> RequestLimitMiddleware:
     """Return the ASGI application that dispatches requests to `handlers` by method, such as `NetworkDriver.Join`."""
 
     async def dispatch(scope: Scope, receive: Receive, send: Send, body: bytes) -> None:
         method = str(scope["path"]).strip("/")
         handler = handlers.get(method)
         response = (
-            {"Err": f"weave has no method {method}"} if handler is None else await _call_handler(method, handler, body)
+            {"Err": f"weave has no method {method}"}
+            if handler is None
+            else await _handle_request(method, handler, body, on_response)
         )
         failed = 404 if handler is None else 500  # to Docker, 404 means an unimplemented method
         status = failed if "Err" in response else 200
@@ -41,7 +47,9 @@ def build_plugin_app(handlers: Mapping[str, Handler]) -> RequestLimitMiddleware:
     return RequestLimitMiddleware(dispatch)
 
 
-async def _call_handler(method: str, handler: Handler, body: bytes) -> Mapping[str, object]:
+async def _handle_request(
+    method: str, handler: Handler, body: bytes, on_response: ResponseObserver
+) -> Mapping[str, object]:
     try:
         request = json.loads(body or b"{}")
         json.dumps(request, ensure_ascii=False).encode()  # refuses half a surrogate pair, which JSON allows
@@ -49,6 +57,12 @@ async def _call_handler(method: str, handler: Handler, body: bytes) -> Mapping[s
         return {"Err": f"{method}: the request is not JSON"}
     if not isinstance(request, dict):
         return {"Err": f"{method}: the request should be a JSON object"}
+    response = await _call_handler(method, handler, request)
+    on_response(method, request, str(response.get("Err", "")))
+    return response
+
+
+async def _call_handler(method: str, handler: Handler, request: Request) -> Mapping[str, object]:
     try:
         with trio.fail_after(DEADLINE_S):
             return await handler(request)

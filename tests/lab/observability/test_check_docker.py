@@ -1,0 +1,51 @@
+"""Plain `weave check` reports why containers cannot start in a Docker network, whichever step has failed."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
+from tests.lab.world import LAB
+
+pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker")]
+DEADLINE_S = 120.0
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[DockerHosts]:
+    with docker_hosts("checkdocker", hosts=("h1",)) as made:
+        made.docker["h1"].create_network("shop", "--subnet=10.40.7.0/24")
+        made.docker["h1"].run("run", "-d", "--name=db", "--network=shop", "--ip=10.40.7.9", IMAGE, "sleep", "3600")
+        yield made
+
+
+def expect(hosts: DockerHosts, status: int, *texts: str, args: tuple[str, ...] = ()) -> None:
+    done = hosts.net.until(
+        lambda: hosts.net.lab.execute("h1", "weave", "check", *args, timeout=DEADLINE_S),
+        lambda done: done.returncode == status and all(text in done.stdout for text in texts),
+        f"`weave check` does not exit with {status} and report {texts}",
+        DEADLINE_S,
+    )
+    print(done.stdout)
+
+
+@pytest.mark.parametrize(
+    ("option", "step"),
+    [("--ip=10.40.7.9", "IpamDriver.RequestAddress"), ("--publish=192.0.2.77:8080:80", "external connectivity")],
+)
+def test_a_failed_start_is_an_error_until_the_container_is_removed(hosts: DockerHosts, option: str, step: str) -> None:
+    docker = hosts.docker["h1"]
+    assert docker.call("run", "-d", "--name=web", "--network=shop", option, IMAGE, "sleep", "3600").returncode
+    for args in ((), ("db", "web")):
+        expect(hosts, 1, "BROKEN container on h1: Docker cannot start the container web in shop", step, args=args)
+    docker.run("rm", "web")
+    expect(hosts, 0)
+
+
+def test_a_network_that_no_container_can_join_is_an_error(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    docker.run("network", "create", "-d", "weave", "--subnet=172.20.0.0/16", "moved")
+    expect(hosts, 1, "no container can join the Docker network moved: 172.20.0.0/16 is not part of weave's range")
+    docker.run("network", "rm", "moved")
+    assert docker.call("network", "create", "-d", "weave", "--subnet=10.99.0.0/24", "moved").returncode
+    expect(hosts, 0, "? network on h1: the last attempt to create a Docker network has failed")

@@ -1,0 +1,127 @@
+"""Report the Docker networks that no container can join, and the containers that Docker could not start.
+
+Docker stores the error of a failed start with the container, whatever the cause. A refused network, and a container of
+`docker run --rm`, leave nothing in Docker. So the driver's last error of each kind is kept, in memory.
+"""
+
+import time
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, NamedTuple
+
+import trio
+
+from weave.api import codes
+from weave.api.findings import THIS_HOST, ContainerRef, Finding, FindingType, Qualifier
+from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
+from weave.features.runtimes.docker.driver.ipam import DEFERRED
+from weave.features.runtimes.docker.driver.protocol import Request
+from weave.features.runtimes.docker.engine import NoSuchObject, translate_parse_errors
+from weave.model.labels import compose_service_of
+from weave.system.concurrency import gather
+
+RECENT_S = 600.0
+"""How long the failure of a single command counts, if nothing declares that the command must succeed."""
+MAX_INSPECTED = 32
+"""The number of stopped containers that a check inspects. Docker lists the newest first."""
+INSPECT_TIMEOUT_S = 3.0
+"""Docker does not describe a container while it starts that container."""
+MAX_ERROR_CHARACTERS = 400
+COMMAND_FAILED = (126, 127)
+"""The exit codes of a container whose command cannot be executed, which is no fault of its network."""
+REFUSAL_BY_METHOD = {
+    "IpamDriver.RequestPool": codes.DOCKER_NETWORK_REFUSED,
+    "NetworkDriver.CreateNetwork": codes.DOCKER_NETWORK_REFUSED,
+    "IpamDriver.RequestAddress": codes.DOCKER_JOIN_REFUSED,
+    "NetworkDriver.CreateEndpoint": codes.DOCKER_JOIN_REFUSED,
+    "NetworkDriver.Join": codes.DOCKER_JOIN_REFUSED,
+}
+
+
+class Refusal(NamedTuple):
+    """An error that the driver has returned to Docker."""
+
+    error: str
+    network_id: str
+    """Empty if the request names no network that exists."""
+    expires_at: float
+
+
+class DockerFailures:
+    """Collects the findings about Docker's failures when `weave check` runs."""
+
+    def __init__(self, daemon: DockerDaemon, unusable_networks: Mapping[str, str]) -> None:
+        """`unusable_networks` has the reason why no container can join a network, by the network's id."""
+        self._daemon = daemon
+        self._unusable_networks = unusable_networks
+        self._refusals: dict[FindingType, Refusal] = {}
+
+    def record_response(self, method: str, request: Request, error: str) -> None:
+        """Keep the error of a plugin request, until a request of the same kind succeeds."""
+        if (kind := REFUSAL_BY_METHOD.get(method)) is None:
+            return
+        self._refusals.pop(kind, None)
+        if error:
+            network_id = str(request.get("NetworkID", "")) if kind is codes.DOCKER_JOIN_REFUSED else ""
+            self._refusals[kind] = Refusal(_as_one_line(error), network_id, trio.current_time() + RECENT_S)
+
+    async def list_findings(self) -> list[Finding]:
+        """Return the findings; raise `EnvironmentFailure` if Docker runs, but does not respond."""
+        if not self._daemon.is_serving_api():  # a request would start Docker through socket activation
+            return []
+        networks, containers = await self._daemon.list_networks(), await self._daemon.list_containers()
+        if networks is None or containers is None:
+            raise EnvironmentFailure("Docker does not respond")
+        names = {network.network_id: network.name for network in networks}
+        findings = [
+            codes.DOCKER_NETWORK_UNUSABLE.finding(THIS_HOST, network=names[network_id], reason=reason)
+            for network_id, reason in self._unusable_networks.items()
+            if network_id in names
+        ]
+        stopped = [row for row in containers if not row.is_running and not row.network_names.isdisjoint(names.values())]
+        failed = await gather(lambda row: self._find_start_failure(row, names.values()), stopped[:MAX_INSPECTED])
+        findings += filter(None, failed)
+        return findings + [
+            kind.finding(THIS_HOST, error=refusal.error, network=names.get(refusal.network_id, "a weave network"))
+            for kind, refusal in self._refusals.items()
+            if trio.current_time() < refusal.expires_at
+            and refusal.network_id in ("", *names)
+            and not (findings and kind is codes.DOCKER_JOIN_REFUSED)  # those findings have the error, and more
+        ]
+
+    async def _find_start_failure(self, container: DockerContainerInfo, networks: Collection[str]) -> Finding | None:
+        with trio.move_on_after(INSPECT_TIMEOUT_S), suppress(NoSuchObject):
+            description = await self._daemon.engine.inspect("containers", container.container_id, "json")
+            with translate_parse_errors(f"container {container.name}"):
+                return _start_failure_finding(container, description, networks)
+        return None
+
+
+def _start_failure_finding(
+    container: DockerContainerInfo, description: Mapping[str, Any], weave_networks: Collection[str]
+) -> Finding | None:
+    """Return a finding if the last start has failed. The leftover of an old `docker run` counts as stopped."""
+    state = description["State"]
+    if not (error := str(state.get("Error") or "")) or state.get("ExitCode") in COMMAND_FAILED:
+        return None
+    restart_policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
+    is_declared = restart_policy != "no" or compose_service_of(container.labels) is not None
+    is_recent = time.time() - datetime.fromisoformat(description["Created"]).timestamp() < RECENT_S
+    networks = ", ".join(sorted(container.network_names.intersection(weave_networks)))
+    finding = codes.CONTAINER_START_FAILED.finding(
+        THIS_HOST, container=container.name, networks=networks, error=_as_one_line(error)
+    )
+    return (
+        replace(finding, container=ContainerRef(container.container_id, container.name))
+        .qualified_if(DEFERRED in error, Qualifier.STARTING)  # see `late_start`
+        .qualified_if(not (is_declared or is_recent), Qualifier.STOPPED)
+    )
+
+
+def _as_one_line(error: str) -> str:
+    """Return an error as printable text of a bounded length, which other routers accept."""
+    printable = "".join(character if character.isprintable() else " " for character in error[:MAX_ERROR_CHARACTERS])
+    return " ".join(printable.split())
