@@ -30,7 +30,7 @@ def net() -> Iterator[World]:
         net.inside(SWITCH, "sh", "-ec", COUNT_LEAKS)
         for number in "12":
             net.inside(f"h{number}", "sh", "-ec", f"{IPV6}; ip route replace default via {UPSTREAM}", number)
-            net.weave(f"h{number}", "expose")
+            net.weave(f"h{number}", "expose", "net:10.32.0.0/12", "net:fd00:77::/64")
             net.container(f"h{number}", f"bank{number}", "--default-route", "--label=app=bank")
         net.container("h2", "mail", "--default-route", "--label=app=mail")
         net.weave("h1", "egress", "add", EGRESS_IP, EGRESS_IPV6, "--from=label:app=bank", "--exclude-host=h2")

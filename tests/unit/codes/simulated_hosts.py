@@ -352,6 +352,7 @@ COLLECTORS: Mapping[str, Any] = {
     "find_route_of_flow": lambda destination, _protocol, _port: _find_route(destination),
     "find_routes": lambda addresses: {address: _find_route(address) for address in addresses},
     "has_accepted_connection": False,
+    "has_outdated_table": False,
     "has_policy_admission_table": lambda: bool(read("npc_responses")),
     "host_nftables": lambda: SimpleNamespace(sum_rule_packet_counters=partial(read, "source_guard_drop_count")),
     "is_neighbour_unresolved": False,

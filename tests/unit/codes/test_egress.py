@@ -48,6 +48,8 @@ def test_a_probe_with_the_source_of_its_rule_passes(changes: Sequence[Change]) -
         case("egress-not-tested", WARNING, NO_PROBES, c1(routes=NO_ROUTE)),
         case("egress-not-tested", WARNING, NO_PROBES, c1(routes={DESTINATIONS[4]: RouteLookup("tun0")})),
         case("egress-not-tested", WARNING, everywhere(probe_outcomes={})),
+        case("egress-not-tested", OK, NO_PROBES, h2(has_outdated_table=True)),
+        case("egress-not-tested", WARNING, h2(read_ruleset=iptables("FORWARD", "-d 192.0.2.128/25 -j DROP"))),
         case("address-timed-out", WARNING, NO_PROBES, h2(rpc_responses={"uplink": None})),
         case("firewall-drops-routed", WARNING, SNAT, h2(read_ruleset=iptables("FORWARD", "-d 10.32.0.9/32 -j DROP"))),
     ],
@@ -68,3 +70,7 @@ def test_a_fault_is_reported_and_replayed(code: str, verdict: Severity, changes:
 def test_a_loss_names_its_hop(change: Change, host: str, hops: str) -> None:
     [finding] = [row for row in check(change)["Findings"] if row["Code"] == "egress-probes-lost"]
     assert (finding["Host"], hops in finding["Cause"]) == (host, True), finding["Cause"]
+
+
+def test_the_periodic_check_of_the_web_ui_sends_no_probes() -> None:
+    assert run_check("", egress_ip("h1"), NO_PROBES, probes_workloads=False)["Findings"] == []

@@ -35,6 +35,8 @@ from weave.wire import Plain
 MAX_CANDIDATES = 16
 """The number of a rule's local containers among which a sender is chosen."""
 MAX_CONCURRENT_RULES = 8
+PUBLIC_ADDRESSES = {4: "192.175.48.1", 6: "2620:4f:8000::1"}
+"""Addresses of AS112 (RFC 7534), which pass a bogon filter. They are only traced; no packet is sent to them."""
 
 
 class UntestableRuleError(WeaveError):
@@ -108,7 +110,15 @@ class EgressChecker:
         trace = await self._tracer.trace_both_directions(status, src, dst, flow)
         if not probes.has_left_client and any(step.has_code(*PORT_RULES) for step in trace.directions[0].steps):
             raise UntestableRuleError(f"the firewall in {src.display_name} drops the probes", is_harmless=False)
-        return [_add_cause(fault, trace)]
+        if (cause := _find_cause(trace, fault.host)) is None:
+            return [fault]
+        if flow.port == PORT and fault.has_code(codes.EGRESS_PROBES_LOST):
+            public = endpoint_at(status, ip_address(PUBLIC_ADDRESSES[src.address.version]))
+            if _find_cause(await self._tracer.trace_both_directions(status, src, public, flow), fault.host) is None:
+                raise UntestableRuleError(
+                    f"{fault.host} filters the documentation address of the probes", is_harmless=False
+                )
+        return [replace(fault.with_root_cause(cause), evidence=fault.evidence)]
 
     async def _check_return_path(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
@@ -141,6 +151,8 @@ class EgressChecker:
         """Choose an address beyond the default route. If neither host has such a route, choose one on the LAN."""
         version = client.address.version
         uplink = await self._call(status, gateway, {"o": "uplink", "f": client.address.packed})
+        if uplink.get("k") is True:
+            raise UntestableRuleError(f"{gateway.nickname} has not replaced its rules since its upgrade")
         if uplink.get("r") is True or has_default_route(version):
             return endpoint_at(status, ip_address(DESTINATIONS[version])), TracedFlow("tcp", PORT)
         if uplink.get("t") is None:
@@ -213,9 +225,9 @@ def _has_ipv4_clients(rule: EgressIp) -> bool:
     return any(ip_address(ip).version == 4 for ip in rule.client_ips)
 
 
-def _add_cause(fault: Finding, trace: TwoWayTrace) -> Finding:
-    """Add the first faulty setting on the host at which the probes have failed."""
-    steps = [step for direction in trace.directions if direction.host == fault.host for step in direction.steps]
+def _find_cause(trace: TwoWayTrace, host: str) -> Finding | None:
+    """Return the first faulty setting on the host at which the probes have failed."""
+    steps = [step for direction in trace.directions if direction.host == host for step in direction.steps]
     causes = [step for step in list_faults(steps) if step.subject != "names"]
     causes += [step for step in steps if step.has_code(codes.FIREWALL_MAY_DROP)]
-    return replace(fault.with_root_cause(causes[0]), evidence=fault.evidence) if causes else fault
+    return next(iter(causes), None)

@@ -93,10 +93,13 @@ class DockerFailures:
         ]
 
     async def _find_start_failure(self, container: DockerContainerInfo, networks: Collection[str]) -> Finding | None:
-        with trio.move_on_after(INSPECT_TIMEOUT_S), suppress(NoSuchObject):
-            description = await self._daemon.engine.inspect("containers", container.container_id, "json")
-            with translate_parse_errors(f"container {container.name}"):
-                return _start_failure_finding(container, description, networks)
+        try:
+            with trio.move_on_after(INSPECT_TIMEOUT_S), suppress(NoSuchObject):
+                description = await self._daemon.engine.inspect("containers", container.container_id, "json")
+                with translate_parse_errors(f"container {container.name}"):
+                    return _start_failure_finding(container, description, networks)
+        except EnvironmentFailure as exc:
+            return codes.ADDRESS_NOT_TESTED.finding(THIS_HOST, target=f"the container {container.name}", error=exc)
         return None
 
 

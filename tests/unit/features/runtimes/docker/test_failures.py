@@ -62,3 +62,7 @@ async def test_the_refusal_of_a_removed_container_expires(autojump_clock: MockCl
     assert_replayed("docker-join-refused", WARNING, await failures.list_findings())
     await trio.sleep(RECENT_S)
     assert await failures.list_findings() == []
+
+
+async def test_a_container_that_cannot_be_inspected_is_not_tested() -> None:
+    assert_replayed("address-not-tested", WARNING, await DockerFailures(docker(State=None), {}).list_findings())
