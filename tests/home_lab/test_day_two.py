@@ -37,6 +37,7 @@ from tests.home_lab.traffic import (
 from tests.lab.wan import acme
 from tests.lab.world import LAB
 from weave.api.severity import BROKEN
+from weave.api.text.check import render_check
 
 pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "knotd", "redis-server", *acme.PROGRAMS)]
 QUIET_S = REQUEST_TIMEOUT_S + 2
@@ -133,7 +134,10 @@ def list_violations(step: Step, downtime_s: float, counts: Counter[tuple[str, st
 
 
 def assert_not_broken(lab: HomeLab, host: str) -> None:
-    assert lab.query(host, "check")["Verdict"]["State"] != BROKEN, lab.hosts[host].run("weave check").stdout
+    started_at = time.monotonic()
+    report = lab.query(host, "check")
+    print(f"\nweave check on {host}: {time.monotonic() - started_at:.1f} s\n{render_check(report)}")
+    assert report["Verdict"]["State"] != BROKEN
 
 
 def wait_for_responses(lab: HomeLab) -> None:

@@ -29,7 +29,6 @@ from tests.programs import PROJECT
 from tests.sites import projects, proxies
 from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, expect_within, read_traefik_api, request, start
-from weave.api.severity import WARNING
 from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
 from weave.lab import probes
 from weave.lab.names import SWITCH, namespace
@@ -241,7 +240,79 @@ def test_a_new_container_on_another_host_is_served_by_both_kinds_of_proxy(lab: D
     start_photos(lab, "h3", "photos1")
     expect_within(lab.net, 3, "a new container", lambda: request(lab.net, EXTERNAL_IP, PHOTOS), "photos1")
     expect(lab, CADDY, PHOTOS, "photos1")
-    assert "1 of 1 container up, 3 paths probed" in lab.net.weave("h1", "check", PHOTOS, timeout=120)
+    expect_check(lab, PHOTOS, "^ok.* 1 of 1 container up, 3 paths probed, 3 requests answered")
+
+
+def expect_check(lab: DockerHosts, arguments: str, pattern: str) -> None:
+    """Repeat a check on h3 until its output matches. A busy machine may leave a probe untested."""
+
+    def check() -> str:
+        done = lab.net.lab.execute("h3", "weave", "check", *arguments.split(), timeout=120)
+        print(f"$ weave check {arguments}\n{done.stdout}{done.stderr}")
+        return done.stdout
+
+    lab.net.until(check, re.compile(pattern, re.MULTILINE).search, f"the check does not say {pattern!r}", SETTLE_S)
+
+
+@contextmanager
+def fault(lab: DockerHosts, host: str, container: str, command: str, undo: str) -> Iterator[None]:
+    """Change the network namespace of a container, or of the host if `container` is empty."""
+    enter = ("nsenter", "-n", "-t", lab.docker[host].run("inspect", "-f{{.State.Pid}}", container)) if container else ()
+    lab.net.inside(host, *enter, "sh", "-c", command)
+    try:
+        yield
+    finally:
+        lab.net.inside(host, *enter, "sh", "-c", undo)
+
+
+@pytest.mark.parametrize(
+    ("host", "container", "hop"),
+    [("h2", "caddy", "the proxy caddy does not answer"), ("h3", "photos1", "between the proxy traefik1 and .* on h3")],
+    ids=["proxy", "backend"],
+)
+def test_the_check_names_the_hop_that_resets_requests(lab: DockerHosts, host: str, container: str, hop: str) -> None:
+    ensure_photos(lab, "h3", "photos1")
+    rule = "iif != lo tcp dport 80 tcp flags & psh == psh reject with tcp reset"
+    table = f"table ip fault {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
+    with fault(lab, host, container, f"nft '{table}'", "nft delete table ip fault"):
+        expect_check(lab, PHOTOS, f"^BROKEN.*{hop}")
+
+
+def test_the_check_names_the_proxy_that_has_no_route(lab: DockerHosts) -> None:
+    router = {"traefik.http.routers.gone.rule": "Host(`gone.test`)", "traefik.http.routers.gone.entrypoints": "http"}
+    start(lab.docker["h3"], "gone", "gone/web", {"traefik.enable": "true", **router}, "--expose=80")
+    try:
+        expect_check(lab, "gone.test", "^BROKEN.*the proxy traefik1 has no route for http://gone.test/")
+    finally:
+        lab.docker["h3"].run("rm", "-f", "gone")
+
+
+def assert_hops_are_named(lab: DockerHosts, frontend: str, bridge: str, backend_host: str, backend: str) -> None:
+    """Break a port of h2 without a drop rule: first in the host, then in the backend."""
+    expect_check(lab, f"lan {frontend}", "^ok")
+    rule = (
+        f"iif eth0 tcp dport {frontend.partition(':')[2]} meta pkttype set other"  # the kernel does not forward these
+    )
+    table = f"table ip fault {{ chain early {{ type filter hook prerouting priority -300; {rule}; }}; }}"
+    with fault(lab, "h2", "", f"nft '{table}'", "nft delete table ip fault"):
+        assert not request(lab.net, frontend, PHOTOS, timeout_s=1)
+        expect_check(lab, f"lan {frontend}", f"^BROKEN.*lost on h2, between eth0 and {bridge}")
+    with fault(lab, backend_host, backend, "ip rule add pref 1 ipproto tcp sport 80 blackhole", "ip rule del pref 1"):
+        expect_check(lab, f"lan {frontend}", f"^BROKEN.*does not work from h2: .*{backend}")
+
+
+def test_the_check_names_the_hop_that_drops_a_port_of_docker(lab: DockerHosts) -> None:
+    ensure_photos(lab, "h3", "photos1")
+    assert_hops_are_named(lab, CADDY, "docker_gwbridge", "h2", "caddy")
+
+
+def test_the_check_names_the_hop_that_drops_a_port_of_a_service(lab: DockerHosts) -> None:
+    ensure_photos(lab, "h3", "photos1")
+    lab.net.weave("h2", "service", "add", "gallery", "8001:80", "--of=photos/web", "--publish=h2")
+    try:
+        assert_hops_are_named(lab, f"{TRAEFIKS[1]}:8001", "the bridge", "h3", "photos1")
+    finally:
+        lab.net.weave("h2", "service", "rm", "gallery")
 
 
 def check_all_hosts(lab: DockerHosts) -> dict[str, Any]:
@@ -256,12 +327,12 @@ def test_the_plain_check_reports_the_sites_that_fail_on_another_host(lab: Docker
         "run", "-d", "--stop-signal=KILL", "--name=lone", "--label=weave.site=lone.test 80", IMAGE, "sleep", "999"
     )
 
-    def list_site_findings() -> set[tuple[str, str]]:
+    def list_site_findings() -> set[str]:
         rows = [row for row in check_all_hosts(lab)["Findings"] if row["Subject"] == "sites"]
         print(*(row["Text"] for row in rows), sep="\n")
-        return {(row["Code"], row["State"]) for row in rows}
+        return {row["Code"] for row in rows}
 
-    expected = {(code, WARNING) for code in ("site-probe-failed", "site-down", "site-no-shared-network")}
+    expected = {"site-probe-failed", "site-down", "site-no-shared-network"}
     try:
         expect(lab, EXTERNAL_IP, "port.test", "Bad Gateway")
         wait_for_state(lab, "lone", "isolated")
@@ -499,7 +570,7 @@ def test_a_device_on_the_lan_is_a_site(lab: DockerHosts, tmp_path: Path) -> None
         lab.net.weave("h1", "service", "add", "nas", "80:5000", f"--to={LAPTOP}", "--via=h3", "--site=nas.test")
         for server in (*TRAEFIKS, CADDY):
             expect(lab, server, "nas.test", "nas")
-        lab.net.weave("h1", "check", "nas.test")
+        expect_check(lab, "nas.test", "3 requests answered")
     wait_for_state(lab, "via-nas", "unhealthy")
     lab.net.weave("h1", "service", "rm", "nas")
     expect(lab, TRAEFIKS[0], "nas.test", "404 page not found")

@@ -97,8 +97,8 @@ def test_the_policy_controller_loads_only_what_every_node_needs() -> None:
 def test_a_router_loads_ssl_at_its_first_use() -> None:
     modules = loaded_modules(
         "import weave.router.__main__, weave.router.router\n"
-        "from weave.features.traffic.services.backends.health_checks import _tls_context\n"
-        "_tls_context()"
+        "from weave.features.traffic.services.backends.health_checks import tls_context\n"
+        "tls_context()"
     )
     assert "ssl" in modules
 

@@ -20,6 +20,8 @@ from weave.api.findings import Finding
 from weave.api.report import EndpointReport, FeatureRows
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.server.operations import Operation
+from weave.api.services import ServicePort
+from weave.api.site_proxies import LocalProxy
 from weave.api.virtual_servers import VirtualServer
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
@@ -56,6 +58,10 @@ class CheckInputs:
     """Asks other processes or hosts for further findings about this host, for `weave check`."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
     """The service IPs and VIPs that `weave check` probes."""
+    published_ports: Callable[[], Iterable[tuple[str, ServicePort]]] = tuple
+    """The ports that this host publishes on its own addresses, each with the name of its service."""
+    local_proxies: Callable[[], Iterable[LocalProxy]] = tuple
+    """The reverse proxies on this host, with the sites that `weave check` requests."""
     explain_unreachable: Callable[[EndpointReport | None, IPAddress, str], Iterable[Finding]] = (
         lambda _client, _destination, _service: ()
     )
@@ -250,6 +256,14 @@ class ComponentRegistry:
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""
         return [server for component in self.components for server in component.check.virtual_servers()]
+
+    def published_ports(self) -> list[tuple[str, ServicePort]]:
+        """Return the ports that this host publishes for services."""
+        return [port for component in self.components for port in component.check.published_ports()]
+
+    def local_proxies(self) -> list[LocalProxy]:
+        """Return the reverse proxies on this host."""
+        return [proxy for component in self.components for proxy in component.check.local_proxies()]
 
     def find_imported_service(self, address: IPAddress) -> VirtualServer | None:
         """Return the imported service that has this ClusterSet IP, if any. The status report lists no such services."""

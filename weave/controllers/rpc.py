@@ -38,6 +38,8 @@ EGRESS_PROBES_FEATURE = "egress-probes"
 """The feature flag with which a router advertises that its host records and drops the probes of egress rules."""
 LAN_PROBES_FEATURE = "lan-probes"
 """The feature flag with which a router advertises that it can send probes as an external client."""
+INGRESS_PROBES_FEATURE = "ingress-probes"
+"""The feature flag with which a router advertises that it probes published ports and sites."""
 MUST_RESTART = "cannot load its upgraded package; run `weave restart` on that host"
 MAX_BYTES = 1 << 16
 MAX_QUEUED = 16

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from weave.api.findings import Finding, NameLookup
 from weave.diagnosis.results import PathCheckResult
+from weave.model.addresses import IPAddress
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,8 @@ class ConnectionObservations:
     """Why the client resolves the destination to the probed address, and not to the address in weave DNS."""
     suspects: Sequence[Finding] = ()
     """The findings about the hosts on the path. The result has only those that explain a symptom."""
+    is_published_port_open: bool = False
+    """The destination is a published port, and has accepted a connection from the source."""
     unanswered_queries: Sequence[QueryObservations] = ()
 
 
@@ -67,6 +70,26 @@ class AddressObservations:
 
 
 @dataclass(frozen=True, slots=True)
+class IngressProbe:
+    """A host's probe of a port that it publishes, or its request for a site to one of its proxies."""
+
+    host: str
+    target: str
+    """The host name of the site, or the description of the port."""
+    proxy: str = ""
+    """The workload of the proxy that got the request."""
+    fault: Finding | None = None
+    untested_reason: str = ""
+    is_optional: bool = False
+    """The site may be meant for only some of the proxies."""
+
+    @property
+    def is_served(self) -> bool:
+        """Return whether a proxy has served the site."""
+        return bool(self.proxy) and self.fault is None and not self.untested_reason
+
+
+@dataclass(frozen=True, slots=True)
 class SiteObservations:
     """The observations of one site."""
 
@@ -77,6 +100,12 @@ class SiteObservations:
     """The paths from the site's proxies to its backends."""
     summary: str = ""
     """The last line of `weave check HOSTNAME`."""
+    starting_ips: frozenset[IPAddress] = frozenset()
+    """The backends of failed paths that are still starting."""
+    ingress: Sequence[IngressProbe] = ()
+    """For `weave check HOSTNAME`, the requests for the site, and the probes of its proxies' ports."""
+    addresses: Sequence[AddressObservations] = ()
+    """For `weave check HOSTNAME`, the probes of its proxies' external IPs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +133,7 @@ class NetworkObservations:
     addresses: Sequence[AddressObservations] = ()
     usage: NetworkUsage = NetworkUsage()
     sites: Sequence[SiteObservations] = ()
+    ingress: Sequence[IngressProbe] = ()
 
 
 Observations = ConnectionObservations | NetworkObservations | SiteObservations

@@ -341,7 +341,7 @@ class ContainerProber:
             with ExitStack() as stack:
                 for attempt in attempts:
                     stack.enter_context(attempt.socket)
-                outcomes = await _send_probes(attempts, min(mtu, MAX_PING_PADDING), ping, detects_proxy=False)
+                outcomes = await send_probes(attempts, min(mtu, MAX_PING_PADDING), ping, detects_proxy=False)
             if any(outcome.status == ANSWERED for outcome in outcomes):
                 return []
         return [codes.FRAGMENTS_LOST.finding(pair=f"{src.display_name} and {dst.display_name}", mtu=mtu)]
@@ -482,7 +482,7 @@ class ContainerProber:
                 stack.enter_context(attempt.socket)
             counter = stack.enter_context(closing(ProbePacketCounter(probe, hop_devices)))
             capture, mtu = await self._remote_captures.start(watched, probe, flow.port) if watched else (None, 0)
-            outcomes = await _send_probes(attempts, padding, flow, detects_proxy=detects_proxy)
+            outcomes = await send_probes(attempts, padding, flow, detects_proxy=detects_proxy)
             here = omit_idle_tunnel_hops(counter.counts_per_hop(src.host))
         # The load balancer drops a backend's reset, so that the client retries at another backend.
         is_refused = {*counter.probe_outcomes.values()} == {REFUSED} and not any(outcome.status for outcome in outcomes)
@@ -580,7 +580,7 @@ def _egress_ip_owner(status: RouterStatus, src: TraceEndpoint) -> TraceEndpoint 
     return replace(owner, address=egress.address) if egress and owner else None
 
 
-async def _send_probes(
+async def send_probes(
     attempts: Sequence[ConnectivityProbe], padding: int, flow: TracedFlow, *, detects_proxy: bool
 ) -> list[ProbeOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired.

@@ -10,7 +10,7 @@ from dataclasses import replace
 import trio
 
 from weave.api import codes
-from weave.api.check import CheckReport
+from weave.api.check import CheckReport, pluralise
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.findings import UNCLASSIFIED
 from weave.api.report import Report
@@ -32,20 +32,22 @@ from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
 from weave.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.diagnosis.host_check import HostChecker
+from weave.diagnosis.ingress.checker import IngressChecker
+from weave.diagnosis.ingress.ports import handle_connect_request
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.kubernetes.cluster_check import ClusterChecker
 from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
 from weave.diagnosis.lan_check import LanPathChecker
 from weave.diagnosis.name_check import NameChecker
 from weave.diagnosis.network_check import NetworkChecker
-from weave.diagnosis.observations import NetworkObservations, Observations, SiteObservations
+from weave.diagnosis.observations import IngressProbe, NetworkObservations, Observations, SiteObservations
 from weave.diagnosis.path_check import MAX_PROBES, PathChecker
 from weave.diagnosis.policy_check import PolicyCoverageChecker
 from weave.diagnosis.prober import ContainerProber
 from weave.diagnosis.query_check import QueryChecker
 from weave.diagnosis.results import trace_to_json
 from weave.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
-from weave.diagnosis.site_probes import observe_sites
+from weave.diagnosis.site_probes import observe_proxy_vips, observe_sites
 from weave.diagnosis.startup_check import StartupChecker
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
@@ -132,6 +134,20 @@ class DiagnosisService:
         self._connection_checker = ConnectionChecker(
             addresses, names, queries, kube_services, self._network_checker, components, status
         )
+        self._address_checker, self._components = addresses, components
+        self._ingress_checker = IngressChecker(
+            mesh=mesh,
+            calls=calls,
+            status=status,
+            reader=reader,
+            tracer=self.tracer,
+            paths=paths,
+            startup=self._startup_checker,
+            components=components,
+            inventory=inventory,
+            foreign_interfaces=foreign_interfaces,
+            is_gateway=is_gateway,
+        )
         self.support_bundles = BundleCollector(settings, calls, report)
         self._finding_counts = Counter[tuple[str, str]]()
         self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: calls, CAPTURE: self._capture_server.rpc}
@@ -192,6 +208,20 @@ class DiagnosisService:
         )
         return report
 
+    async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
+        """Request a site through each proxy, and probe the proxies' ports and external IPs."""
+        self._cached_status.invalidate()
+        ingress: list[IngressProbe] = []
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._probe_ingress, ingress, name)
+            servers = self._components.virtual_servers()
+            site = await observe_proxy_vips(self._cached_status(), self._address_checker, servers, name)
+        summary = f"{name}: {pluralise(sum(probe.is_served for probe in ingress), 'request')} answered"
+        return build_report(replace(site, ingress=ingress, summary=summary), record=record)
+
+    async def _probe_ingress(self, results: list[IngressProbe], site: str = "") -> None:
+        results.extend(await self._ingress_checker.probe_all_hosts(site))
+
     def metrics(self) -> list[Sample]:
         """Return the number of findings that checks on this host have reported, by code and severity."""
         return [
@@ -217,20 +247,27 @@ class DiagnosisService:
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         flow = replace(parse_flow(port), should_repair_datapath=repair)
         published = await self._published_tracer.trace(self._cached_status(), source, destination, flow)
+        if published is None or not published.trace.policy_denials:
+            probed = await self._ingress_checker.observe_port(source, destination, flow)
+            if probed is not None:
+                return probed
         if published is not None and (observed := observe_without_probes(published)) is not None:
             return observed
         return await self._connection_checker.observe_connection(source, destination, flow)
 
     async def _observe_network_and_sites(self, *, probes_workloads: bool) -> NetworkObservations:
         sites: list[SiteObservations] = []
+        ingress: list[IngressProbe] = []
 
         async def probe_sites() -> None:
-            sites.extend(await observe_sites(self._cached_status(), self._path_checker))
+            sites.extend(await observe_sites(self._cached_status(), self._path_checker, self._startup_checker))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(probe_sites)
+            if probes_workloads:
+                nursery.start_soon(self._probe_ingress, ingress)
             network = await self._network_checker.observe_network(probes_workloads=probes_workloads)
-        return replace(network, sites=sites)
+        return replace(network, sites=sites, ingress=ingress)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         if request.get("o") in ("host", "ports") and not request.get("w"):  # the first request of a check
@@ -247,6 +284,8 @@ class DiagnosisService:
             "resolve": lambda body: self._name_checker.handle_resolve_request(self._cached_status(), body),
             "uplink": lambda body: handle_gateway_request(self._cached_status(), body),
             "snat": lambda body: handle_gateway_request(self._cached_status(), body),
+            "ingress": self._ingress_checker.handle_request,
+            "connect": lambda body: handle_connect_request(self._cached_status(), body),
             "bundle": self.support_bundles.serve_chunk,
         }
         return await handlers.get(str(request.get("o")), self._capture_server.handle_capture_request)(request)

@@ -4,23 +4,34 @@ Only the site's port is probed. A policy may deny ping, and a denied probe would
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from itertools import chain, zip_longest
+from itertools import chain, compress, zip_longest
 
 import trio
 
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.sites import SiteBackendReport
-from weave.diagnosis.findings.sites import SitePath, backend_findings, list_site_paths
-from weave.diagnosis.observations import ConnectionObservations, ProbedPaths, SiteObservations
+from weave.api.virtual_servers import VirtualServer
+from weave.diagnosis.address_check import AddressChecker
+from weave.diagnosis.findings.sites import (
+    SitePath,
+    backend_findings,
+    list_proxy_ips,
+    list_site_paths,
+    qualify_site_outage,
+)
+from weave.diagnosis.judge.path_verdict import is_path_working
+from weave.diagnosis.observations import AddressObservations, ConnectionObservations, ProbedPaths, SiteObservations
 from weave.diagnosis.path_check import PathChecker
+from weave.diagnosis.startup_check import StartupChecker
 from weave.diagnosis.status import RouterStatus
-from weave.diagnosis.trace.endpoints import named_endpoint_at
-from weave.diagnosis.trace.path import parse_flow
+from weave.diagnosis.trace.endpoints import LAN, TraceEndpoint, named_endpoint_at
+from weave.diagnosis.trace.path import ANY_FLOW, parse_flow
 from weave.errors import WeaveError
-from weave.model.addresses import ip_address
+from weave.model.addresses import IPAddress, ip_address, unspecified_address
+from weave.system.concurrency import gather
 
 LAST_START_S = 8.0
 """The time after which no further path is probed. Each site gets one path before any site gets a second path."""
@@ -30,22 +41,59 @@ DEADLINE_S = 16.0
 """The time for all paths. Plain `weave check` waits longer for the findings of another host."""
 
 
-async def observe_sites(status: RouterStatus, checker: PathChecker) -> list[SiteObservations]:
+async def observe_sites(status: RouterStatus, checker: PathChecker, startup: StartupChecker) -> list[SiteObservations]:
     """Return the observations of each site."""
     backends = _group_backends_by_site(status)
     paths = {name: list_site_paths(rows) for name, rows in backends.items()}
     ordered = list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(*paths.values())))))
     outcomes = await _probe_paths(status, checker, ordered)
+    starting = await _find_starting_backends(outcomes.values(), startup)
     sites = []
     for name, rows in backends.items():
         probed = [outcomes[path] for path in paths[name] if path in outcomes]
         untested = [outcome for outcome in probed if isinstance(outcome, Finding)]
         connections = [outcome for outcome in probed if isinstance(outcome, ConnectionObservations)]
-        findings = [*backend_findings(name, rows), *untested]
+        findings = [
+            qualify_site_outage(finding, rows, status.drained_hosts) if finding.has_code(codes.SITE_DOWN) else finding
+            for finding in (*backend_findings(name, rows), *untested)
+        ]
         if paths[name] and not probed:
             findings.append(codes.SITE_NOT_PROBED.finding(name=name))
-        sites.append(SiteObservations(name, findings, connections))
+        sites.append(SiteObservations(name, findings, connections, starting_ips=starting))
     return sites
+
+
+async def observe_proxy_vips(
+    status: RouterStatus, checker: AddressChecker, servers: Iterable[VirtualServer], name: str
+) -> SiteObservations:
+    """Probe the external IPs of a site's proxies from the LAN."""
+
+    async def probe(server: VirtualServer) -> AddressObservations | Finding:
+        target = f"the external IP {server.address} of {server.name}"
+        src = TraceEndpoint(LAN, unspecified_address(server.address.version), None)
+        dst = TraceEndpoint(str(server.address), server.address, None, server)
+        with trio.move_on_after(DEADLINE_S):
+            try:
+                probed = await checker.check_with_retry([(src, dst)], ANY_FLOW, is_thorough=False)
+            except WeaveError as exc:
+                return codes.ADDRESS_NOT_TESTED.finding(target=target, error=exc)
+            return AddressObservations(target, probed.paths)
+        return codes.ADDRESS_TIMED_OUT.finding(target=target, deadline_s=DEADLINE_S, sender=LAN, address=dst.address)
+
+    proxy_ips = list_proxy_ips(status, name)
+    outcomes = await gather(probe, [vip for vip in servers if vip.is_external_ip and proxy_ips & {*vip.backends}])
+    addresses = [outcome for outcome in outcomes if isinstance(outcome, AddressObservations)]
+    return SiteObservations(
+        name, [outcome for outcome in outcomes if isinstance(outcome, Finding)], addresses=addresses
+    )
+
+
+async def _find_starting_backends(
+    outcomes: Iterable[ConnectionObservations | Finding], startup: StartupChecker
+) -> frozenset[IPAddress]:
+    paths = (path for outcome in outcomes if not isinstance(outcome, Finding) for path in outcome.probed.paths)
+    failed = [*{path.trace.destination.address for path in paths if not is_path_working(path)}]
+    return frozenset(compress(failed, await gather(startup.is_starting, failed)))
 
 
 def _group_backends_by_site(status: RouterStatus) -> dict[str, list[SiteBackendReport]]:

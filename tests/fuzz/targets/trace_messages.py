@@ -5,6 +5,8 @@ from ipaddress import ip_address
 
 from weave.api.findings import Finding
 from weave.api.trace import render_trace, step_to_json
+from weave.diagnosis.ingress.messages import decode_ingress_probes, decode_scope, encode_ingress_probes, encode_scope
+from weave.diagnosis.observations import IngressProbe
 from weave.diagnosis.trace.messages import TraceRequest, decode_request, decode_steps, encode_request, encode_steps
 from weave.wire import WireError, expect_map, pack, unpack
 
@@ -19,6 +21,11 @@ def target(data: bytes) -> None:
     with suppress(WireError):
         request = decode_request(body)
         assert decode_request(dict(encode_request(request))) == request
+    with suppress(WireError):
+        scope = decode_scope(body)
+        assert decode_scope(encode_scope(scope)) == scope
+    with suppress(WireError):
+        decode_ingress_probes(encode_ingress_probes(decode_ingress_probes(body, "h1")), "h1")
     with suppress(WireError):
         steps = decode_steps(body)
         assert decode_steps(dict(encode_steps(steps))) == steps
@@ -35,6 +42,7 @@ def target(data: bytes) -> None:
 
 
 SEEDS: list[bytes] = [
+    pack(encode_ingress_probes([IngressProbe("h1", "a.test", "e/t", Finding("site-not-routed", "sites", "no route"))])),
     pack(encode_request(TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1")))),
     pack(encode_request(TraceRequest(ip_address("fd00::1"), ip_address("fd00::2")))),
     pack(

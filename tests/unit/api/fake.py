@@ -43,7 +43,8 @@ from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode_cni_config
 from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
-from weave.diagnosis.observations import ConnectionObservations, NetworkObservations
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.observations import ConnectionObservations, IngressProbe, SiteObservations
 from weave.diagnosis.recording import observations_to_json
 from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.invitations import InvitationStore
@@ -498,8 +499,7 @@ class FakeControl:
     asked: list[tuple[str, bytes]] = field(default_factory=list)
     service_updates: list[bytes] = field(default_factory=list)
     specs: list[AttachSpec] = field(default_factory=list)
-    host_findings: list[Finding] | None = None
-    """The findings in the recording of a plain check; None if the router records nothing."""
+    site_fault: Finding | None = None
     flows: FakeFlows = field(default_factory=FakeFlows)
     policy_guard: FakePolicyGuard = field(default_factory=FakePolicyGuard)
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
@@ -606,9 +606,11 @@ class FakeControl:
         if record and source and destination:
             observed = ConnectionObservations(source, destination, "h1", findings=findings)
             result["Observations"] = observations_to_json(observed)
-        elif record and self.host_findings is not None:
-            result["Observations"] = observations_to_json(NetworkObservations(self.host_findings, ["h1", "h2"]))
         return result
+
+    async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
+        request = IngressProbe("h1", name, "e/t", self.site_fault)
+        return build_report(SiteObservations(name, (), ingress=[request]), record=record)
 
     async def collect_from_all_hosts(self) -> Mapping[str, Mapping[str, str]]:
         return {"h1": {"router.log": "all is well\n"}}

@@ -7,7 +7,6 @@ from weave.api import codes
 
 def add_site(router: FakeControl, state: str, address: str) -> None:
     backend = {"Container": "web-1", "ContainerID": "c0ffee", "NickName": "h2", "State": state, "Port": "tcp/80"}
-    router.host_findings = []
     row = {**backend, "Address": address, "ProxyAddresses": ["10.32.0.9"]}
     router.sites.the_report["Sites"] = [{"Name": "a.example.com", "Project": "shop", "Backends": [row]}]
     router.sites.the_report["Proxies"] = [{"Workload": "e/t", "Type": "traefik", "Hosts": ["h1"], "Source": "URL"}]
@@ -45,13 +44,11 @@ def test_check_follows_the_proxy_to_the_backend(router: FakeControl, run: Run) -
     assert "did you mean `a.example.com`" in run("check", "b.example.com").output
 
 
-def test_check_warns_if_the_host_of_the_proxy_does_not_forward(router: FakeControl, run: Run) -> None:
+def test_check_fails_if_the_proxy_has_no_route(router: FakeControl, run: Run) -> None:
     add_site(router, "up", "c2")
-    router.host_findings = [codes.FORWARDING_DISABLED.finding("h2", name="ipv4.ip_forward")]
-    assert run("check", "a.example.com").output.startswith("ok")
-    router.host_findings = [codes.FORWARDING_DISABLED.finding("h1", name="ipv4.ip_forward")]
+    router.site_fault = codes.SITE_NOT_ROUTED.finding("h1", proxy="t", url="http://a.example.com/", status=404)
     result = run("check", "a.example.com")
-    assert (result.exit_code, result.output[0], "sysctl -w net.ipv4.ip_forward=1" in result.output) == (0, "?", True)
+    assert (result.exit_code, "has no route" in result.output) == (1, True)
 
 
 def test_a_name_in_another_domain_is_added_listed_and_removed(router: FakeControl, run: Run) -> None:

@@ -35,11 +35,12 @@ from weave.api.report import Report
 from weave.api.trace import TraceReport
 from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, ComponentRegistry
-from weave.controllers.rpc import CHECKS_FEATURE, LAN_PROBES_FEATURE, MAX_BYTES
+from weave.controllers.rpc import CHECKS_FEATURE, INGRESS_PROBES_FEATURE, LAN_PROBES_FEATURE, MAX_BYTES
 from weave.diagnosis import facts
 from weave.diagnosis.facts import BridgePort, ListeningSocket, ProbeBurstResult, RouteLookup
 from weave.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
 from weave.diagnosis.findings.packets import ANSWERED, ANSWERS
+from weave.diagnosis.findings.site_responses import HttpResponse
 from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
 from weave.diagnosis.kubernetes import api_reader
 from weave.diagnosis.results import HopPacketCounts
@@ -285,7 +286,9 @@ def _open_packet_counter(probe: Any, devices: Mapping[Any, str]) -> Any:
     points = [point for point in devices if point.kind in captured]
     points = [point for point in points if point.kind is not HopKind.TUNNEL or point.name == TUNNEL]
     return SimpleNamespace(
-        counts_per_hop=lambda host: [HopPacketCounts(host, point, *captured[point.kind]) for point in points],
+        counts_per_hop=lambda host: [
+            HopPacketCounts(host, point, *captured.get(point.name, captured[point.kind])) for point in points
+        ],
         close=lambda: None,
         **{"probe_outcomes": {}, "other_reply_source": None, "reply_source_port": 0, **read("replies")},
     )
@@ -335,6 +338,11 @@ async def _read_packet_counters(_table: object) -> dict[str, int]:
     return {}
 
 
+async def _send_head_request(_socket: None, address: IPAddress, port: int, _name: str, **_tls: bool) -> HttpResponse:
+    refused = HttpResponse(error="connection refused", is_connected=False)
+    return read("http_responses").get(f"{address}:{port}", refused)
+
+
 COLLECTORS: Mapping[str, Any] = {
     "Client": _open_npc_client,
     "PingBurstSender": _open_burst_sender,
@@ -359,10 +367,13 @@ COLLECTORS: Mapping[str, Any] = {
     "is_on_lan": lambda address: address in LAN,
     "is_query_ignored": False,
     "is_tcp_fallback_blocked": False,
+    "list_uplinks": ["eth0"],
     "local_underlay_macs": (),
     "may_masquerade": False,
     "namespace": nullcontext,
     "nic_macs": (),
+    "open_http_socket": None,
+    "open_probe_at_port": _Probe,
     "open_probes": _open_probes,
     "path_mtu": MTU,
     "probe_large_segments": SegmentTest.PASSED,
@@ -390,6 +401,7 @@ COLLECTORS: Mapping[str, Any] = {
     "run_command": "",
     "run_in_netns": _run_in_container,
     "run_in_netns_async": _run_in_container_async,
+    "send_head_request": _send_head_request,
 }
 """The functions that do I/O. Each is replaced in all modules of the diagnosis that have its name."""
 DEFAULT_READINGS: Mapping[str, Any] = {
@@ -401,6 +413,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "forwarding_entries": {},
     "host_netns": {},
     "kube_services": [],
+    "http_responses": {},
     "mss": MTU - 52,
     "netns": {},
     "npc_responses": {},
@@ -416,7 +429,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "attached_at_by_mac": {},
     "component": Component(name="none"),
     "edit_report": lambda _report: None,
-    "features": (CHECKS_FEATURE, LAN_PROBES_FEATURE),
+    "features": (CHECKS_FEATURE, INGRESS_PROBES_FEATURE, LAN_PROBES_FEATURE),
     "foreign_interfaces": (),
     "inspect": _inspect_container,
     "is_in_pod": False,

@@ -8,7 +8,7 @@ from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import H1, H2, Change, c2, everywhere, h1, h2, listener, npc, run_check
 from weave.api import codes
 from weave.api.check import CheckReport
-from weave.api.severity import OK, WARNING, Severity
+from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.diagnosis import site_probes
 from weave.diagnosis.findings.packets import REFUSED
 from weave.diagnosis.judge.verdict import judge
@@ -34,16 +34,20 @@ def check(*changes: Change) -> CheckReport:
 @pytest.mark.parametrize(
     ("code", "verdict", "changes"),
     [
-        case("site-probe-failed", WARNING, site("up"), *WRONG_PORT),
-        case("site-probe-failed", WARNING, site("up"), *DENIED),
-        case("site-down", WARNING, site("isolated")),
+        case("site-probe-failed", BROKEN, site("up"), *WRONG_PORT),
+        case("site-probe-failed", BROKEN, site("up"), *DENIED),
+        case("site-down", BROKEN, site("isolated")),
+        case("site-probe-failed", WARNING, site("up"), *WRONG_PORT, h2(attached_at_by_mac={H2.container_mac: 0.0})),
+        case("site-down", WARNING, site("draining")),
         case("site-down", WARNING, site("starting")),
         case("site-backend-down", WARNING, site("up", "unhealthy")),
-        case("site-without-proxy", WARNING, site("up", proxies=())),
+        case("site-without-proxy", BROKEN, site("up", proxies=())),
         case("address-not-tested", WARNING, site("up", proxies=("10.32.0.99",))),
     ],
 )
-def test_a_failing_site_is_a_warning(code: str, verdict: Severity, changes: Sequence[Change]) -> None:
+def test_a_failing_site_is_broken_unless_it_is_starting_or_drained(
+    code: str, verdict: Severity, changes: Sequence[Change]
+) -> None:
     assert_checked(code, verdict, check(*changes))
 
 

@@ -13,6 +13,7 @@ from weave.api.codes.containers import *  # noqa: F403
 from weave.api.codes.dns import *  # noqa: F403
 from weave.api.codes.firewall import *  # noqa: F403
 from weave.api.codes.hosts import *  # noqa: F403
+from weave.api.codes.ingress import *  # noqa: F403
 from weave.api.codes.ipam import *  # noqa: F403
 from weave.api.codes.kubernetes import *  # noqa: F403
 from weave.api.codes.mesh import *  # noqa: F403

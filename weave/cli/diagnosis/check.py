@@ -160,7 +160,7 @@ def check(
     the resolver of FROM. Without a port, the check probes the ports on which TO listens. The exit status is 1 if
     something is broken, or if a known host does not respond.
 
-    With one argument, a host name of `weave sites`, the check follows each proxy to the site's containers.
+    With one argument, a host name of `weave sites`, the check requests the site through each proxy.
     """
     if is_watching and (as_json or archive is not None):
         raise click.UsageError("--watch cannot be combined with JSON output or --save")

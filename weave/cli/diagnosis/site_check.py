@@ -1,15 +1,16 @@
-"""`weave check HOSTNAME`: report the findings of a site, and probe the path from each proxy to each backend."""
+"""`weave check HOSTNAME`: request a site through each proxy, and probe the path from each proxy to each backend."""
 
 from contextlib import suppress
+from dataclasses import replace
 
 import click
 
+from weave.api import codes
 from weave.api.check import parse_finding, pluralise
 from weave.api.client import Refused
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.sites import NO_SITES, BackendState, normalise_host_name
-from weave.cli.common import suggest_similar_name
-from weave.cli.diagnosis.proxy_hosts import add_forwarding_faults
+from weave.cli.common import router_client, suggest_similar_name
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
 from weave.diagnosis.findings.sites import backend_findings, list_site_paths
@@ -18,7 +19,6 @@ from weave.diagnosis.recording import parse_observations
 
 MAX_PATHS = 8
 """A path takes up to a few seconds."""
-NOT_TESTED = "not tested: whether the proxy accepts the route (see its log)"
 
 
 def observe_site(argument: str) -> SiteObservations:
@@ -33,13 +33,26 @@ def observe_site(argument: str) -> SiteObservations:
         raise click.UsageError(
             f"specify both FROM and TO, a host name of `weave sites`, or nothing to check all hosts{similar}"
         )
-    findings = [parse_finding(row["Finding"]) for row in report["Findings"] if name in row["Sites"] or not row["Sites"]]
+    lacks_proxy = not any(row["ProxyAddresses"] for row in backends)  # otherwise the requests test the proxies
+    related = (row for row in report["Findings"] if name in row["Sites"] or (lacks_proxy and not row["Sites"]))
+    findings = [parse_finding(row["Finding"]) for row in related]
     findings += backend_findings(name, backends, has_proxy=any(proxy["Hosts"] for proxy in report["Proxies"]))
     results = [_observe_path(*path) for path in list_site_paths(backends)[:MAX_PATHS]]
     up = sum(row["State"] == BackendState.UP for row in backends)
     summary = f"{name}: {up} of {pluralise(len(backends), 'container')} up, {pluralise(len(results), 'path')} probed"
-    site = SiteObservations(name, findings, results, f"{summary}; {NOT_TESTED}")
-    return add_forwarding_faults(site, report["Proxies"])
+    front = _request_site(name) if up else SiteObservations(name, ())
+    summary += f", {pluralise(sum(probe.is_served for probe in front.ingress), 'request')} answered"
+    return replace(front, findings=[*findings, *front.findings], connections=results, summary=summary)
+
+
+def _request_site(name: str) -> SiteObservations:
+    try:
+        report = router_client().request_json("GET", "check", query={"site": name, "record": "true"})
+    except Refused as exc:  # an older router
+        return SiteObservations(name, [codes.ADDRESS_NOT_TESTED.finding(target=f"a request for {name}", error=exc)])
+    observed = parse_observations(upgrade_legacy_check_report(report).get("Observations"))
+    assert isinstance(observed, SiteObservations), "a check of a site observes a site"
+    return observed
 
 
 def _observe_path(proxy: str, backend: str, port: str) -> ConnectionObservations:

@@ -1,11 +1,13 @@
 """Evaluate the backends of a site, for plain `weave check` and for `weave check HOSTNAME`. No I/O."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.sites import BackendState, SiteBackendReport
+from weave.diagnosis.status import RouterStatus
+from weave.model.addresses import IPAddress, ip_address
 
 
 class SitePath(NamedTuple):
@@ -41,3 +43,19 @@ def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_pr
             yield codes.SITE_BACKEND_DOWN.finding(
                 row["NickName"], container=row["Container"], name=name, state=row["State"]
             )
+
+
+def qualify_site_outage(
+    outage: Finding, backends: Sequence[SiteBackendReport], drained_hosts: Collection[str]
+) -> Finding:
+    """Mark a site without a serving container as starting, or as stopped on purpose."""
+    is_starting = any(row["State"] == BackendState.STARTING for row in backends)
+    is_drained = all(row["State"] == BackendState.DRAINING or row["NickName"] in drained_hosts for row in backends)
+    return outage.qualified_if(is_starting, Qualifier.STARTING).qualified_if(is_drained, Qualifier.STOPPED)
+
+
+def list_proxy_ips(status: RouterStatus, name: str) -> set[IPAddress]:
+    """Return the IPs of the proxies of a site. Without a name, return those of all sites."""
+    sites = () if status.raw_report is None else status.raw_report.get("Sites", ())
+    backends = (row for site in sites if name in ("", site["Name"]) for row in site["Backends"])
+    return {ip_address(text) for row in backends for text in row["ProxyAddresses"]}

@@ -31,3 +31,13 @@ def read_host_addresses() -> list[IPInterface]:
     """Return the addresses of all interfaces of the host."""
     with Netlink() as netlink:
         return [address.cidr for address in inspection.list_addresses(netlink)]
+
+
+def list_uplinks() -> list[str]:
+    """Return the interfaces with an IP at which external clients may arrive: NICs and VPNs, but no container bridge."""
+    with Netlink() as netlink:
+        links = inspection.list_links(netlink)
+        addresses = [address for address in inspection.list_addresses(netlink) if not address.cidr.ip.is_link_local]
+    with_nic = {link.master for link in links if link.kind in ("", "bond", "vlan")}
+    candidates = (link for link in links if not link.is_loopback and (link.kind != "bridge" or link.index in with_nic))
+    return [link.name for link in candidates if any(address.ifindex == link.index for address in addresses)]

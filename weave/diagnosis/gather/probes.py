@@ -73,7 +73,7 @@ class ConnectivityProbe:
     """One probe: a TCP connection, a UDP datagram or an ICMP echo request."""
 
     def __init__(
-        self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None, source_ports: range
+        self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None, source_ports: range | int
     ) -> None:
         """Open the socket. Without `source`, the kernel selects the source address, as it does for any program."""
         self._is_v4 = destination.version == 4
@@ -82,10 +82,10 @@ class ConnectivityProbe:
         )
         self.socket = socket.socket(socket.AF_INET if self._is_v4 else socket.AF_INET6, kind, number)
         self.socket.setblocking(False)
-        _set_probe_ttl(self.socket)
-        if kind != socket.SOCK_RAW:
+        set_probe_ttl(self.socket)
+        if kind != socket.SOCK_RAW and isinstance(source_ports, range):
             _restrict_source_port(self.socket, source_ports)
-        self.socket.bind((str(source or ""), 0))
+        self.socket.bind((str(source or ""), source_ports if isinstance(source_ports, int) else 0))
         self._source = source
         self.destination = destination
         self._destination_sockaddr = (str(destination), port)
@@ -178,7 +178,7 @@ class ConnectivityProbe:
                 return 0
 
 
-def _set_probe_ttl(sock: socket.socket) -> None:
+def set_probe_ttl(sock: socket.socket) -> None:
     """Send with the TTL by which `weave flows` recognises probes, unless the default TTL is too low for some paths."""
     is_v4 = sock.family == socket.AF_INET
     level, option = (socket.IPPROTO_IP, socket.IP_TTL) if is_v4 else (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS)
@@ -196,6 +196,11 @@ def open_probes(
     first, last = map(int, _EPHEMERAL_PORTS.read_text().split())
     parts = split_port_range(range(first, last + 1), BALANCED_PROBES if is_load_balanced else PROBES)
     return [ConnectivityProbe(protocol, destination, port, source, source_ports) for source_ports in parts]
+
+
+def open_probe_at_port(protocol: str, destination: IPAddress, port: int, source_port: int) -> ConnectivityProbe:
+    """Open one probe socket with a given source port. For the port 0, the kernel selects a port."""
+    return ConnectivityProbe(protocol, destination, port, None, source_port)
 
 
 def split_port_range(ports: range, count: int) -> list[range]:
@@ -265,7 +270,7 @@ def is_syn_answered(source: IPAddress | None, destination: IPAddress, port: int,
         if destination.version == 6:
             raw.setsockopt(socket.IPPROTO_IPV6, _IPV6_DONTFRAG, 1)
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
-        _set_probe_ttl(raw)
+        set_probe_ttl(raw)
         raw.settimeout(RESEND_S)
         raw.bind((str(source or ""), 0))
         raw.connect((str(destination), 0))
@@ -308,7 +313,7 @@ def count_ping_replies_per_flow(source: IPAddress | None, destination: IPAddress
 def _open_ping_socket(source: IPAddress | None, destination: IPAddress) -> socket.socket:
     with ExitStack() as stack:
         sock = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP))
-        _set_probe_ttl(sock)
+        set_probe_ttl(sock)
         sock.settimeout(ECHO_TIMEOUT_S)
         sock.bind((str(source or ""), 0))
         sock.connect((str(destination), 0))

@@ -12,6 +12,7 @@ from weave.diagnosis.judge.causes import link_path_causes, merge_host_findings, 
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.judge.host_names import name_remote_hosts
+from weave.diagnosis.judge.ingress import ingress_findings, site_findings
 from weave.diagnosis.judge.path_findings import hosts_by_loss
 from weave.diagnosis.judge.queries import explain_failed_lookup
 from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
@@ -52,11 +53,13 @@ def judge(observations: Observations) -> CheckResult:
 
 
 def _judge_network(observed: NetworkObservations) -> CheckResult:
+    site_paths = {site.name: [*map(judge, site.connections)] for site in observed.sites}
     findings = [
         *observed.findings,
         *(finding for address in observed.addresses for finding in address_findings(address)),
         *untested_address_notes(observed.usage.external_addresses, observed.addresses),
-        *(finding for site in observed.sites for finding in _list_site_warnings(site)),
+        *(finding for site in observed.sites for finding in site_findings(site, site_paths[site.name])),
+        *ingress_findings(observed.ingress, site_paths),
     ]
     if any(finding.has_code(codes.SITE_PROXY_MISSING) for finding in findings):  # one cause, and a symptom per site
         findings = [finding for finding in findings if not finding.has_code(codes.SITE_WITHOUT_PROXY)]
@@ -69,28 +72,14 @@ def _judge_network(observed: NetworkObservations) -> CheckResult:
 def _judge_site(observed: SiteObservations) -> CheckResult:
     results = [*map(judge, observed.connections)]
     findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
+    findings += ingress_findings(observed.ingress, {observed.name: results})
+    findings += [finding for address in observed.addresses for finding in address_findings(address)]
     return CheckResult(
         sort_by_severity(dict.fromkeys(findings)),
         sorted({host for result in results for host in result.checked_hosts}),
         observed.summary,
         path_results=[path for result in results for path in result.path_results],
     )
-
-
-def _list_site_warnings(site: SiteObservations) -> list[Finding]:
-    """Return the faults of a site for plain `weave check`, as warnings.
-
-    A server that is still starting fails like a wrong port, and a proxy may also have routes from another provider.
-    If one proxy reaches the site, a policy that denies another proxy is intended.
-    """
-    results = [*map(judge, site.connections)]
-    errors = [result.errors[0] for result in results if result.errors]
-    if len(errors) < len(results):
-        errors = [error for error in errors if not error.has_code(codes.POLICY_DENIES)]
-    return [
-        *(finding.qualified_if(is_broken(finding), Qualifier.UNCONFIRMED) for finding in site.findings),
-        *(codes.SITE_PROBE_FAILED.finding(error.host, name=site.name).with_root_cause(error) for error in errors),
-    ]
 
 
 def _judge_paths(observed: ConnectionObservations) -> CheckResult:
@@ -108,6 +97,8 @@ def _judge_paths(observed: ConnectionObservations) -> CheckResult:
 
 
 def _judge_without_probes(observed: ConnectionObservations) -> CheckResult:
+    if observed.is_published_port_open:
+        return CheckResult(observed.findings, [observed.host], f"{observed.source} reaches {observed.destination}")
     has_failed = any(is_broken(finding) for finding in observed.findings)
     summary = f"{observed.source} {'does not' if has_failed else 'may'} reach {observed.destination}"
     return CheckResult(observed.findings, [observed.host], summary, has_failed_path=has_failed)

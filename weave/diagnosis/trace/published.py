@@ -72,7 +72,7 @@ def observe_without_probes(published: PublishedTrace) -> ConnectionObservations 
         return ConnectionObservations(source, published.frontend, host, findings=findings)
     if trace.source.is_on_overlay:
         return None
-    reason = "policy does not deny the connection, but weave probes a published port only from a container"
+    reason = "policy does not deny the connection, but weave cannot send probes from that client"
     untested = codes.ADDRESS_NOT_TESTED.finding(host, target=published.frontend, error=reason)
     return ConnectionObservations(source, published.frontend, host, findings=[*findings, untested])
 

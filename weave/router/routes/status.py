@@ -41,6 +41,9 @@ async def _run_trace(control: RouterControl, call: ApiCall) -> ApiReply:
 
 
 async def _run_check(control: RouterControl, call: ApiCall) -> ApiReply:
+    if site := call.text_argument("site"):
+        check_report = await control.components.diagnosis.check_site(site, record=call.bool_argument("record"))
+        return ApiReply(render_check(check_report), check_report)
     check_report = await control.components.diagnosis.check(
         call.text_argument("from"),
         call.text_argument("to"),
@@ -146,6 +149,7 @@ def _diagnosis_operations(control: RouterControl) -> tuple[Operation, ...]:
                 ),
                 ArgumentSpec("to", ArgumentType.TEXT, _END, "web.weave.local"),
                 _PORT,
+                ArgumentSpec("site", ArgumentType.TEXT, "Only request this site through its proxies.", "a.example.com"),
                 ArgumentSpec("record", ArgumentType.FLAG, "Include the observations, for a support bundle.", "true"),
             ),
         ),

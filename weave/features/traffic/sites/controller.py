@@ -19,6 +19,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict, NotFound
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import ServiceReport
+from weave.api.site_proxies import LocalProxy
 from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
@@ -35,6 +36,7 @@ from weave.features.traffic.sites.caddyfiles import CaddyfileWriter, caddyfile_p
 from weave.features.traffic.sites.documents import add_revision_site, revision_of
 from weave.features.traffic.sites.gossip import Arguments, SettingKind
 from weave.features.traffic.sites.names import LanDnsServer, find_public_addresses, resolve_sites
+from weave.features.traffic.sites.probe_targets import describe_proxy
 from weave.features.traffic.sites.provider import ProviderServer
 from weave.features.traffic.sites.publisher import ContainerPublisher
 from weave.features.traffic.sites.replica import SiteReplica
@@ -131,7 +133,7 @@ class SiteController:
             on_containers_changed=self._handle_attachments_changed,
             report_rows=lambda: {"Sites": self.view().sites.rows},
             warnings=self._list_warnings,
-            check=CheckInputs(findings=self._list_check_findings),
+            check=CheckInputs(findings=self._list_check_findings, local_proxies=self._list_local_proxies),
         )
         return (component,)
 
@@ -386,6 +388,18 @@ class SiteController:
             "Hosts": sorted(nicknames.get(peer) or peer for peer in peers if peer in table.hosts.serving),
             "Source": PROVIDER_URL if is_traefik else str(caddyfile_path(self._caddy_directory, workload)),
         }
+
+    def _list_local_proxies(self) -> list[LocalProxy]:
+        view = self.view()
+        return [
+            describe_proxy(
+                view.table,
+                view.settings,
+                proxy,
+                is_outdated=proxy.container.is_outdated or self._provider.is_outdated(key),
+            )
+            for key, proxy in view.local_proxies(*ProxyType).items()
+        ]
 
     def _list_warnings(self) -> list[Finding]:
         return [

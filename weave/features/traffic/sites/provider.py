@@ -67,7 +67,7 @@ class ProviderServer:
         """`get_document` returns the configuration for a container; None if the container is no longer a proxy."""
         self._get_document = get_document
         self._listeners: dict[str, _Listener] = {}
-        self._polling_containers: set[str] = set()
+        self._polled_documents: dict[str, Document | None] = {}
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -79,7 +79,11 @@ class ProviderServer:
     def list_silent_proxies(self, since: float) -> list[str]:
         """Return the containers that have had their socket since this time, and have never polled."""
         old = {container for container, listener in self._listeners.items() if listener.started_at < since}
-        return sorted(old - self._polling_containers)
+        return sorted(old - self._polled_documents.keys())
+
+    def is_outdated(self, container: str) -> bool:
+        """Return whether a container is a Traefik that has not polled its current configuration."""
+        return self._polled_documents.get(container) != self._get_document(container)
 
     async def set_proxies(self, netns_by_container: Mapping[str, Path]) -> None:
         """Listen in exactly these containers; raise `EnvironmentFailure` if that fails for one of them."""
@@ -108,15 +112,15 @@ class ProviderServer:
         self._nursery.start_soon(self._accept_connections, container, self._listeners[container], listening)
 
     async def _close(self, container: str) -> None:
-        self._polling_containers.discard(container)
+        self._polled_documents.pop(container, None)
         if (listener := self._listeners.pop(container, None)) is not None:
             listener.cancel_scope.cancel()
             await listener.closed.wait()
 
     async def _accept_connections(self, container: str, listener: _Listener, listening: socket.socket) -> None:
         def get_document() -> Document | None:
-            self._polling_containers.add(container)
-            return self._get_document(container)
+            document = self._polled_documents[container] = self._get_document(container)
+            return document
 
         with listener.cancel_scope, trio.socket.from_stdlib_socket(listening) as server:
             async with trio.open_nursery() as nursery:

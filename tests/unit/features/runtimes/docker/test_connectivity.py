@@ -114,7 +114,7 @@ def test_a_container_of_an_earlier_release_needs_a_restart() -> None:
 
 def test_lost_ports_get_a_finding() -> None:
     lost = replace(container(Driver="macvlan"), has_lost_ports=True)
-    assert_replayed("published-port-lost", WARNING, container_findings(lost, ()))
+    assert_replayed("published-port-lost", BROKEN, container_findings(lost, ()))
 
 
 def test_the_host_binding_applies_to_the_ports_that_name_no_ip() -> None:

@@ -52,7 +52,7 @@ async def run_health_check(attachment: ContainerAttachment, address: IPAddress, 
     if spec.kind == "none":
         return ""
     socket_type = socket.SOCK_DGRAM if spec.kind == "dns" else socket.SOCK_STREAM
-    tls = _tls_context() if spec.kind == "https" else None
+    tls = tls_context() if spec.kind == "https" else None
     try:
         with namespace(attachment.netns) as descriptor:
             (opened,) = await run_in_each_netns([descriptor], partial(_open_socket, attachment, address, socket_type))
@@ -66,21 +66,21 @@ async def run_health_check(attachment: ContainerAttachment, address: IPAddress, 
             return await _run_health_check(connection, address, spec, tls)
         except (OSError, trio.BrokenResourceError) as exc:
             raise_if_out_of_resources(exc)
-            return _describe_error(exc, uses_tls=tls is not None)
+            return describe_error(exc, uses_tls=tls is not None)
     return f"no answer in {spec.timeout_s} s"
 
 
-def _describe_error(error: BaseException | None, *, uses_tls: bool) -> str:
+def describe_error(error: BaseException | None, *, uses_tls: bool) -> str:
     """Return the reason for a failed health check."""
     if isinstance(error, trio.BrokenResourceError):  # each stream wraps the error of the layer below
-        return _describe_error(error.__cause__, uses_tls=uses_tls)
+        return describe_error(error.__cause__, uses_tls=uses_tls)
     if uses_tls and isinstance(error, ssl.SSLError):
         return "TLS handshake failed"
     return os.strerror(error.errno if isinstance(error, OSError) and error.errno else errno.EIO).lower()
 
 
 @cache
-def _tls_context() -> "ssl.SSLContext":
+def tls_context() -> "ssl.SSLContext":
     """Return the context for HTTPS checks. The router loads `ssl` at this first use (`weave.system.imports`)."""
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -20,7 +20,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.services import PublishReport, ServicePort, ServiceSpec
 from weave.config.settings import Settings
-from weave.controllers.component import Component
+from weave.controllers.component import CheckInputs, Component
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
@@ -112,6 +112,7 @@ class PortPublisher:
             on_peers_changed=lambda _reachable: self._set_pools(),
             wait_until_published=self._wait_for_local_statuses,
             warnings=self._warnings,
+            check=CheckInputs(published_ports=self._list_published_ports),
             rejected_message_counts=lambda: +Counter({"malformed service": self._status_gossip.invalid_entry_count}),
         )
 
@@ -261,6 +262,11 @@ class PortPublisher:
             await poll_until(
                 lambda: self._unavailable_ports.keys() <= self._statuses.published_by(self._local_peer).keys()
             )
+
+    def _list_published_ports(self) -> Iterator[tuple[str, ServicePort]]:
+        for name, status in sorted(self._statuses.published_by(self._local_peer).items()):
+            taken = [conflict.port for conflict in status.conflicts]
+            yield from ((name, port) for port in status.ports if not any(map(port.first_common_port, taken)))
 
     def _warnings(self) -> Iterator[Finding]:
         for name, service in sorted(self._services.items()):

@@ -73,6 +73,11 @@ def has_negation(rule: Rule) -> bool:
     return rule.operator == NOT or any(map(has_negation, rule.operands))
 
 
+def matches_all_requests(rule: Rule, host_name: str) -> bool:
+    """Return whether a rule is certain to match every request for a host name."""
+    return _condition_for(rule, host_name, result=True) is True
+
+
 def may_match_host_name(rule: Rule, host_name: str) -> bool:
     """Return whether a rule may match some request for a host name."""
     if rule.operator in (AND, OR):

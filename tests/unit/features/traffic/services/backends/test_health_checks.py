@@ -7,10 +7,10 @@ from weave.dns.message import encode_error, parse_query
 from weave.features.traffic.services.backends.health_checks import (
     DNS_QUERY,
     MAX_RESPONSE_BYTES,
-    _tls_context,
     dns_response_error,
     http_status_error,
     read_final_status,
+    tls_context,
 )
 
 HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"
@@ -52,7 +52,7 @@ async def test_endless_interim_responses_fail_the_check() -> None:
 
 
 def test_an_https_check_offers_rsa_key_exchange() -> None:
-    assert "AES128-GCM-SHA256" in {cipher["name"] for cipher in _tls_context().get_ciphers()}
+    assert "AES128-GCM-SHA256" in {cipher["name"] for cipher in tls_context().get_ciphers()}
 
 
 def test_any_dns_response_passes_but_an_echo_does_not() -> None:

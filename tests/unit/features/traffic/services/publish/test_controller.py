@@ -98,7 +98,7 @@ async def test_a_later_listener_is_reported_and_gets_the_open_udp_flows(
     host.listeners = [Listener(17, ip_address("0.0.0.0"), 53, inode=1)]
     await trio.sleep(5)
     [finding] = host.publisher.component.warnings()
-    assert_replayed("published-port-taken", WARNING, [finding])
+    assert_replayed("published-port-taken", BROKEN, [finding])
     assert finding.cause == "h1 does not publish port 53/udp of the service mail: Docker has the port"
     flow = NatEntry(17, CLIENT, 1, OWN, 53, BACKEND, 53, CLIENT, 1, has_seen_reply=True)
     [deletion] = host.deletions

@@ -1,0 +1,189 @@
+"""The probes of published ports and sites. c1 publishes ports, and is the proxy of c2 (see `simulated_hosts`)."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from tests.unit.codes.assertions import assert_checked, case
+from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, everywhere, h1, h2, iptables, npc, run_check, service
+from weave.api import codes
+from weave.api.check import CheckReport, HopKind
+from weave.api.services import ServicePort
+from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
+from weave.controllers.component import CheckInputs, Component
+from weave.controllers.rpc import CHECKS_FEATURE, MAX_BYTES
+from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.findings.site_responses import HttpResponse
+from weave.diagnosis.ingress.messages import decode_ingress_probes, encode_ingress_probes
+from weave.diagnosis.judge.ingress import ingress_findings
+from weave.diagnosis.observations import IngressProbe
+from weave.model.addresses import ip_address
+from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
+from weave.wire import pack
+
+NAME, GATEWAY_IP = "a.example.com", ip_address("172.18.0.2")
+SITE = ProxiedSite(NAME, [SiteBackend(ip_address(H2.container_ip), 80)])
+PAGE = HttpResponse(200, {"content-type": "text/html"})
+NOT_FOUND = HttpResponse(404, {"content-type": "text/plain; charset=utf-8", "content-length": "19"})
+TO_HTTPS = HttpResponse(308, {"location": f"https://{NAME}/"})
+DASHBOARD = HttpResponse(302, {"location": "/dashboard/"})
+SILENT = HttpResponse(error="no response", is_timed_out=True)
+DEFAULT_CERTIFICATE = replace(PAGE, certificate_error="it sends its default certificate")
+LOST: dict[str, Any] = {"probe_outcomes": {"tcp": ""}}
+NOT_FORWARDED = (h2(**LOST), h1(captured={"eth0": (2, 0), "docker_gwbridge": (0, 0), HopKind.VETH: (0, 0)}))
+NOT_ARRIVED = (h2(**LOST), h1(captured={HopKind.OTHER: (0, 0), HopKind.VETH: (0, 0)}))
+CLOSED = h1(probe_outcomes={"tcp": REFUSED})
+PUBLISHED = (
+    service(Publish=["h1"]),
+    h1(
+        component=Component(name="p", check=CheckInputs(published_ports=lambda: [("front", ServicePort(80, 80))])),
+        dnat_target=None,
+    ),
+)
+
+
+def report_own_ip(report: Any) -> None:
+    [remote] = (peer for peer in report["Router"]["Peers"] if peer["Name"] == H2.peer)
+    remote["Connections"] = [{"Name": H1.peer, "NickName": "h1", "Address": f"{H1.underlay_ip}:6783", "Outbound": True}]
+
+
+def ports(*numbers: int, protocol: str = "tcp") -> Change:
+    published = tuple(PublishedPort(protocol, None, number, number) for number in numbers)
+    return h1(
+        runtime_containers=[RuntimeContainer("c1", "c1", {}, ContainerNetworking(published_ports=published))],
+        foreign_interfaces=[ForeignInterface("c1", "eth0", "", (GATEWAY_IP,), 7, "docker_gwbridge", ())],
+        dnat_target=(GATEWAY_IP, 80),
+        edit_report=report_own_ip,
+    )
+
+
+WEB_AND_DHCP = ContainerNetworking(
+    published_ports=(PublishedPort("tcp", None, 80, 80), PublishedPort("udp", None, 67, 67))
+)
+PI_HOLE = h1(**{**ports().readings, "runtime_containers": [RuntimeContainer("c1", "c1", {}, WEB_AND_DHCP)]})
+
+
+def firewall(rule: str) -> Change:
+    return h1(read_ruleset=iptables("FORWARD", f"{rule} -p tcp -m tcp --dport 80 -j DROP"))
+
+
+def proxy(
+    responses: dict[int, HttpResponse], backend: HttpResponse = PAGE, site: ProxiedSite = SITE, **state: bool
+) -> Change:
+    local = LocalProxy("c1", "c1", "e/t", [ip_address(H1.container_ip)], [site], **state)
+    servers = {f"{H1.underlay_ip}:{port}": response for port, response in responses.items()}
+    return h1(
+        **ports(*responses).readings,
+        component=Component(name="sites", check=CheckInputs(local_proxies=lambda: [local])),
+        http_responses={**servers, f"{H2.container_ip}:80": backend, f"{H1.container_ip}:80": PAGE},
+    )
+
+
+def check(*changes: Change) -> CheckReport:
+    return run_check("", *changes, h2(rpc_responses={"host": {"g": []}}))
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "changes"),
+    [
+        case("published-port-dead", BROKEN, "c1 listens on 0.0.0.0:80", ports(81), CLOSED),
+        case("published-port-dead", WARNING, "", ports(81), CLOSED, h1(attached_at_by_mac={H1.container_mac: 0.0})),
+        case("published-port-dead", BROKEN, "c1 received the packets", ports(80), h1(**LOST)),
+        case("published-port-dead", BROKEN, "between eth0 and docker_gwbridge", ports(80), *NOT_FORWARDED),
+        case("published-port-dead", BROKEN, "--dport 80", ports(80), *NOT_FORWARDED, firewall("-i eth0")),
+        case("published-port-dead", BROKEN, "c2 received the packets", *PUBLISHED, everywhere(**LOST)),
+        case("published-port-redirected", BROKEN, "", ports(80), h1(dnat_target=(ip_address("10.0.0.7"), 80))),
+        case("probes-not-allowed", WARNING, "", ports(80), *NOT_FORWARDED, firewall("! -s 192.0.2.0/24")),
+        case("firewall-drops-routed", WARNING, "", ports(80), *NOT_ARRIVED, firewall("-i eth0")),
+        case(
+            "ingress-not-tested",
+            OK,
+            "another interface",
+            ports(80),
+            *NOT_FORWARDED,
+            firewall("-i eth0"),
+            h1(list_uplinks=["eth0", "wg0"]),
+        ),
+        case("ingress-not-tested", OK, "no other host", ports(80), *NOT_ARRIVED),
+        case(
+            "ingress-not-tested",
+            OK,
+            "policy",
+            ports(80),
+            h2(**LOST),
+            npc(kernel={"ingress": {"allowed": False, "refused_by": ["default/db"]}}),
+        ),
+        case("ingress-not-tested", OK, "UDP", ports(53, protocol="udp"), h1(probe_outcomes={"udp": ""})),
+        case("ingress-not-tested", OK, "2000-2009/tcp", ports(*range(2000, 2010)), CLOSED),
+        case("ingress-not-tested", OK, "older", service(Publish=["h2"]), h2(features=(CHECKS_FEATURE,))),
+        case("ingress-not-tested", OK, "rule", proxy({80: NOT_FOUND}, site=replace(SITE, is_root_routed=False))),
+        case("site-port-closed", WARNING, "port 80,", proxy({8080: DASHBOARD})),
+        case(
+            "site-certificate-missing",
+            WARNING,
+            "",
+            proxy({443: DEFAULT_CERTIFICATE}, site=replace(SITE, may_use_default_certificate=True)),
+        ),
+        case("published-port-dead", WARNING, "67/udp", PI_HOLE, h1(probe_outcomes={"udp": REFUSED})),
+        case("site-proxy-closed", WARNING, "", proxy({})),
+        case("site-not-routed", BROKEN, "http://a", proxy({80: NOT_FOUND, 8080: DASHBOARD})),
+        case("site-not-routed", BROKEN, "https://a", proxy({80: TO_HTTPS, 443: NOT_FOUND})),
+        case("site-not-routed", BROKEN, "", proxy({80: HttpResponse(200, {"server": "Caddy"})}, is_caddy=True)),
+        case("site-config-not-loaded", BROKEN, "", proxy({80: NOT_FOUND}, is_outdated=True)),
+        case("site-certificate-missing", BROKEN, "", proxy({80: TO_HTTPS, 443: DEFAULT_CERTIFICATE})),
+        case("site-certificate-missing", WARNING, "", proxy({80: PAGE, 443: DEFAULT_CERTIFICATE})),
+        case("site-https-closed", WARNING, "", proxy({80: TO_HTTPS})),
+        case("site-proxy-unresponsive", BROKEN, "", proxy({80: SILENT})),
+        case("site-gateway-error", BROKEN, "although c2 on h2 answers", proxy({80: HttpResponse(500)})),
+        case("site-backend-unresponsive", BROKEN, "c2 on h2", proxy({8000: SILENT}, SILENT)),
+        case("site-application-error", BROKEN, "", proxy({80: HttpResponse(503)}, HttpResponse(503))),
+    ],
+)
+def test_a_failed_probe_names_its_hop(code: str, verdict: Severity, changes: Sequence[Any]) -> None:
+    text, *faults = changes
+    report = check(*faults)
+    assert_checked(code, verdict, report)
+    assert text in str([row for row in report["Findings"] if row["Code"] == code])
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        *([proxy({80: HttpResponse(status)})] for status in (200, 302, 401, 403, 404, 405, 501)),
+        [proxy({80: NOT_FOUND}, NOT_FOUND)],
+        [proxy({80: TO_HTTPS, 443: PAGE})],
+        [proxy({80: PAGE, 443: replace(NOT_FOUND, certificate_error="default")})],
+        [proxy({80: NOT_FOUND, 8443: PAGE})],
+        [proxy({443: HttpResponse(needs_client_certificate=True)})],
+        [proxy({80: PAGE}, is_caddy=True), ports(80, 443), CLOSED, c1(read_listeners=())],
+    ],
+)
+def test_a_working_site_causes_no_finding(changes: Sequence[Change]) -> None:
+    assert check(*changes)["Findings"] == []
+
+
+@pytest.mark.parametrize(("source", "verdict"), [("lan", BROKEN), ("host", OK)])
+def test_a_check_of_one_port_sends_the_probes_of_its_client(source: str, verdict: Severity) -> None:
+    assert run_check(f"{source} {H1.underlay_ip} 80", ports(80), *NOT_FORWARDED)["Verdict"]["State"] == verdict
+
+
+@pytest.mark.parametrize(("other_proxy", "count"), [("e/internal", 0), ("e/external", 1)])
+def test_entry_points_may_select_another_proxy_but_not_another_replica(other_proxy: str, count: int) -> None:
+    fault = codes.SITE_NOT_ROUTED.finding(proxy="c1", url=NAME, status=404)
+    probes = [IngressProbe("h1", NAME, "e/external", fault, is_optional=True), IngressProbe("h2", NAME, other_proxy)]
+    assert len(ingress_findings(probes, {})) == count
+
+
+def test_a_response_that_is_too_large_keeps_its_faults() -> None:
+    failed = IngressProbe("h2", NAME, fault=codes.SITE_PROXY_CLOSED.finding("h2", proxy="c1"))
+    response = encode_ingress_probes([*[IngressProbe("h2", "a" * 250)] * 1000, failed])
+    first, *_, last = decode_ingress_probes(response, "h2")
+    assert (first, bool(last.untested_reason), len(pack(response)) < MAX_BYTES) == (failed, True, True)
+
+
+def test_the_periodic_check_of_the_web_ui_sends_no_request() -> None:
+    assert "site-" not in str(run_check("", proxy({80: NOT_FOUND}), probes_workloads=False)["Findings"])

@@ -1,0 +1,96 @@
+"""Send one `HEAD /`, without credentials, and follow no redirect.
+
+The certificate's names and dates are checked, but not its issuer: the host need not trust the CA of the clients.
+"""
+
+import socket
+import ssl
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import h11
+import trio
+
+from weave.diagnosis.findings.site_responses import HttpResponse, covers_host_name
+from weave.diagnosis.gather.probes import set_probe_ttl
+from weave.features.traffic.services.backends.health_checks import describe_error, tls_context
+from weave.model.addresses import IPAddress
+
+CONNECT_TIMEOUT_S = 1.5
+RESPONSE_TIMEOUT_S = 5.5
+"""Longer than the 5 s for which Caddy tries the backends."""
+_NO_CERTIFICATE_ALERTS = ("TLSV1_ALERT_INTERNAL_ERROR", "TLSV1_UNRECOGNIZED_NAME")
+"""The alerts of Caddy, and of Traefik with `sniStrict`."""
+_CLIENT_CERTIFICATE_ALERTS = (
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED",
+    "SSLV3_ALERT_BAD_CERTIFICATE",
+    "SSLV3_ALERT_HANDSHAKE_FAILURE",
+)
+
+
+def open_http_socket(address: IPAddress) -> socket.socket:
+    """Open a socket for a request to an address, in the network namespace of the calling thread."""
+    opened = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6)
+    set_probe_ttl(opened)
+    return opened
+
+
+async def send_head_request(
+    opened: socket.socket, address: IPAddress, port: int, host_name: str, *, uses_tls: bool
+) -> HttpResponse:
+    """Request a site from a server, and close the socket."""
+    with trio.socket.from_stdlib_socket(opened) as connection:
+        try:
+            with trio.fail_after(CONNECT_TIMEOUT_S):
+                await connection.connect((str(address), port))
+        except trio.TooSlowError:
+            return HttpResponse(error="the connection timed out", is_connected=False)
+        except OSError as exc:
+            return HttpResponse(error=describe_error(exc, uses_tls=False), is_connected=False)
+        with trio.move_on_after(RESPONSE_TIMEOUT_S):
+            try:
+                return await (_request_with_tls if uses_tls else _request)(trio.SocketStream(connection), host_name)
+            except h11.RemoteProtocolError:
+                return HttpResponse(error="no HTTP response")
+            except trio.BrokenResourceError as exc:
+                return _describe_failure(exc, uses_tls=uses_tls)
+    return HttpResponse(error=f"no response in {RESPONSE_TIMEOUT_S:g} s", is_timed_out=True)
+
+
+async def _request(stream: trio.abc.Stream, host_name: str) -> HttpResponse:
+    http = h11.Connection(h11.CLIENT)
+    headers = [("Host", host_name), ("User-Agent", "weave-check"), ("Connection", "close")]
+    await stream.send_all(http.send(h11.Request(method="HEAD", target="/", headers=headers)))
+    while not isinstance(event := http.next_event(), h11.Response):
+        if not isinstance(event, h11.InformationalResponse):
+            http.receive_data(bytes(await stream.receive_some()))
+    return HttpResponse(event.status_code, {name.decode(): value.decode("latin-1") for name, value in event.headers})
+
+
+async def _request_with_tls(stream: trio.abc.Stream, host_name: str) -> HttpResponse:
+    tls = trio.SSLStream(stream, tls_context(), server_hostname=host_name, https_compatible=True)
+    response = await _request(tls, host_name)
+    return replace(response, certificate_error=_find_certificate_error(tls.getpeercert(True) or b"", host_name))
+
+
+def _describe_failure(error: trio.BrokenResourceError, *, uses_tls: bool) -> HttpResponse:
+    alert = error.__cause__.reason if uses_tls and isinstance(error.__cause__, ssl.SSLError) else ""
+    return HttpResponse(
+        error=describe_error(error, uses_tls=uses_tls),
+        certificate_error="it aborts the TLS handshake" if alert in _NO_CERTIFICATE_ALERTS else "",
+        needs_client_certificate=alert in _CLIENT_CERTIFICATE_ALERTS,
+    )
+
+
+def _find_certificate_error(der: bytes, host_name: str) -> str:
+    from cryptography import x509  # only hosts with an HTTPS site pay for its memory
+
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion):
+        return "its certificate has no valid subject alternative name"
+    if not covers_host_name([str(name.value) for name in names], host_name):
+        return "it sends its default certificate, or that of another name"
+    expires_at = certificate.not_valid_after_utc
+    return f"its certificate expired on {expires_at:%Y-%m-%d}" if expires_at < datetime.now(UTC) else ""

@@ -1,0 +1,1 @@
+"""Probes of the sites and the published ports at which external clients enter the network."""

@@ -1,0 +1,60 @@
+"""Combine the probes of published ports, the requests to sites, and the paths from proxies to backends. No I/O."""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from weave.api import codes
+from weave.api.findings import Finding, Qualifier
+from weave.api.text.formatting import abbreviate_list
+from weave.diagnosis.observations import IngressProbe, SiteObservations
+from weave.diagnosis.results import CheckResult
+
+MAX_LISTED = 3
+"""The maximum number of untested ports and sites that a note names."""
+
+
+def site_findings(site: SiteObservations, paths: Sequence[CheckResult]) -> list[Finding]:
+    """Return the faults of a site's backends for plain `weave check`.
+
+    If one proxy reaches the site, a policy that denies another proxy is intended.
+    """
+    failed = [result for result in paths if result.errors]
+    if len(failed) < len(paths):
+        failed = [result for result in failed if not result.errors[0].has_code(codes.POLICY_DENIES)]
+    findings = list(site.findings)
+    for result in failed:
+        fault = codes.SITE_PROBE_FAILED.finding(result.errors[0].host, name=site.name).with_root_cause(result.errors[0])
+        is_starting = any(path.trace.destination.address in site.starting_ips for path in result.path_results)
+        findings.append(fault.qualified_if(is_starting, Qualifier.STARTING))
+    return findings
+
+
+def ingress_findings(probes: Sequence[IngressProbe], paths: Mapping[str, Sequence[CheckResult]]) -> list[Finding]:
+    """Return the faults, and a note for each reason why something was not tested. `paths` has those of each site."""
+    faults = [
+        probe.fault
+        for probe in probes
+        if probe.fault and not _is_for_other_proxy(probe, probes) and not _has_failed_path(probe, paths)
+    ]
+    untested: dict[str, set[str]] = {}
+    for probe in probes:
+        if probe.untested_reason:
+            untested.setdefault(probe.untested_reason, set()).add(f"{probe.target} on {probe.host}")
+    return faults + [
+        codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list(sorted(targets), MAX_LISTED))
+        for reason, targets in sorted(untested.items())
+    ]
+
+
+def _is_for_other_proxy(probe: IngressProbe, probes: Iterable[IngressProbe]) -> bool:
+    """Return whether a router's entry points select another proxy, as with an internal and an external Traefik."""
+    if not (probe.is_optional and probe.fault and probe.fault.has_code(codes.SITE_NOT_ROUTED)):
+        return False
+    return any(other.target == probe.target and other.proxy != probe.proxy and other.is_served for other in probes)
+
+
+def _has_failed_path(probe: IngressProbe, paths: Mapping[str, Sequence[CheckResult]]) -> bool:
+    """Return whether the check of the path from the proxy to the backend has located the same fault."""
+    if probe.fault is None or not probe.fault.has_code(codes.SITE_BACKEND_UNRESPONSIVE):
+        return False
+    failed = (result for result in paths.get(probe.target, ()) if result.errors)
+    return any(path.trace.source.host == probe.host for result in failed for path in result.path_results)
