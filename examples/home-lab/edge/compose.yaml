@@ -18,6 +18,8 @@ services:
       - --global.checkNewVersion=false
     env_file: .env
     volumes: ["./data:/data"]
+    labels:
+      weave.replicas: "2"    # each proxy has its own certificates in ./data
     networks: [proxy]
     restart: unless-stopped
 networks:
