@@ -123,7 +123,7 @@ def allow(workload: str, undo: bool) -> None:
 def share(host_name: str, projects: Sequence[str], undo: bool) -> None:
     """Let several projects route one host name, such as an application and its login server.
 
-    Traefik's priorities then decide among their routers. The projects replace those of an earlier grant.
+    Traefik's priorities then decide among their routers. The projects of an earlier grant keep the name.
     """
     name = host_name.lower().removesuffix(".")
     if undo:

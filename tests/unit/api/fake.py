@@ -235,6 +235,9 @@ class FakeSites:
     async def remove(self, kind: str, name: str) -> None:
         self.settings.pop((kind, name), None)
 
+    async def share(self, host_name: str, projects: Sequence[str]) -> None:
+        await self.put("share", host_name, projects)
+
     async def add_domain(self, name: str, subnets: Sequence[str], upstreams: Sequence[str]) -> None:
         await self.put("domain", name, subnets)
         self.the_report["Domains"] = [{"Name": name, "LAN": list(subnets), "Upstreams": list(upstreams)}]

@@ -423,6 +423,8 @@ async def test_a_boot_without_the_rules_of_weave_npc(tmp_path: Path, monkeypatch
 OTHER_LOGIN = {**LOGIN, "http.middlewares.login.basicauth.users": "b:hash"}
 UDP_ROUTER = {"udp.routers.x.entrypoints": "dns"}
 OUTPOST = {"http.routers.x.rule": "PathPrefix(`/outpost.goauthentik.io/`)"}
+LOGIN_USER = {"http.routers.user.middlewares": "login"}
+MTLS = {"http.routers.x.rule": "Host(`a.example.com`)", "http.routers.x.tls.options": "mtls@file"}
 BACK_NETWORK = ((ip_interface("10.40.1.2/24"), "shop_default"),)
 
 
@@ -443,6 +445,21 @@ BACK_NETWORK = ((ip_interface("10.40.1.2/24"), "shop_default"),)
 def test_the_labels_of_sites(code: str, verdict: Severity, containers: Sequence[Any]) -> None:
     problems = list_sites(table_of(member(1, "edge", {}), *containers), SETTINGS, {}).problems
     assert_replayed(code, verdict, [problem.finding for problem in problems])
+
+
+@pytest.mark.parametrize(
+    ("code", "shop", "blog", "wiki"),
+    [
+        ("site-reference-ambiguous", LOGIN, OTHER_LOGIN, LOGIN_USER),
+        ("site-reference-owner-down", {}, OTHER_LOGIN, LOGIN_USER),
+        ("site-tls-options-differ", MTLS, SITE, {}),
+        ("site-paths-closed", SITE, MTLS, {}),
+    ],
+)
+def test_the_conflicts_of_projects(code: str, shop: Any, blog: Any, wiki: Any) -> None:
+    members = member(2, "shop", shop), member(3, "blog", blog), member(4, "wiki", wiki)
+    table = table_of(*members, claims={"HTTP middleware login": "shop"}, shares={"a.example.com": ("blog", "shop")})
+    assert_replayed(code, WARNING, [problem.finding for problem in table.problems])
 
 
 class SiteHost(sites.Host):

@@ -50,6 +50,33 @@ SITE_REFERENCE_MISSING = FindingType(
     "the {name} of container {container} uses the {reference}, which no container defines",
     remedy="start the container that defines it, or append its provider, as in NAME@file",
 )
+SITE_REFERENCE_OWNER_DOWN = FindingType(
+    "site-reference-owner-down",
+    "sites",
+    "the {name} of container {container} uses the {reference} of the project {owner}, in which no running container "
+    "defines it",
+    remedy="start {owner}; to use the definition of the project {other} instead, run `weave sites release {owner}`",
+)
+SITE_REFERENCE_AMBIGUOUS = FindingType(
+    "site-reference-ambiguous",
+    "sites",
+    "the {name} of container {container} uses the {reference} of the project {owner}, not the different one of {other}",
+    remedy="give the two definitions different names, or define it on {container}",
+)
+SITE_TLS_OPTIONS_DIFFER = FindingType(
+    "site-tls-options-differ",
+    "sites",
+    "the {router} of container {container} is ignored, because another project has other TLS options for {name}, and "
+    "Traefik would apply neither",
+    remedy="give all routers of {name} the same tls.options, or different entry points",
+)
+SITE_PATHS_CLOSED = FindingType(
+    "site-paths-closed",
+    "sites",
+    "a router of container {other} for {name} does not apply and may be a login, so the {router} of container "
+    "{container} does not get its requests",
+    remedy="fix the finding about {other}, or remove its router",
+)
 SITE_LABEL_SUPPRESSED = FindingType(
     "site-label-suppressed",
     "sites",

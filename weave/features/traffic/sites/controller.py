@@ -170,6 +170,11 @@ class SiteController:
             await self._caddies.reconcile_now()
         return self._describe_proxy(workload, ProxyType(proxy_type))
 
+    async def share(self, host_name: str, projects: Arguments) -> None:
+        """Add projects to those that share a host name; raise `LocalError` if the grant is invalid."""
+        granted = self.settings().shares.get(host_name, ())
+        await self.put(SettingKind.SHARE, host_name, tuple(sorted({*granted, *projects})))
+
     async def add_domain(self, name: str, subnets: Arguments, upstreams: Arguments) -> None:
         """Add a domain, or replace its subnets and its upstream servers; raise `LocalError` if one is invalid."""
         servers = tuple(dict.fromkeys(str(parse_address(text)) for text in upstreams))

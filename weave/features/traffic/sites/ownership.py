@@ -77,7 +77,3 @@ class Ownership:
             for host_name, projects in sorted(self._projects_by_host_name.items())
             if self.owners.get(host_name) != project and not self.is_shared(host_name, project, *projects)
         }
-
-    def format_share(self, host_name: str, *projects: str) -> str:
-        """Return the projects for `weave sites share`. The command replaces a grant, so they include its projects."""
-        return " ".join(sorted({*projects, *self._shares.get(host_name, ())}))

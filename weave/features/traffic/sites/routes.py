@@ -42,7 +42,7 @@ async def _allow(start: Start, call: ApiCall) -> ApiReply:
 
 
 async def _share(start: Start, call: ApiCall) -> ApiReply:
-    await (await start()).put(SettingKind.SHARE, _name(call), tuple(sorted(set(call.list_argument("projects")))))
+    await (await start()).share(_name(call), call.list_argument("projects"))
     return DONE
 
 

@@ -20,6 +20,7 @@ from typing import Any
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
 from weave.api.sites import BackendState, ProxyType
+from weave.features.traffic.sites.conflicts import DisabledRouter, has_conflicting_tls_options
 from weave.features.traffic.sites.ownership import Ownership, claim_for
 from weave.features.traffic.sites.precedence import (
     PrecedingRouter,
@@ -41,6 +42,7 @@ from weave.features.traffic.sites.traefik.objects import (
     ProxyObject,
     Server,
     guess_container_host_names,
+    guess_http_routers,
 )
 from weave.features.traffic.sites.traefik.rules import (
     intersect_paths,
@@ -74,6 +76,7 @@ class Problem:
             codes.SITE_NOT_ALLOWED,
             codes.SITE_NAME_TAKEN,
             codes.SITE_ENTRY_POINT_TAKEN,
+            codes.SITE_TLS_OPTIONS_DIFFER,
         )
         return cls(member, frozenset(host_names), finding, kind in rejections)
 
@@ -136,10 +139,23 @@ def build_table(
     for member in sorted(admitted, key=lambda member: hosts.state_of(member) is not BackendState.UP):
         for proxy_object in admitted[member]:
             builder.define(member, proxy_object, private_names.get(member.container.project, {}))
+    builder.reject_tls_conflicts()
     builder.protect_other_projects()
     builder.restrict_site_labels(oldest_first)
-    builder.check_references()
+    builder.check_references(private_names)
+    builder.close_disabled_routes(_list_rejected_routers(admitted))
     return builder.table
+
+
+def _list_rejected_routers(admitted: Mapping[Member, Sequence[ProxyObject]]) -> list[DisabledRouter]:
+    """Return the HTTP routers that were not admitted, unless a replica has a valid version, as during an update."""
+    valid = {(member.container.workload, own.name) for member, objects in admitted.items() for own in objects}
+    return [
+        DisabledRouter(member, router)
+        for member in admitted
+        for router in (guess_http_routers(member.container) if member.error else member.objects)
+        if router.is_http_router and (member.container.workload, router.name) not in valid
+    ]
 
 
 def _host_names_of(member: Member) -> frozenset[str]:
@@ -170,6 +186,8 @@ class _TableBuilder:
         self._owners = self._ownership.owners
         self._http_routers: dict[str, list[Definition]] = {}
         """The HTTP routers that name each host name."""
+        self._disabled_routers: dict[ObjectName, DisabledRouter] = {}
+        """The admitted HTTP routers that do not apply."""
         self._reservations: dict[tuple[str, str], list[Reservation]] = {}
         for reservation in settings.reservations:
             self._reservations.setdefault((reservation.project, reservation.host_name), []).append(reservation)
@@ -212,13 +230,7 @@ class _TableBuilder:
         admitted = [proxy_object for proxy_object in member.objects if self._is_admitted(member, proxy_object)]
         for proxy_object in admitted:
             self._claim(str(proxy_object.name), member)
-        unprotected = self._find_names_with_refused_login(member)
-        return [proxy_object for proxy_object in admitted if unprotected.isdisjoint(proxy_object.rule.host_names)]
-
-    def _find_names_with_refused_login(self, member: Member) -> set[str]:
-        """Return the taken host names of a container's routers with middlewares, which its path routes would bypass."""
-        logins = (router for router in member.objects if router.options.get(MIDDLEWARES) or router.has_tls_options)
-        return {name for router in logins for name in self._find_taken_names(router, member.container.project)}
+        return admitted
 
     def _is_admitted(self, member: Member, proxy_object: ProxyObject) -> bool:
         project = member.container.project
@@ -233,7 +245,7 @@ class _TableBuilder:
             if proxy_object.name.protocol == "udp":
                 self._report(codes.SITE_ENTRY_POINT_TAKEN, member, host_names, name=name, owner=rivals[0])
             else:
-                projects = self._ownership.format_share(name, project, *rivals)
+                projects = " ".join(sorted({project, *rivals}))
                 self._report(codes.SITE_NAME_TAKEN, member, host_names, name=name, owner=rivals[0], projects=projects)
         return not taken
 
@@ -292,6 +304,30 @@ class _TableBuilder:
             other = definition.author.container.name
             self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), name=name, other=other)
 
+    def reject_tls_conflicts(self) -> None:
+        """Leave out the routers that would reset the TLS options of a shared host name. Its owner's options apply."""
+        for host_name in sorted(self._settings.shares):
+            projects: dict[str, list[Definition]] = {self._owners.get(host_name, ""): []}
+            for router in self.table.routers():
+                if router.proxy_object.is_http_router and host_name in router.proxy_object.rule.host_names:
+                    projects.setdefault(router.author.container.project, []).append(router)
+            accepted: list[ProxyObject] = []
+            for routers in projects.values():
+                accepted += [router.proxy_object for router in routers if self._keep_tls(router, host_name, accepted)]
+
+    def _keep_tls(self, definition: Definition, host_name: str, others: Sequence[ProxyObject]) -> bool:
+        """Remove a router whose TLS options conflict with those of other routers; return whether it stays."""
+        router = definition.proxy_object
+        if not has_conflicting_tls_options(router, others):
+            return True
+        del self.table.definitions[router.name]
+        self._disabled_routers[router.name] = DisabledRouter(definition.author, router)
+        for member in definition.servers:
+            self._report(
+                codes.SITE_TLS_OPTIONS_DIFFER, member, router.rule.host_names, router=router.name, name=host_name
+            )
+        return False
+
     def protect_other_projects(self) -> None:
         """Narrow the HTTP routers that would take the requests of other projects."""
         routers = [router for router in self.table.routers() if router.proxy_object.name.protocol == "http"]
@@ -348,7 +384,7 @@ class _TableBuilder:
             self._report_narrowed(router, host_name, [owner])
 
     def _report_narrowed(self, router: Definition, host_name: str, owners: Sequence[str]) -> None:
-        projects = self._ownership.format_share(host_name, router.author.container.project, *owners)
+        projects = " ".join(sorted({router.author.container.project, *owners}))
         fields = {"router": router.proxy_object.name, "name": host_name, "owner": owners[0], "projects": projects}
         self._report(codes.SITE_RULE_NARROWED, router.author, [host_name], **fields)
 
@@ -433,14 +469,58 @@ class _TableBuilder:
         [host_name] = site.proxy_object.rule.host_names
         self._report(kind, site.author, [host_name], name=host_name, **fields)
 
-    def check_references(self) -> None:
-        """Report the references to objects that no container defines. Traefik disables the routers that need them."""
-        for name, definition in self.table.definitions.items():
+    def check_references(self, private_names: Mapping[str, Mapping[ObjectName, str]]) -> None:
+        """Report the references to objects that no container defines, or that several other projects define."""
+        copies = {
+            name: project
+            for project, names in private_names.items()
+            for name in names
+            if self._has_other_definition(name, project)
+        }
+        for definition in self.table.definitions.values():
             for reference in definition.proxy_object.references():
-                if "@" not in reference.name and reference not in self.table.definitions:
-                    host_names = definition.proxy_object.rule.host_names or _host_names_of(definition.author)
-                    fields = {"name": name, "reference": ascii(str(reference)[:80])[1:-1]}
-                    self._report(codes.SITE_REFERENCE_MISSING, definition.author, host_names, **fields)
+                if "@" not in reference.name:
+                    self._check_reference(definition, reference, copies.get(reference))
+
+    def _has_other_definition(self, name: ObjectName, project: str) -> bool:
+        owned, private = (self.table.definitions.get(key) for key in (name, _private_name(name, project)))
+        return private is not None and (owned is None or owned.proxy_object.options != private.proxy_object.options)
+
+    def _check_reference(self, definition: Definition, reference: ObjectName, other_project: str | None) -> None:
+        user, member = definition.proxy_object, definition.author
+        is_missing, owner = reference not in self.table.definitions, self._owners.get(str(reference))
+        host_names = user.rule.host_names or _host_names_of(member)
+        fields = {"name": user.name, "reference": ascii(str(reference)[:80])[1:-1]}
+        has_own_copy = any(own.name == reference for own in member.objects)
+        if other_project and owner not in (None, member.container.project) and not has_own_copy:
+            kind = codes.SITE_REFERENCE_OWNER_DOWN if is_missing else codes.SITE_REFERENCE_AMBIGUOUS
+            self._report(kind, member, host_names, **fields, owner=owner, other=other_project)
+        elif is_missing:
+            self._report(codes.SITE_REFERENCE_MISSING, member, host_names, **fields)
+        if is_missing and user.is_http_router:
+            self._disabled_routers[user.name] = DisabledRouter(member, user)
+
+    def close_disabled_routes(self, rejected: Iterable[DisabledRouter]) -> None:
+        """Keep the requests of each router that does not apply from falling to a router without its login."""
+        routers = [
+            router
+            for name, router in self.table.definitions.items()
+            if router.proxy_object.is_http_router and name not in self._disabled_routers
+        ]
+        for disabled in chain(rejected, self._disabled_routers.values()):
+            for router in () if disabled.router.is_from_site_label else routers:
+                self._close_route(disabled, router)
+
+    def _close_route(self, disabled: DisabledRouter, router: Definition) -> None:
+        """Narrow a router of the same project, or of a project that shares the host name."""
+        projects = {disabled.member.container.project, router.author.container.project}
+        if router.proxy_object.is_from_site_label and len(projects) == 1:
+            return  # `restrict_site_labels` has narrowed it
+        for name in disabled.list_bypassed_host_names(router.proxy_object, router.author):
+            if self._ownership.is_shared(name, *projects):
+                _add_condition(router, disabled.match_other_requests(name))
+                fields = {"router": router.proxy_object.name, "name": name, "other": disabled.member.container.name}
+                self._report(codes.SITE_PATHS_CLOSED, router.author, [name], **fields)
 
     def _report(self, kind: FindingType, member: Member, host_names: Iterable[str], **fields: object) -> None:
         self.table.problems.append(Problem.of(kind, member, host_names, **fields))

@@ -237,3 +237,9 @@ async def test_removing_the_last_proxy_leaves_no_entry(host: Host, autojump_cloc
     await host.sites.remove(SettingKind.PROXY, "proxy")
     await trio.sleep(3 * COMPACT_INTERVAL_S)
     assert [*host.replica.settings.all_keys(), *host.replica.containers.all_keys()] == []
+
+
+async def test_a_second_grant_extends_the_first(host: Host, autojump_clock) -> None:
+    for projects in (("dash", "radarr"), ("dash", "sonarr")):
+        await host.sites.share("a.example.com", projects)
+    assert host.sites.report()["Shared"] == {"a.example.com": ["dash", "radarr", "sonarr"]}

@@ -4,6 +4,7 @@ import pytest
 
 from tests.unit.features.traffic.sites.builders import codes_of, config_of, member, table_of
 from weave.features.traffic.sites.table import SiteTable
+from weave.features.traffic.sites.traefik.rules import match_other_host_names
 
 HOST = "Host(`app.test`)"
 APP = {"http.routers.app.rule": HOST}
@@ -14,6 +15,8 @@ ADMIN_LOGIN = {
     "http.routers.admin.middlewares": "auth",
     "http.middlewares.auth.basicauth.users": "a:hash",
 }
+WITHOUT_ADMIN = "|| !PathPrefix(`/outpost/admin`))"
+TYPO = {"http.routers.admin.middleware": "auth"}
 SHARES = {"app.test": ("app", "login")}
 
 
@@ -50,7 +53,7 @@ def test_a_path_of_a_running_site_needs_the_grant_that_the_finding_prints(labels
 def test_neither_a_permission_nor_the_grant_of_other_projects_shares_a_name() -> None:
     table = table_of(member(1, "app", APP), member(2, "blog", OUTPOST), shares=SHARES, allowed=frozenset({"blog/web"}))
     assert rules_of(table) == {"app": HOST}
-    assert "share app.test app blog login`" in table.problems[0].finding.remedy
+    assert "share app.test app blog`" in table.problems[0].finding.remedy
 
 
 def test_a_priority_does_not_take_the_path_of_another_project() -> None:
@@ -76,7 +79,8 @@ def test_a_path_route_does_not_serve_the_paths_of_its_refused_login() -> None:
     claims = claims_of(table_of(member(1, "login", OUTPOST), member(2, "app", APP)))
     members = member(3, "login", OUTPOST | ADMIN_LOGIN), member(2, "app", APP)
     table = table_of(*members, claims=claims)
-    assert (rules_of(table), codes_of(table)) == ({"app": HOST}, ["site-name-taken"])
+    assert (rules_of(table)["app"], codes_of(table)) == (HOST, ["site-name-taken", "site-paths-closed"])
+    assert rules_of(table)["outpost"].endswith(WITHOUT_ADMIN)
     assert rules_of(table_of(*members, claims=claims, shares=SHARES)).keys() == {"admin", "app", "outpost"}
 
 
@@ -126,3 +130,69 @@ def test_a_middleware_moves_to_another_project_with_one_release() -> None:
     released = claims_of(table_of(user, new, claims={"HTTP middleware auth": "old"}))
     table = table_of(user, new, claims=released)
     assert (list(config_of(table)["http"]["middlewares"]), codes_of(table)) == (["auth"], [])
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        TYPO,
+        {"http.routers.admin.rule": f"({HOST} || Host(`taken.test`)) && PathPrefix(`/outpost/admin`)"},
+        {"http.routers.admin.service": "api@internal"},
+        {"http.services.gate.loadbalancer.server.url": "http://192.0.2.1"},
+        {"http.routers.admin.middlewares": "missing"},
+    ],
+)
+@pytest.mark.parametrize("project", ["app", "login", "blog"])
+def test_a_disabled_login_closes_its_paths_unless_it_has_no_grant(fault: dict[str, str], project: str) -> None:
+    gate = member(2, project, ADMIN_LOGIN | fault, service="gate")
+    table = table_of(member(1, "app", APP), gate, claims={"taken.test": "shop"}, shares=SHARES)
+    is_closed = rules_of(table)["app"].endswith(WITHOUT_ADMIN)
+    assert is_closed == ("site-paths-closed" in codes_of(table)) == (project != "blog")
+
+
+def test_a_login_with_an_invalid_rule_closes_its_host_name() -> None:
+    gate = member(2, "app", {RULE: f"{HOST} && PathPrefix(/admin)"}, service="gate")
+    rules = rules_of(table_of(member(1, "app", APP | {"http.routers.b.rule": "Host(`b.test`)"}), gate))
+    assert rules == {"app": f"({HOST}) && {match_other_host_names(['app.test'])}", "b": "Host(`b.test`)"}
+
+
+@pytest.mark.parametrize(
+    ("labels", "service"), [(APP, "web"), (ADMIN_LOGIN | {"http.routers.admin.priority": "1"}, "gate")]
+)
+def test_a_typo_in_a_replica_or_in_an_outranked_router_closes_nothing(labels: dict[str, str], service: str) -> None:
+    table = table_of(member(1, "app", APP), member(2, "app", labels | TYPO, service=service))
+    assert (rules_of(table), codes_of(table)) == ({"app": HOST}, ["site-label-invalid"])
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "is_served"),
+    [
+        ("mtls@file", {}, False),
+        ("mtls@file", {"tls.options": "modern@file"}, False),
+        ("default", {"tls.options": "mtls@file"}, False),
+        ("mtls@file", {"tls.options": "mtls@file"}, True),
+        ("mtls@file", {"entrypoints": "web"}, True),
+        ("default", {"tls": "true"}, True),
+    ],
+)
+def test_a_grant_does_not_reset_tls_options(own: str, other: dict[str, str], is_served: bool) -> None:
+    app = member(2, "app", APP | {"http.routers.app.tls.options": own, "http.routers.app.entrypoints": "websecure"})
+    login = member(1, "login", OUTPOST | {f"http.routers.outpost.{key}": value for key, value in other.items()})
+    table = table_of(app, login, claims={"app.test": "app"}, shares=SHARES)
+    assert rules_of(table).keys() == ({"app", "outpost"} if is_served else {"app"})
+    assert ("site-tls-options-differ" not in codes_of(table)) is is_served
+
+
+@pytest.mark.parametrize(
+    ("owned_range", "expected"),
+    [("192.168.1.0/24", []), ("0.0.0.0/0", ["site-reference-ambiguous"]), ("", ["site-reference-owner-down"])],
+)
+def test_the_user_of_a_middleware_with_two_definitions_gets_a_finding(owned_range: str, expected: list[str]) -> None:
+    label = "http.middlewares.lan.ipallowlist.sourcerange"
+    user = member(3, "app", APP | {"http.routers.app.middlewares": "lan"})
+    members = (
+        member(1, "shop", {label: owned_range} if owned_range else {}),
+        member(2, "blog", {label: "192.168.1.0/24"}),
+    )
+    table = table_of(*members, user, claims={"HTTP middleware lan": "shop", "HTTP middleware lan.blog": "blog"})
+    assert [problem.finding.code for problem in table.problems if problem.member is user] == expected

@@ -26,6 +26,7 @@ _REFERENCES: Mapping[str, tuple[tuple[str, ...], ...]] = {
 """The options that refer to another object, for each kind of object."""
 _SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9]{0,15}")
 _ENTRY_POINT = re.compile(r"[\w.-]{1,63}", re.ASCII)
+_HTTP_RULE_LABEL = re.compile(r"traefik\.http\.routers\.([^.]+)\.rule", re.IGNORECASE)
 
 
 class ObjectName(NamedTuple):
@@ -78,6 +79,16 @@ class ProxyObject:
         """Return whether a router has TLS options, such as mTLS. Traefik drops them unless a name's routers agree."""
         tls = self.options.get("tls")
         return isinstance(tls, dict) and bool(tls.get("options"))
+
+    @property
+    def tls_options(self) -> str:
+        """Return the name of a router's TLS options."""
+        return str(self.options["tls"]["options"]) if self.has_tls_options else "default"
+
+    @property
+    def is_http_router(self) -> bool:
+        """Return whether the object is a router for HTTP."""
+        return (self.name.protocol, self.name.kind) == ("http", ROUTERS)
 
     def references(self) -> list[ObjectName]:
         """Return the services and middlewares that this object uses. Those of other providers have an `@`."""
@@ -133,6 +144,21 @@ def guess_router_host_names(container: SiteContainer) -> frozenset[str]:
     """Return the host names in the Traefik rules of a container whose labels may be invalid."""
     rules = [value for key, value in container.labels if key.lower().endswith(".rule")]
     return frozenset[str]().union(*map(guess_host_names, rules))
+
+
+def guess_http_routers(container: SiteContainer) -> Iterator[ProxyObject]:
+    """Yield the rules and priorities in a container's invalid labels. An invalid rule matches all paths."""
+    labels = {key.lower(): value for key, value in container.labels}
+    for key, text in () if labels.get(ENABLE_LABEL, "false") in FALSE else container.labels:
+        if match := _HTTP_RULE_LABEL.fullmatch(key):
+            name = ObjectName("http", ROUTERS, match[1])
+            priority = labels.get(f"{name.label.lower()}.priority", "")
+            options = {"rule": text, "priority": priority if re.fullmatch("-?[0-9]{1,19}", priority) else "0"}
+            try:
+                rule = parse_rule(text)
+            except RuleError:
+                rule = Rule(guess_host_names(text), is_confined=True)
+            yield ProxyObject(name, options, rule)
 
 
 def _derive_site_objects(text: str, container: SiteContainer) -> list[ProxyObject]:
