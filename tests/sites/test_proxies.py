@@ -506,18 +506,26 @@ def test_a_host_and_its_containers_reach_its_published_port_and_the_names_of_a_r
     def fetch(url: str, timeout_s: int = 5) -> str:
         return docker.call("exec", "agent", "timeout", str(timeout_s), "wget", "-qO-", url).stdout
 
+    def fetch_from_bridge(server: str) -> str:
+        wget = ("wget", "-qO-", f"--header=Host: {PHOTOS}", server)
+        return docker.call("run", "--rm", "--network=plain", IMAGE, "timeout", "5", *wget).stdout
+
     def fetch_on_host() -> str:
         return net.lab.execute("h1", "curl", "-sm5", "--noproxy", "*", f"{host_ip}:8000").stdout
 
     try:
         for url in (PHOTOS, "vps.example.com:8000"):
             net.until(partial(fetch, url), "photos1".__eq__, f"{url} is blocked", SETTLE_S)
+        docker.run("network", "create", "plain")
+        for server in (EXTERNAL_IP, f"{host_ip}:8000"):
+            net.until(partial(fetch_from_bridge, server), "photos1".__eq__, f"{server} does not reply", SETTLE_S)
         assert not fetch("traefik1:8080/api/version", timeout_s=1)
         net.until(fetch_on_host, "photos1".__eq__, "the host does not reach its port", SETTLE_S)
         with Box(namespace(net.lab.name, "h1")).running("busybox", "httpd", "-f", "-p", "8000", "-h", str(tmp_path)):
             net.until(fetch_on_host, lambda page: "404" in page, "the host's listener does not win", SETTLE_S)
     finally:
         docker.call("rm", "-f", "agent")
+        docker.call("network", "rm", "plain")
         net.weave("h1", "service", "rm", "album")
 
 

@@ -19,6 +19,7 @@ from weave.errors import LocalError
 from weave.hooks import Hook
 from weave.model.foreign_interfaces import ForeignInterface, drop_duplicate_addresses, select_valid_addresses
 from weave.net.host import inspection
+from weave.net.host.bridges import find_private_runtime_bridges
 from weave.net.host.namespace import namespace
 from weave.net.naming import HOST_PREFIX, host_veth_name
 from weave.netlink import messages
@@ -62,6 +63,9 @@ class ForeignInterfaceTracker:
         self.on_unrelated_ports_changed = Hook[[]]()
         self.on_interfaces_changed = Hook[[]]()
         self.on_interfaces_changed.subscribe(on_interfaces_changed)
+        self.on_runtime_bridges_changed = Hook[[frozenset[str]]]()
+        """Called with the bridges whose containers have IPs that are valid only on this host."""
+        self._runtime_bridges: frozenset[str] = frozenset()
         self._weave_bridge = bridge
         self._list_attachments = attachments
         self._listener: socket.socket | None = None
@@ -112,6 +116,7 @@ class ForeignInterfaceTracker:
 
     async def _reconcile(self) -> None:
         links = self._update_links()
+        self._publish_bridges(find_private_runtime_bridges(links.values()) - {self._weave_bridge})
         ports = [
             link
             for link in links.values()
@@ -185,6 +190,11 @@ class ForeignInterfaceTracker:
         identified_at = now if known is None else known.identified_at
         age_s = now - identified_at
         return _TrackedPort(interface, identified_at, None if age_s > SETTLE_S else now + age_s + MIN_POLL_INTERVAL_S)
+
+    def _publish_bridges(self, bridges: frozenset[str]) -> None:
+        if bridges != self._runtime_bridges:
+            self._runtime_bridges = bridges
+            self.on_runtime_bridges_changed(bridges)
 
     def _publish(self, tracked: dict[int, _TrackedPort], unrelated: frozenset[int]) -> None:
         self._tracked_ports = tracked

@@ -1,10 +1,10 @@
 """Find the host's *guest bridges*, which belong to neither weave nor a container runtime, and how they are filtered."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.foreign_interfaces import DOCKER_GATEWAY, PORT_PREFIX, PROXY_PORT_PREFIX
 from weave.net import naming
 from weave.net.host import sysctl
 from weave.netlink import messages
@@ -33,6 +33,21 @@ class HostBridges:
 def is_runtime_bridge(name: str, ports: Iterable[str] = ()) -> bool:
     """Return whether the name of a bridge, or of one of its ports, is one that a container runtime chooses."""
     return bool(_RUNTIME_BRIDGE.fullmatch(name)) or any(map(_RUNTIME_PORT.fullmatch, ports))
+
+
+def find_private_runtime_bridges(links: Collection[NetworkDevice]) -> frozenset[str]:
+    """Return the runtimes' bridges that have only containers. Another port, such as a NIC, has external clients."""
+    ports: dict[int, list[str]] = {link.index: [] for link in links}
+    for link in links:
+        ports.setdefault(link.master, []).append(link.name)
+    return frozenset(
+        link.name
+        for link in links
+        if link.kind == "bridge"
+        and naming.is_literal_in_rules(link.name)
+        and is_runtime_bridge(link.name, ports[link.index])
+        and all(port.startswith((PORT_PREFIX, PROXY_PORT_PREFIX)) for port in ports[link.index])
+    )
 
 
 def read_host_bridges(weave_bridge: str) -> HostBridges:

@@ -84,6 +84,7 @@ class DnatController:
         """
         self._container_ranges = tuple(ranges)
         self._bridge_addresses = frozenset[IPInterface]()
+        self._runtime_bridges = frozenset[str]()
         self._bridge = bridge
         self._presence = presence
         self._local_peer = presence.current.local_peer
@@ -232,6 +233,12 @@ class DnatController:
         if self._pool_registry.pools or self._published_pool_registry.pools:
             self.reconciler.trigger()
 
+    def set_runtime_bridges(self, bridges: frozenset[str]) -> None:
+        """Set the bridges of Docker and Podman, whose containers are SNATed."""
+        self._runtime_bridges = bridges
+        if self._pool_registry.pools or self._published_pool_registry.pools:
+            self.reconciler.trigger()
+
     def _set_protected_addresses(self, addresses: Collection[IPAddress]) -> None:
         self._pool_registry.set_protected_addresses(addresses)
         if self._pool_registry.has_changes:
@@ -328,6 +335,7 @@ class DnatController:
             self._bridge_addresses,
             frozenset(self._published_pool_registry.pools),
             frozenset(frontend.address for frontend, pool in pools.items() if pool.masquerades_containers),
+            self._runtime_bridges,
         )
 
     async def _apply_return_path(self) -> None:

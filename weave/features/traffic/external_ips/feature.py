@@ -24,6 +24,7 @@ def build(core: RouterCore, vips: VipFeature) -> Feature[DnatController]:
     core.datapath.restore_table_before_snat(dnat.return_path_nft_tables)
     core.presence.on_changed.subscribe(dnat.containers_changed)
     core.exposure.on_bridge_addresses_published.subscribe(dnat.set_bridge_addresses)
+    core.foreign_interfaces.on_runtime_bridges_changed.subscribe(dnat.set_runtime_bridges)
     for source in ("services", "kubernetes"):
         vips.controller.require_nft_tables_for_vips(source, dnat.reconciler)
     return Feature(name="DNAT", controller=dnat, parts=(dnat.component, reply_routes.component))

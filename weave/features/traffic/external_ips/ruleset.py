@@ -13,7 +13,8 @@ to the possible ingress hosts (`relay`). The client's next packet then reveals t
 A container that has no network in common with a service is an external client of the service, and its own host is the
 ingress host (a *hairpin* connection). That host exempts the connection from network isolation, and always SNATs it:
 the backend has no route to the client's network, and an IP on Docker's gateway bridge is unique only on one host.
-A container's connection to a port that its host publishes is a hairpin connection too.
+A container's connection to a port that its host publishes is a hairpin connection too. Containers outside weave are
+also SNATed: other hosts reuse their IPs, and Docker 28 drops the packets to these IPs from any other interface.
 
 With br_netfilter, the bridged frames of these connections get their own conntrack zone. Otherwise a connection would be
 tracked twice if the backend's host became the owner, and NAT would change its port.
@@ -78,6 +79,8 @@ class ReturnPathConfig:
     """The frontends that are ports on the own addresses of this host or of another host."""
     hairpin_vips: frozenset[IPAddress] = frozenset()
     """The external IPs at which this host treats containers as external clients."""
+    runtime_bridges: frozenset[str] = frozenset()
+    """The bridges whose containers have IPs that are valid only on this host."""
 
     @property
     def vips(self) -> frozenset[IPAddress]:
@@ -164,6 +167,7 @@ def _snat_table(path: ReturnPathConfig) -> Table:
         *address_sets("vips", path.vips),
         *address_sets("hairpin_vips", path.hairpin_vips),
         *address_sets("masqueraded", path.masqueraded_backends),
+        _build_set("runtime_bridges", "ifname", (f'"{bridge}"' for bridge in path.runtime_bridges)),
     ]
     backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
     sets += address_sets("backend_ips", backends)
@@ -193,6 +197,7 @@ def _snat_table(path: ReturnPathConfig) -> Table:
                 [
                     f"fib saddr type local {snat.statement}",
                     f"{_IS_HAIRPIN} {snat.statement}",
+                    f"iifname @runtime_bridges {snat.statement}",
                     # A container's replies pass conntrack only if br_netfilter bridged the request,
                     # which then has no iif.
                     f'{ip} saddr {internal} iifname "{path.bridge}" {snat.statement}',
