@@ -1,7 +1,7 @@
 """A domain name rule for a name that resolves to the IP of a service."""
 
 from dataclasses import replace
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 
@@ -9,16 +9,22 @@ from tests.unit.npc.containers import Host, compose, host
 from weave.api.destinations import ServiceFrontend
 from weave.api.services import ServicePort
 from weave.model.policy_labels import EGRESS_LABEL
+from weave.npc.explain.endpoints import parse_port, resolve_connection_query
 from weave.npc.policy.domain_backends import find_domain_frontends
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.requests import HttpRequest
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.model import resolver_set_name
+from weave.npc.ruleset.requests import compile_http_rules
 
 VIP, PROXY = ip_address("192.0.2.50"), ip_address("10.32.0.2")
 FRONTEND = ServiceFrontend(VIP, (ServicePort(443, 8443), ServicePort(53, 53)), (PROXY,), is_external=True)
 CILIUM = """{apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: p, namespace: shop},
     spec: {endpointSelector: {}, egress: [{toFQDNs: [{matchName: sso.test}]}]}}"""
+ONLY_GET = CILIUM.replace(
+    "}]}]", "}], toPorts: [{ports: [{port: '443', protocol: TCP}], rules: {http: [{method: GET}]}}]}]"
+)
 
 
 def resolved(label: str = "", files: str = "", frontend: ServiceFrontend = FRONTEND) -> Host:
@@ -60,3 +66,22 @@ def test_a_verdict_names_the_rule_as_it_is_written(port: int, index: int) -> Non
     machine = resolved("sso.test:443, edge/proxy:22")
     verdict = evaluate(PolicyIndex(machine.cluster), machine.connection("shop/app", "edge/proxy", port))
     assert {result.rule_index for result in verdict.egress.stage_results} == {None, index}
+
+
+@pytest.mark.parametrize("is_external", [True, False])
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_a_trace_to_a_service_evaluates_the_request_at_its_backend(method: str, is_external: bool) -> None:
+    policies = PolicyIndex(resolved(files=ONLY_GET, frontend=replace(FRONTEND, is_external=is_external)).cluster)
+    [connection] = resolve_connection_query(policies, "shop/app", str(VIP), parse_port("443"))
+    assert (connection.destination.address, connection.port) == (PROXY, 8443)
+    verdict = evaluate(policies, replace(connection, request=HttpRequest(method, "/")))
+    assert verdict.is_allowed is (is_external and method == "GET")
+
+
+def test_the_proxy_filters_the_requests_to_the_backends() -> None:
+    machine = resolved(files=ONLY_GET)
+    local = LocalPods({key: pod.addresses for key, pod in machine.cluster.pods.items()}, frozenset())
+    ruleset = compile_http_rules(machine.cluster, local)
+    rules = ruleset.egress_rules[machine.address("shop/app"), 8443]
+    assert rules.allowed_requests_by_peer_group[ruleset.server_group_by_cidr[ip_network(PROXY)]]
+    assert any(addresses.endswith(str(PROXY)) for addresses in rules.proxied_server_ranges)

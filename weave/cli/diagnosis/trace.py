@@ -108,8 +108,8 @@ def _policy_verdict_finding(
         policies = PolicyIndex(fetch_cluster_snapshot(npc_socket))
     except WeaveError as exc:
         return codes.NPC_UNRESPONSIVE.finding(error=exc)
-    [connection] = resolve_connection_query(policies, result["From"]["Address"], result["To"]["Address"], protocol)
-    reason = explain_denial(policies, connection)
+    connections = resolve_connection_query(policies, result["From"]["Address"], result["To"]["Address"], protocol)
+    reason = next(filter(None, (explain_denial(policies, connection) for connection in connections)), "")
     if reason:
         return codes.POLICY_DENIES_CONNECTION.finding(port=port, reason=reason)
     return codes.POLICY_ALLOWS_CONNECTION.finding(port=port)

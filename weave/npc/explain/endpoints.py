@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.model.addresses import parse_address
+from weave.npc.policy.domain_backends import list_dnat_targets
 from weave.npc.policy.domains import is_domain
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
@@ -59,7 +60,7 @@ def resolve_connection_query(
             (endpoint, offered.protocol, number) for endpoint, number in _service_backends(policies, receiver, offered)
         ]
     else:
-        pairs = [(receiver, *(port or DEFAULT_PORT))]
+        pairs = _apply_dnat(policies, receiver, *(port or DEFAULT_PORT))
     connections = [
         PodConnection(client, other, protocol, number)
         for endpoint, protocol, number in pairs
@@ -151,6 +152,14 @@ def _ip_families(endpoint: ConnectionEndpoint) -> set[int]:
 
 
 # Services
+
+
+def _apply_dnat(
+    policies: PolicyIndex, server: ConnectionEndpoint, protocol: Protocol | None, port: int
+) -> list[tuple[ConnectionEndpoint, Protocol | None, int]]:
+    """Return the destinations that policy sees: the backends of a weave service, or else the server itself."""
+    targets = list_dnat_targets(policies.snapshot, server.address, protocol, port)
+    return [(policies.endpoint_at(ip), protocol, target) for ip, target in targets] or [(server, protocol, port)]
 
 
 def _find_service_port(service: PolicyService, port: PortQuery) -> PolicyServicePort:

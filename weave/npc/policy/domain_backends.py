@@ -1,7 +1,7 @@
 """Extend domain name rules to the backends of the services to which their names resolve. No I/O.
 
 Policy sees a connection after DNAT. So a rule for `NAME:443` also allows the backends behind port 443 of the name's IP,
-on their target port only. A rule with HTTP rules is not extended, and so fails closed.
+on their target port only. The rule's HTTP rules apply to these backends too.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -39,6 +39,22 @@ def find_domain_frontends(
     }
 
 
+def list_dnat_targets(
+    cluster: ClusterSnapshot, address: IPAddress | None, protocol: Protocol | None, number: int
+) -> list[tuple[IPAddress, int]]:
+    """Return the backends with their target port, if an address of a domain name rule is that of a service."""
+    targets = (
+        (backend, number + port.target_port - port.port)
+        for frontends in cluster.frontends_by_domain.values()
+        for frontend in frontends
+        if frontend.address == address
+        for port in frontend.ports
+        if Protocol(port.protocol.upper()) is protocol and port.port <= number <= port.last_port
+        for backend in frontend.backends
+    )
+    return list(dict.fromkeys(targets))
+
+
 def add_implied_peers(policy: Policy, cluster: ClusterSnapshot) -> Policy:
     """Return a policy with this host's resolvers and with the backends of its domain names, as it is enforced."""
     policy = allow_host_resolvers(policy, cluster.host_dns)
@@ -68,7 +84,7 @@ def _extend(rule: Rule, frontends: FrontendsByDomain) -> Iterator[Rule]:
 
 def _can_extend(rule: PolicyRule | TierRule) -> bool:
     if isinstance(rule, PolicyRule):
-        return rule.allowed_requests is None
+        return True
     return not any(isinstance(part, InvalidRuleEntry) for part in (*rule.peers, *(rule.ports or ())))
 
 

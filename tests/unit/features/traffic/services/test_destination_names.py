@@ -21,17 +21,16 @@ NAS, SITE, APPS, DB = map(ip_address, ("192.0.2.1", "192.0.2.2", "192.0.2.3", "1
         *(("nas.home.test", {NAS}), ("sso.home.test", {SITE}), ("other.home.test", set())),
         *(("*.home.test", {NAS, SITE, APPS}), ("?.home.test", {NAS, SITE})),
         *((pattern, {APPS}) for pattern in ("a.apps.home.test", "*.a.apps.home.test", "api-?.apps.home.test")),
-        *(
-            (pattern, {DB})
-            for pattern in ("db.weave.local", "*.weave.local", "db.alias.test", "*.alias.test", "d.test")
-        ),
+        *((pattern, {DB}) for pattern in ("db.weave.local", "*.weave.local", "d.test")),
+        *((alias, set()) for alias in ("db.alias.test", "*.alias.test")),
     ],
 )
 def test_a_pattern_allows_the_answers_for_its_names(pattern: str, addresses: set[object]) -> None:
     store = RecordStore(me=ME)
     store.set_own_names({"nas.home.test": [NAS], "*.apps.home.test": [APPS], "d.test": ["db"]})
     store.set_site_names({"sso.home.test": frozenset({SITE})}, {})
-    store.entries_changed([(ME, *store.add("c0ffee", f"{name}.weave.local", DB)) for name in ("db", "db.alias.test")])
+    aliases = ("db", "db.alias.test", "sso.home.test")
+    store.entries_changed([(ME, *store.add("c0ffee", f"{name}.weave.local", DB)) for name in aliases])
     cache = LearnedAddressCache()
     cache.set_policy_peer_patterns(frozenset({(pattern,)}))
     for name, answer in resolve_patterns(store, cache.patterns, [COMMON]).items():

@@ -1,4 +1,8 @@
-"""List the answers that weave gives containers for the names of a domain name rule. No I/O."""
+"""List the answers that weave gives containers for the names of a domain name rule. No I/O.
+
+Outside the weave domain, only the operator's names count. Any container can take an alias such as `api.example.com`,
+which must not make that container a destination of other containers' rules.
+"""
 
 import re
 from collections.abc import Collection, Iterable
@@ -30,19 +34,10 @@ def resolve_patterns(
 
 def _list_names(store: RecordStore) -> set[Labels]:
     qualified = {labels_of(entry.fqdn) for entry, _ in store.list_resolvable_entries()}
-    return {
-        *store.own_names.added,
-        *store.own_names.sites,
-        *qualified,
-        *(name[: -len(store.apex)] for name in qualified),
-    }
+    return {*store.own_names.added, *store.own_names.sites, *qualified}
 
 
 def _resolve(store: RecordStore, name: Labels, networks: Collection[str]) -> set[IPAddress]:
-    is_qualified = name[-len(store.apex) :] == store.apex
-    qualified = name if is_qualified else name + store.apex
-    addresses = set[IPAddress]()
-    for network in networks:
-        matches = store.resolve_in_networks(qualified, [network], None if is_qualified else [network])
-        addresses.update([match.address for match in matches] or store.resolve_own_name(name, [network]) or ())
-    return addresses
+    if name[-len(store.apex) :] == store.apex:
+        return {match.address for network in networks for match in store.resolve_in_networks(name, [network])}
+    return {address for network in networks for address in store.resolve_own_name(name, [network]) or ()}
