@@ -9,6 +9,7 @@ import json
 from hashlib import blake2s
 
 from weave.api.sites import PROVIDER_PORT, ProxyType
+from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Memberships
 from weave.features.traffic.sites.table import Definition, SiteTable
 from weave.features.traffic.sites.traefik.labels import Options
@@ -37,10 +38,10 @@ http://127.0.0.1:{port} {{
 """
 
 
-def render_traefik(table: SiteTable, memberships: Memberships) -> bytes:
+def render_traefik(table: SiteTable, memberships: Memberships, workload: str = "") -> bytes:
     """Return the JSON for a Traefik that is in these networks."""
     config: Options = {}
-    for name, definition in table.definitions.items():
+    for name, definition in ProxyScope(table, memberships, workload).select_definitions().items():
         options = definition.proxy_object.options
         if name.kind == SERVICES:
             options = _render_service(table, definition, memberships)
@@ -79,7 +80,7 @@ def render_caddyfile(table: SiteTable, memberships: Memberships, proxy_type: Pro
     """Return the Caddyfile for a Caddy that is in these networks."""
     scheme = "http" if proxy_type is ProxyType.CADDY_HTTP else "https"
     blocks = {}
-    for router in table.routers():
+    for router in filter(ProxyScope(table, memberships).includes, table.routers()):
         if router.applies_to(proxy_type) and (service := table.service_of(router)) is not None:
             [host_name] = router.proxy_object.rule.host_names
             upstreams = " ".join(server["url"] for server in _list_servers(table, service, memberships))

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from weave.api import codes
 from weave.api.sites import BackendState, SiteBackendReport, SiteReport
+from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import Definition, Problem, SiteTable
 from weave.features.traffic.sites.traefik.objects import Server
@@ -73,7 +74,10 @@ def _describe_backend(
     """Return the row of a container, and the proxies that can reach the container."""
     row = _backend_row(member, table.hosts.state_of(member))
     if server is None or not server.port:
-        return row, proxies
+        in_scope = [proxy for proxy in proxies if ProxyScope.of(table, proxy).includes(router)]
+        if proxies and not in_scope and member not in table.proxies:
+            row["State"] = BackendState.ISOLATED.value
+        return row, in_scope
     row["Port"] = f"{'udp' if router.proxy_object.name.protocol == 'udp' else 'tcp'}/{server.port}"
     addresses = {
         proxy: address for proxy in proxies if (address := member.address_for(proxy.memberships, table.networks))

@@ -107,6 +107,8 @@ class SiteTable:
 
     hosts: ServingHosts
     networks: NetworkMap
+    has_several_proxies: bool = False
+    """The operator has named several workloads as proxies, so each gets only its part (see `scope`)."""
     definitions: dict[ObjectName, Definition] = field(default_factory=dict)
     proxies: dict[Member, str] = field(default_factory=dict)
     """The containers of the proxies, each with its workload."""
@@ -131,7 +133,7 @@ def build_table(
 ) -> SiteTable:
     """Return the table for the containers of all hosts."""
     oldest_first = sorted(members, key=lambda m: (m.container.created_at, m.container.container_id, m.peer))
-    builder = _TableBuilder(settings, SiteTable(hosts, networks))
+    builder = _TableBuilder(settings, SiteTable(hosts, networks, has_several_proxies=len(settings.proxies) > 1))
     for member in oldest_first:
         builder.claim_host_names(member)
     admitted = {member: builder.admit(member) for member in oldest_first}

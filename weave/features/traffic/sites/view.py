@@ -67,7 +67,8 @@ class SiteView:
             proxy = self.local_proxies(ProxyType.TRAEFIK).get(container_id)
             if proxy is None:
                 return None
-            self._documents[container_id] = Document(render_traefik(self.table, proxy.memberships))
+            body = render_traefik(self.table, proxy.memberships, self.table.proxies[proxy])
+            self._documents[container_id] = Document(body)
         return self._documents[container_id]
 
     def caddyfiles(self) -> dict[str, str]:

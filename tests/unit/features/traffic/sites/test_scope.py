@@ -1,0 +1,56 @@
+"""An internal Traefik in the network `proxy`, and a public proxy in the network `public`."""
+
+import json
+from ipaddress import ip_interface
+from typing import Any
+
+import pytest
+
+from tests.unit.features.traffic.sites.builders import member, table_of
+from weave.api.sites import ProxyType
+from weave.features.traffic.sites.documents import render_caddyfile, render_traefik
+from weave.features.traffic.sites.report import list_sites
+from weave.features.traffic.sites.state import Member, SiteSettings
+
+PROXIES = dict.fromkeys(("edge/traefik", "ext/web"), ProxyType.TRAEFIK)
+DASHBOARD = {"http.routers.api.rule": "Host(`traefik.test`)", "http.routers.api.service": "api@internal"}
+LOGIN = {"http.middlewares.login.basicauth.users": "a:hash", "http.routers.inner.middlewares": "login"}
+BLOG = {"http.routers.blog.rule": "Host(`blog.test`)"}
+
+
+def public(number: int, project: str, labels: dict[str, str]) -> Member:
+    return member(number, project, labels, addresses=((ip_interface(f"10.32.0.{number}/12"), "public"),))
+
+
+EXT = public(9, "ext", {})
+
+
+def public_config(*members: Member) -> Any:
+    return json.loads(render_traefik(table_of(EXT, *members, proxies=PROXIES), EXT.memberships, "ext/web"))
+
+
+def test_a_public_proxy_gets_nothing_of_the_internal_sites() -> None:
+    members = member(1, "edge", DASHBOARD), member(2, "inner", LOGIN), member(3, "wiki", {"weave.site": "wiki.test"})
+    assert public_config(*members) == {}
+    assert "wiki.test" not in render_caddyfile(table_of(*members, proxies=PROXIES), EXT.memberships, ProxyType.CADDY)
+
+
+@pytest.mark.parametrize("edge", [member(1, "edge", DASHBOARD), public(1, "edge", DASHBOARD)])
+def test_a_dashboard_belongs_to_its_own_proxy_in_any_network(edge: Member) -> None:
+    table = table_of(edge, EXT, proxies=PROXIES)
+    assert b"api@internal" in render_traefik(table, edge.memberships, "edge/traefik")
+    assert "traefik.test" not in str(public_config(edge))
+    assert list_sites(table, SiteSettings(PROXIES), {}).proxies_by_host_name == {"traefik.test": {edge}}
+
+
+def test_a_site_can_use_a_middleware_of_another_network() -> None:
+    blog = public(3, "blog", BLOG | {"http.routers.blog.middlewares": "login"})
+    http = public_config(member(2, "inner", LOGIN), blog)["http"]
+    assert (list(http["routers"]), list(http["middlewares"])) == (["blog"], ["login"])
+
+
+@pytest.mark.parametrize("rule", ["Host(`blog.test`) && PathPrefix(`/admin`)", "PathPrefix(`/administration`)"])
+def test_the_paths_of_an_unreachable_login_do_not_fall_to_the_site(rule: str) -> None:
+    gate = member(2, "blog", {"http.routers.gate.rule": rule}, service="gate")
+    http = public_config(gate, public(3, "blog", BLOG))["http"]
+    assert "servers" not in http["services"][http["routers"]["gate"]["service"]]["loadbalancer"]
