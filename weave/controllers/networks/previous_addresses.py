@@ -26,6 +26,8 @@ from weave.wire import expect_list, expect_str, pack, unpack
 RESERVED_TABLE = "router.docker.last"
 PREFERRED_TABLE = "router.preferred_addresses"
 TEMPORARY_TABLE = "router.docker.temporary"
+QUARANTINED_TABLE = "router.quarantined_addresses"
+QUARANTINED_ROW = "sites"
 CROWDED_FRACTION = 0.25
 """The share of a pool that previous IPs may fill before the temporary IPs of stopped containers are given up."""
 MAX_PREFERRED = 1024
@@ -46,6 +48,8 @@ class PreviousAddressStore:
         self.temporary_ips_by_name: AddressesByName = {}
         self.preferred_ips_by_name: AddressesByName = {}
         """The latest container comes last."""
+        self.quarantined_ips: tuple[IPAddress, ...] = ()
+        """The IPs of removed containers of any host, to which a proxy may still send requests."""
         self._store = store
         self._address_manager = address_manager
         self._registry = registry
@@ -57,7 +61,16 @@ class PreviousAddressStore:
         self.reserved_ips_by_name = _decode_rows(await self._store.read(RESERVED_TABLE))
         self.temporary_ips_by_name = _decode_rows(await self._store.read(TEMPORARY_TABLE))
         self.preferred_ips_by_name = _decode_rows(await self._store.read(PREFERRED_TABLE))
+        self.quarantined_ips = _decode_rows(await self._store.read(QUARANTINED_TABLE)).get(QUARANTINED_ROW, ())
         self._update_ipam_exclusions()
+
+    async def set_quarantined_ips(self, addresses: tuple[IPAddress, ...]) -> None:
+        """Exclude these IPs from dynamic allocation. A container can still request one, or get its previous IP."""
+        if addresses != self.quarantined_ips:
+            row = _encode_row(QUARANTINED_TABLE, QUARANTINED_ROW, addresses)
+            await self._store.commit([row if addresses else Delete(QUARANTINED_TABLE, QUARANTINED_ROW.encode())])
+            self.quarantined_ips = addresses
+            self._update_ipam_exclusions()
 
     async def reserve_ips(self, name: str, addresses: tuple[IPAddress, ...]) -> None:
         """Reserve these IPs for a container until `release_reserved_ips`."""
@@ -148,9 +161,10 @@ class PreviousAddressStore:
         )
 
     def _update_ipam_exclusions(self) -> None:
-        """Exclude the dedicated subnets, the static IPs and the reserved IPs from dynamic allocation."""
+        """Exclude the dedicated subnets, and the static, reserved and quarantined IPs from dynamic allocation."""
         if self._address_manager.has_ipam_range:
-            self._address_manager.ipam.set_exclusions(self._registry.isolated_subnets(), self._list_reserved_ips())
+            excluded = self._list_reserved_ips().union(self.quarantined_ips)
+            self._address_manager.ipam.set_exclusions(self._registry.isolated_subnets(), excluded)
 
 
 def _encode_row(table: str, name: str, addresses: Sequence[IPAddress]) -> Put:

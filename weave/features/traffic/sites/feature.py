@@ -1,4 +1,4 @@
-"""Register sites with the router. Only the replica runs until the network has a setting of `weave sites`."""
+"""Register sites with the router. The site controller starts once the network has a setting of `weave sites`."""
 
 from functools import partial
 
@@ -9,6 +9,7 @@ from weave.controllers.router_core import RouterCore
 from weave.features.traffic.services.controller import ServiceController
 from weave.features.traffic.sites import routes
 from weave.features.traffic.sites.controller import SiteController
+from weave.features.traffic.sites.former_backends import FormerBackendController
 from weave.features.traffic.sites.publisher import ContainerPublisher
 from weave.features.traffic.sites.replica import SiteReplica
 from weave.features.traffic.sites.traefik.labels import load_schema
@@ -19,6 +20,7 @@ def build(core: RouterCore, services: ServiceController, vips: VipFeature) -> Co
     """Build the replica, and the loader of the site controller."""
     load_schema()  # an upgrade may replace the file while this router runs
     replica = SiteReplica(core.mesh, core.local_peer, core.state_store)
+    former_backends = FormerBackendController(replica, core.presence, core.networks.previous_addresses)
     build_controller = partial(_build_controller, core, replica, services, vips)
     sites = OnDemandFeature("sites", build_controller, core.component_registry)
 
@@ -29,7 +31,7 @@ def build(core: RouterCore, services: ServiceController, vips: VipFeature) -> Co
     return Component(
         name="sites",
         stage=Stage.AFTER_LINKS,
-        parts=(replica.component, sites.component),
+        parts=(replica.component, former_backends.component, sites.component),
         api_operations=routes.api_operations(sites.start, lambda: bool(replica.settings.all_keys())),
     )
 
