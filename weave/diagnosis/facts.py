@@ -240,6 +240,7 @@ class SpoofedSource:
     """The bridge port on which the packet arrived."""
     mac: str = ""
     address: IPAddress | None = None
+    is_arp_reply: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from weave.diagnosis.findings.containers import (
     container_findings,
     containers_by_ip,
     downgrade_unprobed_errors,
+    is_arp_flux,
     is_spoofed_source_configured,
     spoofing_findings,
 )
@@ -133,7 +134,8 @@ class HostChecker:
         new = [
             source
             for source in spoofed
-            if not any(is_spoofed_source_configured(source, container) for container in containers)
+            if not is_arp_flux(source, containers)
+            and not any(is_spoofed_source_configured(source, container) for container in containers)
         ]
         findings += spoofing_findings(
             host, new, self._kernel_reader.container_names_by_veth(), containers_by_ip(status)

@@ -151,7 +151,7 @@ class TrafficChecker:
         if port not in assigned or now - changed_at > RECENT_S or not await _has_dropped_foreign_sources():
             return []
         captured = await trio.to_thread.run_sync(frames.capture_spoofed_sources, {port: assigned[port]})
-        if spoofed := [source for source in captured if source.address is not None]:
+        if spoofed := [source for source in captured if source.address is not None and not source.is_arp_reply]:
             return [*spoofing_findings("", spoofed, self._reader.container_names_by_veth(), containers_by_ip(status))]
         if src.is_forwarder or await self._reader.run_in_endpoint_netns(src, traffic.may_masquerade):
             return []

@@ -12,6 +12,7 @@ from weave.diagnosis.findings.containers import (
     container_findings,
     containers_by_ip,
     downgrade_unprobed_errors,
+    is_arp_flux,
     spoofing_findings,
 )
 from weave.diagnosis.gather.frames import find_spoofed_source
@@ -158,3 +159,14 @@ def test_a_spoofed_source_is_reported_with_its_container() -> None:
 def test_the_owner_of_an_address_is_shown_by_name_or_short_id() -> None:
     assert containers_by_ip(parse_status(report()))["10.40.0.1"] == "c2 on h2"
     assert containers_by_ip(parse_status(report(DNS=None)))["10.40.0.1"] == "beefbeefbeef on h2"
+
+
+@pytest.mark.parametrize(
+    ("owner", "operation", "is_flux"), [("c0ffee", 2, True), ("c0ffee", 1, False), ("db", 2, False)]
+)
+def test_an_arp_reply_for_another_own_interface_is_not_spoofing(owner: str, operation: int, is_flux: bool) -> None:
+    arp = bytes([0, 1, 8, 0, 6, 4, 0, operation]) + bytes(6) + ip_address("10.32.0.9").packed
+    source = find_spoofed_source("p", frame(MAC, 0x0806, arp), MAC, frozenset())
+    sender = replace(WEB, addresses=frozenset(), host_veth_name_and_mtu=("p", 1450))
+    assert source is not None
+    assert is_arp_flux(source, [sender, replace(WEB, container_id=owner)]) is is_flux

@@ -1,6 +1,6 @@
 """Find misconfigurations inside containers that cause packet loss. No I/O."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 
 from weave.api import codes
@@ -93,6 +93,13 @@ def is_spoofed_source_configured(source: SpoofedSource, container: ContainerFact
     inside = container.interface_state
     is_own = source.mac == inside.mac or any(address.ip == source.address for address in inside.addresses)
     return is_own and source.bridge_port == container.host_veth_name_and_mtu[0]
+
+
+def is_arp_flux(source: SpoofedSource, interfaces: Sequence[ContainerFacts]) -> bool:
+    """Return whether a container has answered ARP for the IP of its other interface, as Linux does by default."""
+    senders = {row.container_id for row in interfaces if row.host_veth_name_and_mtu[0] == source.bridge_port}
+    own_ips = {address.ip for row in interfaces if row.container_id in senders for address in row.addresses}
+    return source.is_arp_reply and source.address in own_ips
 
 
 def spoofing_findings(

@@ -33,6 +33,8 @@ MAX_FRAMES = 20_000
 MAX_SOURCES = 8
 _SENDERS = {0x0800: (12, 4), 0x86DD: (8, 16), 0x0806: (14, 4)}
 """Offset and length of the sender's address in IPv4, IPv6 and ARP."""
+_ARP_REPLY = bytes.fromhex("0806 0001 0800 06 04 0002")
+"""The EtherType, and the ARP header up to its operation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,4 +206,4 @@ def find_spoofed_source(port: str, frame: bytes, mac: str, addresses: frozenset[
         return None
     address = ip_address(packed)
     is_assigned = address in addresses or address.is_unspecified or (address.version == 6 and address.is_link_local)
-    return None if is_assigned else SpoofedSource(port, address=address)
+    return None if is_assigned else SpoofedSource(port, address=address, is_arp_reply=frame[12:22] == _ARP_REPLY)
