@@ -516,6 +516,8 @@ def test_a_host_and_its_containers_reach_its_published_port_and_the_names_of_a_r
     try:
         for url in (PHOTOS, "vps.example.com:8000"):
             net.until(partial(fetch, url), "photos1".__eq__, f"{url} is blocked", SETTLE_S)
+        net.weave("h1", "dns", "add", EXTERNAL_IP, "-h", "same-ip.example.com")
+        assert "tcp/80: allowed" in net.weave("h1", "policy", "trace", "agent", "same-ip.example.com", "80")
         docker.run("network", "create", "plain")
         for server in (EXTERNAL_IP, f"{host_ip}:8000"):
             net.until(partial(fetch_from_bridge, server), "photos1".__eq__, f"{server} does not reply", SETTLE_S)

@@ -34,6 +34,14 @@ def resolve_service_backend(argument: str, port: str | None) -> tuple[str, str |
     return backends[0]["Address"], f"{service_port.protocol}/{service_port.target_port}"
 
 
+def resolve_own_name(name: str) -> list[str]:
+    """Return the IPs with which weave answers a domain name; none for a name of the upstream servers."""
+    try:
+        return cast("dict[str, list[str]]", router_client().request_json("GET", "lookup", name))["addresses"]
+    except (Refused, Unreachable):
+        return []
+
+
 def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
     """Resolve the name of a container in another cluster to its IP. Return any other argument unchanged.
 

@@ -22,7 +22,7 @@ from weave.cli.common import (
     with_output_options,
 )
 from weave.cli.policy.apply import apply
-from weave.cli.policy.backends import resolve_remote_cluster_ip, resolve_service_backend
+from weave.cli.policy.backends import resolve_own_name, resolve_remote_cluster_ip, resolve_service_backend
 from weave.cli.policy.controller import npc_option, query_npc
 from weave.cli.policy.listing import get_policies, list_policies, remove_policies
 from weave.cli.policy.manifests import load_snapshot_from_files, preview_change_from_snapshot, warn
@@ -164,7 +164,15 @@ def _resolve_connection_arguments(
         if not may_query_router:
             raise
     sender, receiver = _resolve_source_and_destination(policies, source, destination)
-    return resolve_connection_query(policies, sender, receiver, selected, namespace)
+    connections = resolve_connection_query(policies, sender, receiver, selected, namespace)
+    name = connections[0].destination.domain_name
+    versions = {connection.source.address.version for connection in connections if connection.source.address}
+    return [
+        connection
+        for address in (resolve_own_name(name) if name else ())
+        if ip_address(address).version in versions
+        for connection in resolve_connection_query(policies, sender, address, selected, namespace)
+    ] or connections
 
 
 def _resolve_source_and_destination(policies: "PolicyIndex", source: str, destination: str) -> tuple[str, str]:
