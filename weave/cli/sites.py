@@ -203,7 +203,10 @@ def domain() -> None:
     "It must not forward the domain to weave. Repeatable.",
 )
 def add_domain(name: str, subnets: Sequence[str], upstreams: Sequence[str]) -> None:
-    """Resolve the sites in a domain to the external IP of their proxy, or else to the proxy's hosts."""
+    """Resolve the sites in a domain to the external IP of their proxy, or else to the proxy's hosts.
+
+    The options replace those of an earlier command, so list all subnets.
+    """
     name = name.lower().removesuffix(".")
     options = {key: list(values) for key, values in (("lan", subnets), ("upstream", upstreams)) if values}
     router_client().request_or_raise("PUT", "sites", "domain", body={"name": name, **options})

@@ -31,7 +31,8 @@ SITE_RULE_NARROWED = FindingType(
     "site-rule-narrowed",
     "sites",
     "the {router} of container {container} does not get the requests for {name} that belong to the project {owner}",
-    remedy="if the router needs them, run `weave sites share {name} {projects}`; otherwise narrow its rule",
+    remedy="if the router needs them, run `weave sites share {name} {projects}`; otherwise narrow its rule or, if "
+    "{owner} is gone, run `weave sites release {owner}`",
 )
 SITE_OBJECT_RENAMED = FindingType(
     "site-object-renamed",
@@ -86,8 +87,7 @@ SITE_LABEL_SUPPRESSED = FindingType(
 SITE_LABELS_NOT_ENABLED = FindingType(
     "site-labels-not-enabled",
     "sites",
-    "weave.site serves container {container} without its Traefik labels, such as a login, because it lacks "
-    "traefik.enable",
+    "the Traefik labels of container {container}, such as a login, do not apply, because it lacks traefik.enable",
     remedy="set the label traefik.enable to true or false, and recreate the container",
 )
 SITE_MIDDLEWARES_IGNORED = FindingType(

@@ -303,7 +303,8 @@ class _TableBuilder:
         if is_same or name.kind == SERVICES:
             definition.servers[member] = proxy_object.server
         if not is_same:
-            other = definition.author.container.name
+            author = definition.author.container
+            other = author.container_id[:12] if author.name == member.container.name else author.name
             self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), name=name, other=other)
 
     def reject_tls_conflicts(self) -> None:

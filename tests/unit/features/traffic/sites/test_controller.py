@@ -243,3 +243,19 @@ async def test_a_second_grant_extends_the_first(host: Host, autojump_clock) -> N
     for projects in (("dash", "radarr"), ("dash", "sonarr")):
         await host.sites.share("a.example.com", projects)
     assert host.sites.report()["Shared"] == {"a.example.com": ["dash", "radarr", "sonarr"]}
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_served"),
+    [({"traefik.http.routers.x.rule": HOST}, False), ({"traefik.enable": "1"}, False), ({"traefik.enable": "0"}, True)],
+)
+async def test_a_login_without_effect_closes_the_site(
+    host: Host, labels: dict[str, str], is_served: bool, autojump_clock
+) -> None:
+    router = {
+        "traefik.http.routers.x.middlewares": "login@file",
+        "traefik.http.services.x.loadbalancer.server.port": "80",
+    }
+    await host.start(2, "shop1", SITE | router | labels)
+    assert bool(host.servers()) is is_served
+    assert ("would bypass the middlewares" not in str(host.sites.report()["Findings"])) is is_served
