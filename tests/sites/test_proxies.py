@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -30,6 +31,7 @@ from tests.sites import projects, proxies
 from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, expect_within, read_traefik_api, request, start
 from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
+from weave.ipam.limits import FREED_HOLD_S
 from weave.lab import probes
 from weave.lab.names import SWITCH, namespace
 
@@ -535,6 +537,8 @@ def test_a_host_and_its_containers_reach_its_published_port_and_the_names_of_a_r
 @pytest.mark.variant
 def test_another_host_reports_a_caddy_that_has_stopped_watching(lab: DockerHosts) -> None:
     docker = lab.docker["h2"]
+    start(lab.docker["h3"], "public", "public/web", {"weave.site": "public.test 80"})
+    expect(lab, CADDY, "public.test", "public")
     docker.run("exec", "caddy", "sh", "-c", "mkdir -p /etc/caddy; echo 'a.test {' > /etc/caddy/own.caddy")
     lab.net.until(
         lambda: docker.call("logs", "caddy").stderr, lambda log: "unable to load" in log, "no error", SETTLE_S
@@ -543,11 +547,16 @@ def test_another_host_reports_a_caddy_that_has_stopped_watching(lab: DockerHosts
     start(docker, "late", "late/web", {"weave.site": "late.test 80"})
     try:
         lab.net.until(lambda: OUTDATED in list_finding_codes(lab), bool, "there is no finding", SETTLE_S)
+        lab.docker["h3"].run("rm", "-f", "public")
+        time.sleep(FREED_HOLD_S + 2)
+        start(lab.docker["h3"], "secret", "secret/web", {})
+        assert request(lab.net, CADDY, "public.test") != "secret"
         docker.run("restart", "caddy")
         expect(lab, CADDY, "late.test", "late")
         lab.net.until(lambda: OUTDATED not in list_finding_codes(lab), bool, "the finding stays", SETTLE_S)
     finally:
         docker.run("rm", "-f", "late")
+        lab.docker["h3"].call("rm", "-f", "public", "secret")
 
 
 def test_a_change_of_another_site_keeps_the_websockets_through_caddy(lab: DockerHosts) -> None:
