@@ -38,7 +38,7 @@ IPV6_CLIENTS_HIDDEN = FindingType(
     "router",
     "{container} sees the IPv6 clients of port {port} as a private IPv4 address, which allow lists may trust; they "
     "arrive through docker-proxy, because {reason}",
-    remedy="{fix}, or publish the port only for IPv4, as 0.0.0.0:{port}:{target}",
+    remedy="publish the port only for IPv4, as 0.0.0.0:{port}:{target}; to keep IPv6, {fix}",
 )
 IPV6_FORWARDING_OPEN = FindingType(
     "ipv6-forwarding-open",

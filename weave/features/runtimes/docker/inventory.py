@@ -150,6 +150,7 @@ def _parse_details(
         has_own_compose_labels=has_own_labels,
         created_at=int(entry["Created"]),
         exposed_ports=exposed_ports,
+        lacks_host_ports=not any(port.get("PublicPort") for port in entry.get("Ports") or ()),
         health=Health.UNHEALTHY if entry.get("State") == "restarting" else health,
         addresses=tuple(
             ip_address(network[key])

@@ -316,7 +316,9 @@ class SiteController:
         record_store = self._name_registrar.record_store
         view = self.view()
         domains = view.settings.domains
-        public = find_public_addresses(self._list_services(), view.table, self._host_ips())
+        public = find_public_addresses(
+            [*self._list_services()], view.table, self._host_ips(), self._mesh.core.nicknames()
+        )
         names = resolve_sites(view.sites, view.table, view.settings, public) if domains else {}
         record_store.set_site_names(names, public)
         self._lan_dns.set_domains(view.settings)

@@ -29,11 +29,14 @@ UNANSWERED_WARNING_S = 300.0
 
 
 def find_public_addresses(
-    services: Iterable[ServiceReport], table: SiteTable, host_ips: Mapping[PeerName, IPAddress]
+    services: Sequence[ServiceReport],
+    table: SiteTable,
+    host_ips: Mapping[PeerName, IPAddress],
+    nicknames: Mapping[PeerName, str],
 ) -> PublicAddresses:
     """Map service IPs and container IPs to the IPs at which the LAN reaches them.
 
-    These are the external IPs of their services. A proxy without one is expected to publish its ports on its host.
+    These are the external IPs of their services. A proxy without one has the IPs of the hosts that publish it.
     """
     public: dict[IPAddress, frozenset[IPAddress]] = {}
     for service in services:
@@ -45,9 +48,22 @@ def find_public_addresses(
     for proxy in table.proxies:
         own = [address.ip for address, _ in proxy.container.addresses]
         external = frozenset[IPAddress]().union(*(public.get(address, ()) for address in own))
-        if external or proxy.peer in host_ips:
-            public |= dict.fromkeys(own, external or frozenset({host_ips[proxy.peer]}))
+        hosts = _list_publishing_hosts(proxy, services, nicknames) & table.hosts.serving or {proxy.peer}
+        if addresses := external or frozenset(host_ips[peer] for peer in hosts if peer in host_ips):
+            public |= dict.fromkeys(own, addresses)
     return public
+
+
+def _list_publishing_hosts(
+    proxy: Member, services: Iterable[ServiceReport], nicknames: Mapping[PeerName, str]
+) -> set[PeerName]:
+    """Return a proxy's own host or, if the proxy has no `ports`, the hosts of `--publish`."""
+    if not proxy.container.lacks_host_ports:
+        return {proxy.peer}
+    own = {str(address.ip) for address, _ in proxy.container.addresses}
+    selecting = (service for service in services if any(row["Address"] in own for row in service["Backends"]))
+    names = {name for service in selecting for name in service.get("Publish", ())}
+    return {peer for peer, nickname in nicknames.items() if nickname in names}
 
 
 def resolve_sites(

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from ipaddress import ip_address, ip_interface, ip_network
 from itertools import permutations
+from typing import Any
 
 import pytest
 
@@ -172,7 +173,7 @@ def test_sites_resolve_to_the_host_of_the_proxy_and_only_in_the_named_domains() 
     table = table_of(
         member(1, "edge", {}), member(2, "shop", SITE), member(3, "blog", {"weave.site": "bad-example.com"})
     )
-    public = find_public_addresses((), table, {ME: ip_address("192.0.2.1")})
+    public = find_public_addresses((), table, {ME: ip_address("192.0.2.1")}, {})
     names = resolve_sites(
         list_sites(table, SETTINGS, {}), table, replace(SETTINGS, domains={"example.com": ()}), public
     )
@@ -199,3 +200,13 @@ def test_a_container_that_shares_a_network_namespace_has_the_ips_of_its_owner() 
     torrent = ContainerDetails(container_id="torrent", name="x", labels={"weave.site": "a.test 80"}, netns_owner="vpn")
     entries = select_site_containers([torrent], [Endpoint("mac", (address,), "vpn", "eth0", None)], (), SETTINGS, ())
     assert [own for own, _ in entries["torrent"].addresses] == [address]
+
+
+@pytest.mark.parametrize("lacks_ports", [True, False])
+def test_a_proxy_without_ports_resolves_to_the_host_that_publishes_it(lacks_ports: bool) -> None:
+    proxy = member(1, "edge", {}, OTHER, lacks_host_ports=lacks_ports)
+    service: Any = {"Addresses": [], "Outside": [], "Backends": [{"Address": "10.32.0.1"}], "Publish": ["vps"]}
+    host_ips = {ME: ip_address("192.0.2.1"), OTHER: ip_address("192.168.1.2")}
+    public = find_public_addresses([service], table_of(proxy), host_ips, {ME: "vps"})
+    assert list(public.values()) == [{host_ips[ME if lacks_ports else OTHER]}]
+    assert CONTAINERS.decode("id1", CONTAINERS.encode(proxy.container)) == proxy.container

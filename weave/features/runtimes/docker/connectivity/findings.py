@@ -26,7 +26,11 @@ MAX_LISTED = 8
 MAX_OPTION_CHARACTERS = 100
 """The limits for the options that one message quotes."""
 _PROXY_TEXTS = {
-    ProxyReason.NO_IPV6: ("it has no IPv6 default route", "recreate its network with `enable_ipv6: true`"),
+    ProxyReason.NO_IPV6: (
+        "it has no IPv6 default route",
+        "give all routers an IPv6 range in --ipalloc-range, then recreate its network with `enable_ipv6: true` and "
+        "`ipam: {driver: weave}`",
+    ),
     ProxyReason.OLD_NETWORK: ("its network is from an earlier release", "recreate the network on this host"),
     ProxyReason.OTHER_ROUTE: ("its IPv6 default route does not use weave", "remove that route"),
     ProxyReason.IPV4_SERVER: ("its server listens only on IPv4", "let the server listen on `::`"),
