@@ -87,7 +87,8 @@ SITE_LABEL_SUPPRESSED = FindingType(
 SITE_LABELS_NOT_ENABLED = FindingType(
     "site-labels-not-enabled",
     "sites",
-    "the Traefik labels of container {container}, such as a login, do not apply, because it lacks traefik.enable",
+    "weave.site serves container {container} without its Traefik labels, such as a login, because it lacks "
+    "traefik.enable",
     remedy="set the label traefik.enable to true or false, and recreate the container",
 )
 SITE_MIDDLEWARES_IGNORED = FindingType(

@@ -9,7 +9,6 @@ from weave.api.workloads import identify_workload
 from weave.features.traffic.sites.gossip import MAX_ADDRESSES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME, SiteContainer
 from weave.features.traffic.sites.state import SiteSettings
 from weave.features.traffic.sites.traefik.labels import FALSE
-from weave.features.traffic.sites.traefik.objects import ROUTER_MIDDLEWARES_LABEL
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.labels import compose_service_of, is_label_value
 from weave.model.runtime_containers import ContainerDetails, Health
@@ -73,9 +72,6 @@ def _build_entry(details: ContainerDetails, addresses: tuple[tuple[IPInterface, 
 
 
 def _select_site_labels(labels: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    if SITE_LABEL in labels and ENABLE_LABEL not in labels:  # the key of a login suffices to reject the site
-        logins = [(key, "") for key in sorted(labels) if labels[key] and ROUTER_MIDDLEWARES_LABEL.fullmatch(key)]
-        return *logins[:1], (SITE_LABEL, labels[SITE_LABEL])
     is_enabled = labels.get(ENABLE_LABEL, "false") not in FALSE  # an invalid value gets a finding
     return tuple(
         (key, value)

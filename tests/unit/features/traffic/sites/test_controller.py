@@ -245,10 +245,7 @@ async def test_a_second_grant_extends_the_first(host: Host, autojump_clock) -> N
     assert host.sites.report()["Shared"] == {"a.example.com": ["dash", "radarr", "sonarr"]}
 
 
-@pytest.mark.parametrize(
-    ("labels", "is_served"),
-    [({"traefik.http.routers.x.rule": HOST}, False), ({"traefik.enable": "1"}, False), ({"traefik.enable": "0"}, True)],
-)
+@pytest.mark.parametrize(("labels", "is_served"), [({"traefik.enable": "1"}, False), ({"traefik.enable": "0"}, True)])
 async def test_a_login_without_effect_closes_the_site(
     host: Host, labels: dict[str, str], is_served: bool, autojump_clock
 ) -> None:

@@ -26,7 +26,7 @@ _REFERENCES: Mapping[str, tuple[tuple[str, ...], ...]] = {
 """The options that refer to another object, for each kind of object."""
 _SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9]{0,15}")
 _ENTRY_POINT = re.compile(r"[\w.-]{1,63}", re.ASCII)
-ROUTER_MIDDLEWARES_LABEL = re.compile(r"(traefik\.http\.routers\.[^.]+)\.middlewares(\[\d+\])?", re.IGNORECASE)
+_MIDDLEWARES_LABEL = re.compile(r"(traefik\.http\.routers\.[^.]+)\.middlewares(\[\d+\])?")
 _HTTP_RULE_LABEL = re.compile(r"traefik\.http\.routers\.([^.]+)\.rule", re.IGNORECASE)
 
 
@@ -131,18 +131,17 @@ def derive_objects(container: SiteContainer) -> list[ProxyObject]:
         raise LabelError(ENABLE_LABEL, "must be true or false")
     objects = list(_derive_traefik_objects(container)) if enable in TRUE else []
     if SITE_LABEL in labels:
-        _reject_bypassed_middlewares(labels)
+        if enable in TRUE:
+            _reject_bypassed_middlewares(labels)
         objects += _derive_site_objects(labels[SITE_LABEL], container)
     return objects
 
 
 def _reject_bypassed_middlewares(labels: Mapping[str, str]) -> None:
-    """Raise `LabelError` for a router that is probably meant as the login of `weave.site`, but would not apply."""
+    """Raise `LabelError` for a router that is probably meant as the login of `weave.site`, but has no rule."""
     keys = {key.lower() for key, value in labels.items() if value}
-    for match in filter(None, map(ROUTER_MIDDLEWARES_LABEL.fullmatch, labels)):
-        if ENABLE_LABEL not in labels:
-            raise LabelError(ENABLE_LABEL, f"must be true or false, because {SITE_LABEL} would bypass the middlewares")
-        if labels[ENABLE_LABEL] in TRUE and labels[match[0]] and f"{match[1].lower()}.rule" not in keys:
+    for key in sorted(keys):
+        if (match := _MIDDLEWARES_LABEL.fullmatch(key)) and f"{match[1]}.rule" not in keys:
             raise LabelError(f"{match[1]}.rule", f"is required, because {SITE_LABEL} would bypass the middlewares")
 
 
