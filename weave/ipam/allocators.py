@@ -183,10 +183,12 @@ class Allocators:
         for service in self._ipam_by_ip_version.values():
             service.targets_changed(targets)
 
-    def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress]) -> None:
+    def set_exclusions(
+        self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], last_resort: Collection[IPAddress] = ()
+    ) -> None:
         """Exclude the subnets of isolated networks and the static IPs from automatic allocation."""
         for service in self._ipam_by_ip_version.values():
-            service.set_exclusions(networks, fixed)
+            service.set_exclusions(networks, fixed, last_resort)
 
     def assume_standalone(self) -> None:
         """Record that no peers are configured, so that allocation need not wait to sync the IPAM ring at startup."""

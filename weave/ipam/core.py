@@ -195,9 +195,15 @@ class IpamCore(IpamStatus):
             self._finish_startup_sync()
         return self._collect_effects(now)
 
-    def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], now: float) -> list[Effect]:
+    def set_exclusions(
+        self,
+        networks: Collection[IPNetwork],
+        fixed: Collection[IPAddress],
+        now: float,
+        last_resort: Collection[IPAddress] = (),
+    ) -> list[Effect]:
         """Exclude the subnets of isolated networks and the static IPs from automatic allocation."""
-        self.address_requests.set_exclusions(networks, fixed)
+        self.address_requests.set_exclusions(networks, fixed, last_resort)
         return self._collect_effects(now)
 
     def tick(self, now: float) -> list[Effect]:

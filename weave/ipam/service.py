@@ -216,9 +216,11 @@ class IpamService:
         """Update the set of peers that the operator configured this peer to connect to."""
         self._dispatch(lambda core, now: core.targets_changed(targets, now))
 
-    def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress]) -> None:
+    def set_exclusions(
+        self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], last_resort: Collection[IPAddress] = ()
+    ) -> None:
         """Exclude the subnets of isolated networks and the static IPs from automatic allocation."""
-        self._dispatch(lambda core, now: core.set_exclusions(networks, fixed, now))
+        self._dispatch(lambda core, now: core.set_exclusions(networks, fixed, now, last_resort))
 
     def assume_standalone(self) -> None:
         """Record that no peers are configured, so that allocation need not wait for a ring sync at startup."""

@@ -81,8 +81,8 @@ class ContainerDetails:
     """The Compose labels were set when the container was created. An image can carry such labels too."""
     created_at: int = 0
     exposed_ports: frozenset[int] = frozenset()
-    lacks_host_ports: bool = False
-    """The container publishes no port on its host. Only Docker reports that."""
+    lacks_web_ports: bool = False
+    """The container publishes neither port 80 nor port 443 to the LAN. Only Docker reports that."""
     health: Health = Health.HEALTHY
     addresses: tuple[IPAddress, ...] = ()
     """The container's IPs in all its networks. Only Docker reports them."""

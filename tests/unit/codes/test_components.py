@@ -448,18 +448,19 @@ def test_the_labels_of_sites(code: str, verdict: Severity, containers: Sequence[
 
 
 @pytest.mark.parametrize(
-    ("code", "shop", "blog", "wiki"),
+    ("code", "verdict", "labels"),
     [
-        ("site-reference-ambiguous", LOGIN, OTHER_LOGIN, LOGIN_USER),
-        ("site-reference-owner-down", {}, OTHER_LOGIN, LOGIN_USER),
-        ("site-tls-options-differ", MTLS, SITE, {}),
-        ("site-paths-closed", SITE, MTLS, {}),
+        case("site-reference-ambiguous", WARNING, LOGIN, OTHER_LOGIN, LOGIN_USER),
+        case("site-reference-owner-down", WARNING, {}, OTHER_LOGIN, LOGIN_USER),
+        case("site-tls-options-differ", WARNING, MTLS, SITE, {}),
+        case("site-paths-closed", WARNING, SITE, MTLS, {}),
     ],
 )
-def test_the_conflicts_of_projects(code: str, shop: Any, blog: Any, wiki: Any) -> None:
+def test_the_conflicts_of_projects(code: str, verdict: Severity, labels: Sequence[Any]) -> None:
+    shop, blog, wiki = labels
     members = member(2, "shop", shop), member(3, "blog", blog), member(4, "wiki", wiki)
     table = table_of(*members, claims={"HTTP middleware login": "shop"}, shares={"a.example.com": ("blog", "shop")})
-    assert_replayed(code, WARNING, [problem.finding for problem in table.problems])
+    assert_replayed(code, verdict, [problem.finding for problem in table.problems])
 
 
 class SiteHost(sites.Host):

@@ -29,6 +29,14 @@ def test_isolated_networks_and_static_ips_are_excluded() -> None:
     assert claimed(cluster, 1, "c", "10.32.0.3/29") == "10.32.0.3/29"
 
 
+@pytest.mark.parametrize("host_count", [1, 2])
+def test_an_ip_of_the_last_resort_is_allocated_only_in_a_full_subnet(host_count: int) -> None:
+    cluster = seeded(host_count)
+    for number in range(1, host_count + 1):
+        core_of(cluster, number).set_exclusions([], [], 0.0, [ip_address("10.32.0.68")])
+    assert [allocated(cluster, host_count, f"c{number}", SMALL) for number in range(6)][-1] == "10.32.0.68/29"
+
+
 def test_repeated_request_returns_the_same_address() -> None:
     cluster = seeded(1)
     assert allocated(cluster, 1, "c") == allocated(cluster, 1, "c") == "10.32.0.1/24"

@@ -65,7 +65,7 @@ class PreviousAddressStore:
         self._update_ipam_exclusions()
 
     async def set_quarantined_ips(self, addresses: tuple[IPAddress, ...]) -> None:
-        """Exclude these IPs from dynamic allocation. A container can still request one, or get its previous IP."""
+        """Let IPAM choose these IPs only in a full subnet. A static or previous IP is still granted."""
         if addresses != self.quarantined_ips:
             row = _encode_row(QUARANTINED_TABLE, QUARANTINED_ROW, addresses)
             await self._store.commit([row if addresses else Delete(QUARANTINED_TABLE, QUARANTINED_ROW.encode())])
@@ -163,8 +163,9 @@ class PreviousAddressStore:
     def _update_ipam_exclusions(self) -> None:
         """Exclude the dedicated subnets, and the static, reserved and quarantined IPs from dynamic allocation."""
         if self._address_manager.has_ipam_range:
-            excluded = self._list_reserved_ips().union(self.quarantined_ips)
-            self._address_manager.ipam.set_exclusions(self._registry.isolated_subnets(), excluded)
+            self._address_manager.ipam.set_exclusions(
+                self._registry.isolated_subnets(), self._list_reserved_ips(), self.quarantined_ips
+            )
 
 
 def _encode_row(table: str, name: str, addresses: Sequence[IPAddress]) -> Put:

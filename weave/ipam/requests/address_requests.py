@@ -68,16 +68,21 @@ class AddressRequestQueue:
         self._row_codec = IpamRowCodec(address_range)
         self._isolated_subnets: tuple[IPNetwork, ...] = ()
         self._static_ips: frozenset[int] = frozenset()
+        self._last_resort_ips: frozenset[int] = frozenset()
 
-    def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress]) -> None:
+    def set_exclusions(
+        self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], last_resort: Collection[IPAddress] = ()
+    ) -> None:
         """Set the isolated subnets and the static IPs, which automatic allocation must skip.
 
         An address in an isolated subnet is allocated automatically only if the request is for that subnet. Allocation
-        there runs downwards, and uses both ends of the subnet last.
+        there runs downwards, and uses both ends of the subnet last. An IP of `last_resort` is allocated only if no
+        other address is left.
         """
         family = self._address_range.family
         self._isolated_subnets = tuple(sorted(subnet for subnet in networks if subnet.version == family))
         self._static_ips = frozenset(int(address) for address in fixed if address.version == family)
+        self._last_resort_ips = frozenset(int(address) for address in last_resort if address.version == family)
 
     # --- checking ----------------------------------------------------------------------------------------------------
 
@@ -170,7 +175,7 @@ class AddressRequestQueue:
         """Return whether a request is for the subnet of an isolated network."""
         return any(address_request.subnet.subnet_of(network) for network in self._isolated_subnets)  # type: ignore[arg-type]
 
-    def _exclusion_filter(self, address_request: AddressRequest) -> Skip:
+    def _exclusion_filter(self, address_request: AddressRequest, *, is_last_resort: bool = False) -> Skip:
         """Return the function that determines which addresses this request must skip, such as reserved static IPs."""
         networks = () if self._is_for_isolated_network(address_request) else self._isolated_subnets
 
@@ -180,7 +185,8 @@ class AddressRequestQueue:
                 last = int(network.broadcast_address)
                 if first <= address <= last:
                     return first, last + 1
-            return (address, address + 1) if address in self._static_ips else None
+            is_excluded = address in self._static_ips or (address in self._last_resort_ips and not is_last_resort)
+            return (address, address + 1) if is_excluded else None
 
         return excluded
 
@@ -226,12 +232,14 @@ class AddressRequestQueue:
         """
         for request, spec in list(self.pending_by_id.items()):
             if spec.bounds == bounds and spec.claimed_address is None and not spec.wider_bounds:
-                address = self._address_pool.next_fallback_address(
+                search = partial(
+                    self._address_pool.next_fallback_address,
                     *bounds,
-                    self._exclusion_filter(spec),
                     from_top=self._is_for_isolated_network(spec),
                     preferred=self._list_dynamic_pools(spec.subnet)[:-1],
                 )
+                address = search(self._exclusion_filter(spec))
+                address = address or search(self._exclusion_filter(spec, is_last_resort=True))
                 if address is None:
                     return
                 self.complete(request, self.existing_allocation(spec) or self.allocate_address(spec, address))

@@ -138,6 +138,10 @@ class DockerInventory:
         return self._inspected_ports.get(container, frozenset())
 
 
+def _is_web_port(port: Mapping[str, Any]) -> bool:
+    return port.get("PublicPort") in (80, 443) and not str(port.get("IP")).startswith(("127.", "::1"))
+
+
 def _parse_details(
     entry: Mapping[str, Any], exposed_ports: frozenset[int], *, has_own_labels: bool
 ) -> ContainerDetails:
@@ -150,7 +154,7 @@ def _parse_details(
         has_own_compose_labels=has_own_labels,
         created_at=int(entry["Created"]),
         exposed_ports=exposed_ports,
-        lacks_host_ports=not any(port.get("PublicPort") for port in entry.get("Ports") or ()),
+        lacks_web_ports=not any(map(_is_web_port, entry.get("Ports") or ())),
         health=Health.UNHEALTHY if entry.get("State") == "restarting" else health,
         addresses=tuple(
             ip_address(network[key])

@@ -20,8 +20,8 @@ from weave.system.reconciler import Reconciler
 
 SETTLE_S = 60.0
 """The time in which a restarted router updates its proxies, or reports them as outdated again."""
-MAX_QUARANTINED = 64
-"""A quarter of a /24. The earliest IPs stay, because a stale proxy has never seen the later backends."""
+MAX_QUARANTINED = 1024
+"""Bounds the stored row. The earliest IPs stay, because a stale proxy has never seen the later backends."""
 DEBOUNCE_S = 0.5
 
 

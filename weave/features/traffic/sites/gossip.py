@@ -85,8 +85,8 @@ class SiteContainer:
     has_too_many_labels: bool = False
     is_outdated: bool = False
     """The container is a proxy that does not load its current configuration."""
-    lacks_host_ports: bool = False
-    """The container is a proxy that is known to publish no port on its own host."""
+    lacks_web_ports: bool = False
+    """The container is a proxy that is known to publish neither port 80 nor port 443 on its own host."""
 
     @property
     def workload(self) -> str:
@@ -145,7 +145,7 @@ def _encode_container(container: SiteContainer) -> bytes:
     }
     if container.is_outdated:
         body["o"] = True
-    if container.lacks_host_ports:
+    if container.lacks_web_ports:
         body["c"] = True
     return pack(body)
 
@@ -165,7 +165,7 @@ def _decode_container(container_id: str, value: bytes) -> SiteContainer:
             tuple(map(_decode_label, expect_list(body.get("l"), "labels", max_len=MAX_LABELS))),
             expect_bool(body.get("x"), "the mark of too many labels"),
             is_outdated=expect_bool(body.get("o", False), "the mark of an outdated proxy"),
-            lacks_host_ports=expect_bool(body.get("c", False), "the mark of a proxy without ports"),
+            lacks_web_ports=expect_bool(body.get("c", False), "the mark of a proxy without ports"),
         )
     except (LocalError, ValueError) as exc:
         raise WireError(f"a container of a site is invalid: {exc}") from exc

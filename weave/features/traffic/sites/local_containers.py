@@ -38,7 +38,7 @@ def select_site_containers(
         container = _build_entry(details, tuple(addresses.get(details.container_id, ())[:MAX_ADDRESSES]))
         is_proxy = settings.proxy_workload_of(container) is not None
         if is_proxy:
-            container = replace(container, lacks_host_ports=details.lacks_host_ports)
+            container = replace(container, lacks_web_ports=details.lacks_web_ports)
         elif details.netns_owner:  # the router serves a proxy only in a namespace of its own
             container = replace(container, addresses=tuple(addresses.get(details.netns_owner, ())[:MAX_ADDRESSES]))
         is_wanted = container.labels or container.has_too_many_labels or is_proxy

@@ -58,7 +58,7 @@ def _list_publishing_hosts(
     proxy: Member, services: Iterable[ServiceReport], nicknames: Mapping[PeerName, str]
 ) -> set[PeerName]:
     """Return a proxy's own host or, if the proxy has no `ports`, the hosts of `--publish`."""
-    if not proxy.container.lacks_host_ports:
+    if not proxy.container.lacks_web_ports:
         return {proxy.peer}
     own = {str(address.ip) for address, _ in proxy.container.addresses}
     selecting = (service for service in services if any(row["Address"] in own for row in service["Backends"]))

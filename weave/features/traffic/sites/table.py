@@ -188,7 +188,7 @@ class _TableBuilder:
         self._owners = self._ownership.owners
         self._http_routers: dict[str, list[Definition]] = {}
         """The HTTP routers that name each host name."""
-        self._disabled_routers: dict[ObjectName, DisabledRouter] = {}
+        self._disabled_routers: list[DisabledRouter] = []
         """The admitted HTTP routers that do not apply."""
         self._reservations: dict[tuple[str, str], list[Reservation]] = {}
         for reservation in settings.reservations:
@@ -324,7 +324,7 @@ class _TableBuilder:
         if not has_conflicting_tls_options(router, others):
             return True
         del self.table.definitions[router.name]
-        self._disabled_routers[router.name] = DisabledRouter(definition.author, router)
+        self._disabled_routers.append(DisabledRouter(definition.author, router))
         for member in definition.servers:
             self._report(
                 codes.SITE_TLS_OPTIONS_DIFFER, member, router.rule.host_names, router=router.name, name=host_name
@@ -500,17 +500,28 @@ class _TableBuilder:
             self._report(kind, member, host_names, **fields, owner=owner, other=other_project)
         elif is_missing:
             self._report(codes.SITE_REFERENCE_MISSING, member, host_names, **fields)
-        if is_missing and user.is_http_router:
-            self._disabled_routers[user.name] = DisabledRouter(member, user)
+
+    def _needs_missing_object(self, router: ProxyObject) -> bool:
+        """Return whether a router refers to an undefined object, directly or through a middleware such as `chain`."""
+        pending, visited = router.references(), set[ObjectName]()
+        while pending:
+            if (reference := pending.pop()) in visited or "@" in reference.name:
+                continue
+            if reference not in self.table.definitions:
+                return True
+            visited.add(reference)
+            pending += self.table.definitions[reference].proxy_object.references()
+        return False
 
     def close_disabled_routes(self, rejected: Iterable[DisabledRouter]) -> None:
         """Keep the requests of each router that does not apply from falling to a router without its login."""
-        routers = [
-            router
-            for name, router in self.table.definitions.items()
-            if router.proxy_object.is_http_router and name not in self._disabled_routers
-        ]
-        for disabled in chain(rejected, self._disabled_routers.values()):
+        routers = []
+        for router in (router for router in self.table.routers() if router.proxy_object.is_http_router):
+            if self._needs_missing_object(router.proxy_object):
+                self._disabled_routers.append(DisabledRouter(router.author, router.proxy_object))
+            else:
+                routers.append(router)
+        for disabled in chain(rejected, self._disabled_routers):
             for router in () if disabled.router.is_from_site_label else routers:
                 self._close_route(disabled, router)
 

@@ -138,6 +138,7 @@ class Host:
             state_store=store,
             mirrored_store=store,
             exposure=exposure,
+            foreign_interfaces=SimpleNamespace(on_runtime_bridges_changed=Hook()),
             vip_gateways=SimpleNamespace(
                 set_drained=lambda _is_drained: None,
                 on_requests_changed=Hook(),

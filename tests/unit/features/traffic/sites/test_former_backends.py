@@ -22,8 +22,8 @@ def test_a_restarted_router_waits_for_the_state_of_the_proxies() -> None:
     assert (quarantine.addresses, quarantine.release_at) == ((IP,), 5 + SETTLE_S)
 
 
-def test_later_backends_neither_exhaust_the_subnet_nor_displace_the_first() -> None:
+def test_later_backends_do_not_displace_the_first() -> None:
     quarantine = BackendQuarantine(())
-    for number in range(200):
+    for number in range(MAX_QUARANTINED + 9):
         quarantine.update({IP + number}, number, has_stale_proxy=True)
     assert quarantine.addresses == tuple(IP + number for number in range(MAX_QUARANTINED))

@@ -140,6 +140,7 @@ def test_a_middleware_moves_to_another_project_with_one_release() -> None:
         {"http.routers.admin.service": "api@internal"},
         {"http.services.gate.loadbalancer.server.url": "http://192.0.2.1"},
         {"http.routers.admin.middlewares": "missing"},
+        {"http.routers.admin.middlewares": "all", "http.middlewares.all.chain.middlewares": "missing,all"},
     ],
 )
 @pytest.mark.parametrize("project", ["app", "login", "blog"])

@@ -204,7 +204,7 @@ def test_a_container_that_shares_a_network_namespace_has_the_ips_of_its_owner() 
 
 @pytest.mark.parametrize("lacks_ports", [True, False])
 def test_a_proxy_without_ports_resolves_to_the_host_that_publishes_it(lacks_ports: bool) -> None:
-    proxy = member(1, "edge", {}, OTHER, lacks_host_ports=lacks_ports)
+    proxy = member(1, "edge", {}, OTHER, lacks_web_ports=lacks_ports)
     service: Any = {"Addresses": [], "Outside": [], "Backends": [{"Address": "10.32.0.1"}], "Publish": ["vps"]}
     host_ips = {ME: ip_address("192.0.2.1"), OTHER: ip_address("192.168.1.2")}
     public = find_public_addresses([service], table_of(proxy), host_ips, {ME: "vps"})
