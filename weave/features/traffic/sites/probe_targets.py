@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.api.sites import ProxyType
+from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import Definition, SiteTable
 from weave.features.traffic.sites.traefik.labels import FALSE
@@ -14,7 +15,8 @@ def describe_proxy(table: SiteTable, settings: SiteSettings, proxy: Member, *, i
     """Return a proxy with its sites. Of several routers for one host name, prefer a router for the path `/`."""
     workload = table.proxies[proxy]
     proxy_type = settings.proxies[workload]
-    routers = (router for router in table.routers() if router.applies_to(proxy_type))
+    scope = ProxyScope.of(table, proxy)
+    routers = (router for router in table.routers() if router.applies_to(proxy_type) and scope.includes(router))
     sites = [site for router in routers for site in _list_sites(table, proxy, router)]
     by_name = {site.name: site for site in sorted(sites, key=lambda site: (site.name, site.is_root_routed))}
     return LocalProxy(

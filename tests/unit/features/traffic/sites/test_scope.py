@@ -9,6 +9,7 @@ import pytest
 from tests.unit.features.traffic.sites.builders import member, table_of
 from weave.api.sites import ProxyType
 from weave.features.traffic.sites.documents import render_caddyfile, render_traefik
+from weave.features.traffic.sites.probe_targets import describe_proxy
 from weave.features.traffic.sites.report import list_sites
 from weave.features.traffic.sites.state import Member, SiteSettings
 
@@ -40,6 +41,7 @@ def test_a_dashboard_belongs_to_its_own_proxy_in_any_network(edge: Member) -> No
     table = table_of(edge, EXT, proxies=PROXIES)
     assert b"api@internal" in render_traefik(table, edge.memberships, "edge/traefik")
     assert "traefik.test" not in str(public_config(edge))
+    assert not describe_proxy(table, SiteSettings(PROXIES), EXT, is_outdated=False).sites
     assert list_sites(table, SiteSettings(PROXIES), {}).proxies_by_host_name == {"traefik.test": {edge}}
 
 
