@@ -23,14 +23,16 @@ from weave.diagnosis.findings.sites import (
     qualify_site_outage,
 )
 from weave.diagnosis.judge.path_verdict import is_path_working
-from weave.diagnosis.observations import AddressObservations, ConnectionObservations, ProbedPaths, SiteObservations
+from weave.diagnosis.observations import ConnectionObservations, ProbedPaths, SiteObservations
 from weave.diagnosis.path_check import PathChecker
+from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.startup_check import StartupChecker
 from weave.diagnosis.status import RouterStatus
-from weave.diagnosis.trace.endpoints import LAN, TraceEndpoint, named_endpoint_at
-from weave.diagnosis.trace.path import ANY_FLOW, parse_flow
+from weave.diagnosis.trace.endpoints import TraceEndpoint, named_endpoint_at
+from weave.diagnosis.trace.path import TracedFlow, parse_flow
+from weave.diagnosis.vip_check import probe_virtual_servers
 from weave.errors import WeaveError
-from weave.model.addresses import IPAddress, ip_address, unspecified_address
+from weave.model.addresses import IPAddress, ip_address
 from weave.system.concurrency import gather
 
 LAST_START_S = 8.0
@@ -68,24 +70,13 @@ async def observe_proxy_vips(
 ) -> SiteObservations:
     """Probe the external IPs of a site's proxies from the LAN."""
 
-    async def probe(server: VirtualServer) -> AddressObservations | Finding:
-        target = f"the external IP {server.address} of {server.name}"
-        src = TraceEndpoint(LAN, unspecified_address(server.address.version), None)
-        dst = TraceEndpoint(str(server.address), server.address, None, server)
-        with trio.move_on_after(DEADLINE_S):
-            try:
-                probed = await checker.check_with_retry([(src, dst)], ANY_FLOW, is_thorough=False)
-            except WeaveError as exc:
-                return codes.ADDRESS_NOT_TESTED.finding(target=target, error=exc)
-            return AddressObservations(target, probed.paths)
-        return codes.ADDRESS_TIMED_OUT.finding(target=target, deadline_s=DEADLINE_S, sender=LAN, address=dst.address)
+    async def probe_path(src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> Sequence[PathCheckResult]:
+        return (await checker.check_with_retry([(src, dst)], flow, is_thorough=False)).paths
 
     proxy_ips = list_proxy_ips(status, name)
-    outcomes = await gather(probe, [vip for vip in servers if vip.is_external_ip and proxy_ips & {*vip.backends}])
-    addresses = [outcome for outcome in outcomes if isinstance(outcome, AddressObservations)]
-    return SiteObservations(
-        name, [outcome for outcome in outcomes if isinstance(outcome, Finding)], addresses=addresses
-    )
+    vips = [server for server in servers if server.is_external_ip and not proxy_ips.isdisjoint(server.backends)]
+    addresses, untested = await probe_virtual_servers(status, vips, probe_path)
+    return SiteObservations(name, untested, addresses=addresses)
 
 
 async def _find_starting_backends(
