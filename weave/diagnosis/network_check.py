@@ -177,6 +177,10 @@ class NetworkChecker:
         async def probe_path(src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> Sequence[PathCheckResult]:
             return (await self._address_checker.check_with_retry([(src, dst)], flow, is_thorough=False)).paths
 
+        async def probe_workloads(probe: HostCheck) -> list[Finding]:
+            # The initiator attributes each finding of a response to the responding host.
+            return [finding if is_initiator else finding.reported_by(host) for finding in await probe(status)]
+
         async def probe_addresses() -> list[Finding]:
             probed, untested = await probe_virtual_servers(status, servers, probe_path)
             addresses.extend(probed)
@@ -188,7 +192,7 @@ class NetworkChecker:
             partial(self._list_runtime_failures, host),
             probe_addresses,
         ]
-        jobs += [partial(probe, status) for probe in self._workload_probes if probes_workloads]
+        jobs += [partial(probe_workloads, probe) for probe in self._workload_probes if probes_workloads]
         jobs += [partial(probe, status) for probe in self._initiator_probes if probes_workloads and is_initiator]
         checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
         checked += [
