@@ -289,6 +289,32 @@ def test_the_check_names_the_proxy_that_has_no_route(lab: DockerHosts) -> None:
         lab.docker["h3"].run("rm", "-f", "gone")
 
 
+@pytest.mark.exhaustive
+@pytest.mark.variant
+def test_the_check_is_not_misled_by_a_catch_all_router_or_a_login(lab: DockerHosts) -> None:
+    routers = {
+        "landing": {"rule": r"HostRegexp(`^.+\.blog\.test$`)", "priority": "1"},
+        "open": {},
+        "rejected": {"middlewares": "missing@file"},
+        "locked": {"middlewares": "blog-login"},
+    }
+    shared = {"traefik.enable": "true", "traefik.http.middlewares.blog-login.basicauth.users": HASH}
+    try:
+        for name, options in routers.items():
+            router = {"rule": f"Host(`{name}.blog.test`)", **options}
+            labels = {f"traefik.http.routers.{name}.{key}": value for key, value in router.items()}
+            start(lab.docker["h3"], name, f"blog/{name}", shared | labels, "--expose=80")
+        expect(lab, TRAEFIKS[0], "rejected.blog.test", "landing")
+        expect_check(lab, "rejected.blog.test", "^BROKEN.*has no route")
+        expect_check(lab, "open.blog.test", "^ok")
+        expect_check(lab, "locked.blog.test", "^ok")
+        lab.docker["h3"].run("kill", "--signal=STOP", "locked")
+        expect_check(lab, "locked.blog.test", "^BROKEN.*between the proxy traefik. and .* on h3")
+    finally:
+        lab.docker["h3"].run("rm", "-f", *routers)
+    expect_check(lab, "open.blog.test", r"^\?.*its containers are stopped")
+
+
 def assert_hops_are_named(lab: DockerHosts, frontend: str, bridge: str, backend_host: str, backend: str) -> None:
     """Break a port of h2 without a drop rule: first in the host, then in the backend."""
     expect_check(lab, f"lan {frontend}", "^ok")

@@ -323,6 +323,7 @@ NOTES: Final = {
     "ingress-not-tested",
     "kube-services-not-probed",
     "kube-services-not-read",
+    "pod-network-not-probed",
     "lan-unreachable",
     "link-behind-nat",
     "link-not-direct",

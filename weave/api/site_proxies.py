@@ -28,6 +28,8 @@ class ProxiedSite:
     """The router names its entry points, so it may be meant for only some of the proxies."""
     may_use_default_certificate: bool = False
     """The router has TLS without a certificate resolver, as behind a CDN that accepts any certificate."""
+    has_catch_all: bool = False
+    """If the proxy rejects the router, a router for many host names may answer in its place."""
 
 
 @dataclass(frozen=True, slots=True)

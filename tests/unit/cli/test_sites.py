@@ -44,6 +44,13 @@ def test_check_follows_the_proxy_to_the_backend(router: FakeControl, run: Run) -
     assert "did you mean `a.example.com`" in run("check", "b.example.com").output
 
 
+def test_check_warns_of_a_stopped_site(router: FakeControl, run: Run) -> None:
+    router.sites.the_report["Claimed"] = ["a.example.com"]
+    result = run("check", "a.example.com")
+    assert (result.exit_code, result.output[0], "are stopped" in result.output) == (0, "?", True)
+    assert "specify both FROM and TO" in run("check", "b.example.com").output
+
+
 def test_check_fails_if_the_proxy_has_no_route(router: FakeControl, run: Run) -> None:
     add_site(router, "up", "c2")
     router.site_fault = codes.SITE_NOT_ROUTED.finding("h1", proxy="t", url="http://a.example.com/", status=404)

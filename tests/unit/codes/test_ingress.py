@@ -33,6 +33,9 @@ TO_HTTPS = HttpResponse(308, {"location": f"https://{NAME}/"})
 DASHBOARD = HttpResponse(302, {"location": "/dashboard/"})
 SILENT = HttpResponse(error="no response", is_timed_out=True)
 DEFAULT_CERTIFICATE = replace(PAGE, certificate_error="it sends its default certificate")
+TO_LOGIN = HttpResponse(302, {"location": f"https://login.example.com/?rd=https://{NAME}/"})
+LANDING_PAGE = HttpResponse(200, {"content-length": "612"})
+BESIDE_CATCH_ALL = replace(SITE, has_catch_all=True)
 LOST: dict[str, Any] = {"probe_outcomes": {"tcp": ""}}
 NOT_FORWARDED = (h2(**LOST), h1(captured={"eth0": (2, 0), "docker_gwbridge": (0, 0), HopKind.VETH: (0, 0)}))
 NOT_ARRIVED = (h2(**LOST), h1(captured={HopKind.OTHER: (0, 0), HopKind.VETH: (0, 0)}))
@@ -140,6 +143,11 @@ def check(*changes: Change) -> CheckReport:
         case("site-proxy-unresponsive", BROKEN, "", proxy({80: SILENT})),
         case("site-gateway-error", BROKEN, "although c2 on h2 answers", proxy({80: HttpResponse(500)})),
         case("site-backend-unresponsive", BROKEN, "c2 on h2", proxy({8000: SILENT}, SILENT)),
+        case("site-backend-unresponsive", BROKEN, "c2 on h2", proxy({80: HttpResponse(401)}, SILENT)),
+        case("site-backend-unresponsive", WARNING, "", proxy({80: HttpResponse(403)}, HttpResponse(error="closed"))),
+        case("site-application-error", BROKEN, "", proxy({80: TO_LOGIN}, HttpResponse(502))),
+        case("site-not-routed", BROKEN, "", proxy({80: LANDING_PAGE}, site=BESIDE_CATCH_ALL)),
+        case("site-not-routed", BROKEN, "", proxy({80: HttpResponse(404)}, site=BESIDE_CATCH_ALL)),
         case("site-application-error", BROKEN, "", proxy({80: HttpResponse(503)}, HttpResponse(503))),
     ],
 )
@@ -155,6 +163,12 @@ def test_a_failed_probe_names_its_hop(code: str, verdict: Severity, changes: Seq
     [
         *([proxy({80: HttpResponse(status)})] for status in (200, 302, 401, 403, 404, 405, 501)),
         [proxy({80: NOT_FOUND}, NOT_FOUND)],
+        [proxy({80: TO_LOGIN}, HttpResponse(500))],
+        [proxy({80: LANDING_PAGE}, LANDING_PAGE, BESIDE_CATCH_ALL)],
+        [proxy({80: HttpResponse(404)}, NOT_FOUND, BESIDE_CATCH_ALL)],
+        [proxy({80: HttpResponse(401)}, site=BESIDE_CATCH_ALL)],
+        [proxy({80: PAGE}, TO_HTTPS, BESIDE_CATCH_ALL)],
+        [proxy({80: LANDING_PAGE, 443: PAGE}, site=BESIDE_CATCH_ALL)],
         [proxy({80: TO_HTTPS, 443: PAGE})],
         [proxy({80: PAGE, 443: replace(NOT_FOUND, certificate_error="default")})],
         [proxy({80: NOT_FOUND, 8443: PAGE})],

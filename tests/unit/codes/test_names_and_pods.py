@@ -103,6 +103,7 @@ KUBERNETES = [
     case("kube-service-not-forwarded", BROKEN, f"shop/c2 {NAME}", cluster(endpoint(H1.container_ip)), CLUSTER_IP_LOST),
     case("kube-service-not-forwarded", BROKEN, "", HEALTHY, CLUSTER_IP_LOST),
     case("kube-services-not-read", OK, TO_SERVICE, HEALTHY, h1(kube_services=EnvironmentFailure("forbidden"))),
+    case("pod-network-not-probed", OK, "", everywhere(edit_report=label_pods), EGRESS_DENIED),
     case("kube-services-not-probed", OK, "", HEALTHY, EGRESS_DENIED, CLUSTER_IP_LOST),
     case("pod-network-down", BROKEN, "", everywhere(edit_report=label_pods), *LOST_ON_H2),
     case("pod-network-down", BROKEN, "", everywhere(edit_report=label_pods), *LOST_ON_H2, tcp_probes(REFUSED)),

@@ -45,6 +45,13 @@ KUBE_SERVICES_NOT_PROBED = FindingType(
     remedy="specify a client as FROM, and the DNS name of the Service as TO",
     basis=Basis.NOT_TESTED,
 )
+POD_NETWORK_NOT_PROBED = FindingType(
+    "pod-network-not-probed",
+    "probe",
+    "the network to the pods on {nodes} was not tested, because no sampled pair of pods is known to pass policy",
+    remedy="specify two pods that may connect as FROM and TO",
+    basis=Basis.NOT_TESTED,
+)
 POD_NETWORK_DOWN = FindingType(
     "pod-network-down",
     "forwarding",

@@ -8,6 +8,7 @@ import click
 from weave.api import codes
 from weave.api.check import parse_finding, pluralise
 from weave.api.client import Refused
+from weave.api.findings import Qualifier
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.sites import NO_SITES, BackendState, normalise_host_name
 from weave.cli.common import router_client, suggest_similar_name
@@ -28,6 +29,9 @@ def observe_site(argument: str) -> SiteObservations:
         report = fetch_sites()
     name = normalise_host_name(argument) or argument
     backends = [row for site in report["Sites"] if site["Name"] == name for row in site["Backends"]]
+    if not backends and name in report.get("Claimed", ()):
+        stopped = codes.SITE_DOWN.finding(name=name, states="its containers are stopped, or no longer have its labels")
+        return SiteObservations(name, [stopped.qualified(Qualifier.STOPPED)], summary=f"{name}: no container up")
     if not backends:
         similar = suggest_similar_name(name, [site["Name"] for site in report["Sites"]])
         raise click.UsageError(

@@ -2,9 +2,11 @@
 
 weave does not know a proxy's entry points, so a site is requested at each port that clients can reach, and the most
 conclusive response counts. A proxy's error looks like that of an application. So after an error, the same request goes
-directly to a backend: if the backend answers alike, the response was the application's.
+directly to a backend: if the backend answers alike, the response was the application's. A login or a catch-all
+router answers in place of the application, so their responses need the direct request too.
 """
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum, auto
@@ -19,6 +21,8 @@ from weave.model.addresses import IPAddress
 HTTP_PORT, HTTPS_PORT, DASHBOARD_PORT = 80, 443, 8080
 SERVER_ERRORS = (500, 502, 503, 504)
 """Without 501, which is the answer of a server that does not implement HEAD."""
+LOGIN_STATUSES = (401, 403)
+_PAGE_HEADERS = ("content-length", "etag", "last-modified")
 _TRAEFIK_404 = {"content-type": "text/plain; charset=utf-8", "content-length": "19"}
 _CADDY_EMPTY_HEADERS = {"server", "date", "connection", "content-length", "alt-svc"}
 
@@ -172,6 +176,38 @@ def find_site_fault(
         if response.status or proxy.is_caddy:  # a hung Traefik does not poll either
             return codes.SITE_CONFIG_NOT_LOADED.finding(proxy=proxy.name, url=url, option=option)
     return _describe_proxy_fault(proxy.name, url, exchange, direct)
+
+
+def may_be_login(name: str, response: HttpResponse) -> bool:
+    """Return whether a login or an allow list may have answered, so that the request has not reached a backend."""
+    redirect = re.match(r"https?://([^/:?]+)", response.headers.get("location", "").lower())
+    is_redirected = redirect is not None and redirect[1] != name
+    return is_redirected or response.needs_client_certificate or response.status in LOGIN_STATUSES
+
+
+def find_fault_behind_login(
+    proxy: LocalProxy, name: str, exchange: Exchange, direct: DirectResponse | None
+) -> Finding | None:
+    """Return the fault of a backend. The backend may also reject a request that lacks what the proxy would add."""
+    if direct is None or direct.response.status == 500 or direct.response.needs_client_certificate:
+        return None
+    response = direct.response
+    is_rejected = response.is_connected and not (response.status or response.is_timed_out)
+    fault = _find_backend_fault(proxy, name, exchange.entry_point.url(name), direct)
+    return fault and fault.qualified_if(is_rejected, Qualifier.UNCONFIRMED)
+
+
+def choose_unknown_name(name: str) -> str:
+    """Return a host name in the domain of a site that only a catch-all router matches."""
+    return f"weave-check.{name.partition('.')[2] if name.count('.') > 1 else name}"
+
+
+def is_same_page(response: HttpResponse, other: HttpResponse) -> bool:
+    """Return whether two responses are certain to be alike. A middleware may replace the page of an error."""
+    if response.status != other.status or response.status != 200:
+        return response.status == other.status == 404
+    has_length = response.headers.get("content-length", "0") != "0"
+    return has_length and all(response.headers.get(key) == other.headers.get(key) for key in _PAGE_HEADERS)
 
 
 def find_https_warning(proxy: LocalProxy, site: ProxiedSite, exchanges: Sequence[Exchange]) -> Finding | None:

@@ -13,9 +13,13 @@ from weave.diagnosis.findings.site_responses import (
     Exchange,
     HttpResponse,
     ResponseKind,
+    choose_unknown_name,
     classify_response,
+    find_fault_behind_login,
     find_https_warning,
     find_site_fault,
+    is_same_page,
+    may_be_login,
     plan_requests,
     select_exchange,
 )
@@ -54,7 +58,7 @@ class SiteProber:
 
     async def probe(self, site: ProxiedSite) -> IngressProbe:
         """Request a site. After a failure, find out whether the proxy or a backend has caused it."""
-        request = partial(self._request_from_proxy, site.name)
+        request = partial(self._request_site, site)
         exchanges = await gather(request, self._standard_ports)
         if all(exchange.kind >= ResponseKind.UNROUTED for exchange in exchanges):
             exchanges += await gather(request, self._other_ports[:MAX_REQUESTS])
@@ -73,20 +77,37 @@ class SiteProber:
             inside = await request(EntryPoint(HTTPS_PORT, HTTPS_PORT, uses_tls=True))
             fault = fault.qualified_if(inside.kind is ResponseKind.CLOSED, Qualifier.UNCONFIRMED)
         elif fault is not None and exchange.kind >= ResponseKind.UNROUTED:
-            fault = await self._find_unpublished_route(site.name) or fault
+            fault = await self._find_unpublished_route(site) or fault
+        elif fault is None and site.is_root_routed and may_be_login(site.name, exchange.response):
+            probe_backends = partial(self._probe_behind_login, site, exchange)
+            fault = await probe_backends() and await probe_backends()  # the application may have been slow only once
         return result(fault=fault or find_https_warning(self._proxy, site, exchanges))
 
-    async def _find_unpublished_route(self, name: str) -> Finding | None:
+    async def _probe_behind_login(self, site: ProxiedSite, exchange: Exchange) -> Finding | None:
+        return find_fault_behind_login(self._proxy, site.name, exchange, await self._request_from_backends(site))
+
+    async def _request_site(self, site: ProxiedSite, entry_point: EntryPoint) -> Exchange:
+        """Request a site from the proxy. A page that an unknown name gets too, and no backend sends, is no route."""
+        exchange = await self._request_from_proxy(site.name, entry_point)
+        if not (site.has_catch_all and exchange.is_routed):
+            return exchange
+        unknown = await self._request_from_proxy(choose_unknown_name(site.name), entry_point)
+        direct = await self._request_from_backends(site) if is_same_page(exchange.response, unknown.response) else None
+        if direct is None or not direct.response.status or is_same_page(exchange.response, direct.response):
+            return exchange
+        return exchange._replace(kind=ResponseKind.UNROUTED)
+
+    async def _find_unpublished_route(self, site: ProxiedSite) -> Finding | None:
         """Request a site at the other ports on which the proxy listens."""
         proxy = endpoint_at(self._status, self._proxy.addresses[0])
         listeners = await self._reader.run_in_endpoint_netns(proxy, partial(kernel.read_listeners, polls_queues=False))
         ports = {own.port for own in listeners if own.protocol == "tcp" and own.serves_address(proxy.address)}
         ports -= {entry_point.container_port for entry_point in (*self._standard_ports, *self._other_ports)}
         standard, others = plan_requests([EntryPoint(port, port) for port in sorted(ports)])
-        for exchange in await gather(partial(self._request_from_proxy, name), standard + others[:MAX_REQUESTS]):
+        for exchange in await gather(partial(self._request_site, site), standard + others[:MAX_REQUESTS]):
             if exchange.is_routed:
                 port = exchange.entry_point.container_port
-                fault = codes.SITE_PORT_CLOSED.finding(proxy=self._proxy.name, name=name, port=port)
+                fault = codes.SITE_PORT_CLOSED.finding(proxy=self._proxy.name, name=site.name, port=port)
                 return fault.qualified_if(self._may_have_tunnel, Qualifier.UNCONFIRMED)
         return None
 

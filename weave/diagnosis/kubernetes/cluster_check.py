@@ -11,6 +11,7 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
+from weave.api.severity import is_broken
 from weave.api.text.formatting import abbreviate_list
 from weave.api.virtual_servers import VirtualServer
 from weave.diagnosis.address_check import AddressChecker, flows_for_service_ports
@@ -82,7 +83,10 @@ class ClusterChecker:
 
         if (first := await probe(pairs[0])) is not None and has_reached_pod(first):
             return []
-        return pod_network_findings([*filter(None, await gather(probe, pairs))])  # also repeats the first probes
+        if paths := [*filter(None, await gather(probe, pairs))]:  # also repeats the first probes
+            return pod_network_findings(paths)
+        nodes = "the same node" if pairs[0][1].is_local else "other nodes"  # without names, the nodes' notes merge
+        return [codes.POD_NETWORK_NOT_PROBED.finding(status.nickname, nodes=nodes)]
 
     async def check_services(self, status: RouterStatus) -> list[Finding]:
         """Check the endpoints of each Service, and connect to its ClusterIP."""
@@ -183,7 +187,7 @@ async def _run_probes(
         except* WeaveError as group:
             faults = [codes.ADDRESS_NOT_TESTED.finding(src.host, target=target, error=group.exceptions[0])]
             may_be_denied = False
-        return [fault.qualified_if(may_be_denied, Qualifier.PROBES_FILTERED) for fault in faults]
+        return [fault.qualified_if(may_be_denied and is_broken(fault), Qualifier.PROBES_FILTERED) for fault in faults]
     return [
         codes.ADDRESS_TIMED_OUT.finding(
             src.host, target=target, deadline_s=DEADLINE_S, sender=src.display_name, address=dst.address

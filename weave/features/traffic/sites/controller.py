@@ -36,6 +36,7 @@ from weave.features.traffic.sites.caddyfiles import CaddyfileWriter, caddyfile_p
 from weave.features.traffic.sites.documents import add_revision_site, revision_of
 from weave.features.traffic.sites.gossip import Arguments, SettingKind
 from weave.features.traffic.sites.names import LanDnsServer, find_public_addresses, resolve_sites
+from weave.features.traffic.sites.ownership import host_name_of
 from weave.features.traffic.sites.probe_targets import describe_proxy
 from weave.features.traffic.sites.provider import ProviderServer
 from weave.features.traffic.sites.publisher import ContainerPublisher
@@ -377,6 +378,7 @@ class SiteController:
             "Proxies": [self._describe_proxy(*proxy) for proxy in view.settings.proxies.items()],
             "Allowed": sorted(view.settings.allowed),
             "Shared": {name: list(projects) for name, projects in view.settings.shares.items()},
+            "Claimed": sorted(set(map(host_name_of, view.settings.claims)) - {""}),
             "Domains": [
                 {"Name": name, "LAN": [*map(str, lan)], "Upstreams": [*map(str, view.settings.upstreams.get(name, ()))]}
                 for name, lan in view.settings.domains.items()

@@ -1,6 +1,6 @@
 """List the sites that `weave check` requests from a proxy. No I/O."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.api.sites import ProxyType
@@ -8,7 +8,7 @@ from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import Definition, SiteTable
 from weave.features.traffic.sites.traefik.labels import FALSE
-from weave.features.traffic.sites.traefik.rules import RuleError, matches_all_requests, parse_rule
+from weave.features.traffic.sites.traefik.rules import RuleError, matches_all_requests, may_match_host_name, parse_rule
 
 
 def describe_proxy(table: SiteTable, settings: SiteSettings, proxy: Member, *, is_outdated: bool) -> LocalProxy:
@@ -16,8 +16,12 @@ def describe_proxy(table: SiteTable, settings: SiteSettings, proxy: Member, *, i
     workload = table.proxies[proxy]
     proxy_type = settings.proxies[workload]
     scope = ProxyScope.of(table, proxy)
-    routers = (router for router in table.routers() if router.applies_to(proxy_type) and scope.includes(router))
-    sites = [site for router in routers for site in _list_sites(table, proxy, router)]
+    routers = [router for router in table.routers() if router.applies_to(proxy_type) and scope.includes(router)]
+    routers = [router for router in routers if router.proxy_object.is_http_router]
+    catch_alls = [router for router in routers if not router.proxy_object.rule.is_confined]
+    if not all(_is_safe_to_request(table, router) for router in catch_alls):
+        catch_alls = []
+    sites = [site for router in routers for site in _list_sites(table, proxy, router, catch_alls)]
     by_name = {site.name: site for site in sorted(sites, key=lambda site: (site.name, site.is_root_routed))}
     return LocalProxy(
         proxy.container.container_id,
@@ -30,7 +34,18 @@ def describe_proxy(table: SiteTable, settings: SiteSettings, proxy: Member, *, i
     )
 
 
-def _list_sites(table: SiteTable, proxy: Member, router: Definition) -> Iterator[ProxiedSite]:
+def _is_safe_to_request(table: SiteTable, router: Definition) -> bool:
+    """Return whether a request can neither leave the network, nor loop through a proxy."""
+    servers = (table.service_of(router) or router).servers
+    provider = router.proxy_object.options["service"].partition("@")[2]
+    return provider in ("", "internal") and not any(
+        server and (not server.port or member in table.proxies) for member, server in servers.items()
+    )
+
+
+def _list_sites(
+    table: SiteTable, proxy: Member, router: Definition, catch_alls: Sequence[Definition]
+) -> Iterator[ProxiedSite]:
     servers = (table.service_of(router) or router).servers
     members = table.hosts.select(servers)
     with_port = {member: server for member in members if (server := servers[member]) and server.port}
@@ -39,20 +54,21 @@ def _list_sites(table: SiteTable, proxy: Member, router: Definition) -> Iterator
         for member, server in with_port.items()
         if (address := member.address_for(proxy.memberships, table.networks))
     ]
-    if router.proxy_object.name.protocol != "http" or not members or (with_port and not backends):
-        return
-    if not with_port.keys().isdisjoint(table.proxies):  # a router that points to a proxy may loop
+    if not members or (with_port and not backends) or not _is_safe_to_request(table, router):
         return
     options = router.proxy_object.options
-    provider = options["service"].partition("@")[2]
-    if provider not in ("", "internal") or any(server and not server.port for server in servers.values()):
-        return  # the request could leave the network
+    other_rules = [other.proxy_object.rule for other in catch_alls if servers.keys().isdisjoint(other.servers)]
     tls = options.get("tls", "false")
     lacks_resolver = "certresolver" not in tls if isinstance(tls, dict) else tls not in FALSE
     for name in router.proxy_object.rule.host_names:
         if "." in name or router.proxy_object.is_from_site_label:  # no client uses the name of a default rule
             yield ProxiedSite(
-                name, backends, _is_root_routed(options["rule"], name), bool(options.get("entrypoints")), lacks_resolver
+                name,
+                backends,
+                is_root_routed=_is_root_routed(options["rule"], name),
+                has_entry_points=bool(options.get("entrypoints")),
+                may_use_default_certificate=lacks_resolver,
+                has_catch_all=any(may_match_host_name(rule, name) for rule in other_rules),
             )
 
 

@@ -23,3 +23,14 @@ def test_each_host_name_of_an_http_router_is_requested_once(labels: dict[str, st
     proxy = member(1, "edge", {})
     described = describe_proxy(table_of(proxy, member(2, "shop", labels)), SETTINGS, proxy, is_outdated=False)
     assert [site.is_root_routed for site in described.sites] == is_root_routed
+
+
+@pytest.mark.parametrize(
+    ("service", "is_compared"),
+    [({"http.services.all.loadbalancer.server.port": "80"}, True), ({"http.routers.all.service": "nas@file"}, False)],
+)
+def test_a_catch_all_router_is_requested_only_inside_the_network(service: dict[str, str], is_compared: bool) -> None:
+    proxy, site = member(1, "edge", {}), member(2, "shop", {"http.routers.a.rule": "Host(`a.test`)"})
+    catch_all = member(3, "shop", {"http.routers.all.rule": "HostRegexp(`.+`)", **service})
+    [described] = describe_proxy(table_of(proxy, site, catch_all), SETTINGS, proxy, is_outdated=False).sites
+    assert described.has_catch_all == is_compared
