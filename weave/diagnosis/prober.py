@@ -252,14 +252,8 @@ class ContainerProber:
             )
         if verdict.has_code(codes.PROBES_LOST_OUTSIDE) and not src.is_host and egress_ip_of(status, src) is None:
             entry = _find_conntrack_entry(sent.outcomes)
-            # The packets of a foreign interface are not masqueraded if they go to the host itself.
-            if (
-                entry
-                and entry.server_address == dst.address
-                and (entry.client_address == src.address or entry.snat_address != entry.client_address)
-            ):
-                is_host_address = kernel.find_route(entry.snat_address).device == "lo"
-                return explain_loss_by_snat(probes, src, entry.snat_address, is_host_address=is_host_address)
+            if entry and entry.server_address == dst.address:
+                return _explain_external_loss(probes, src, entry)
         if probes.has_failed and not src.is_host and dst.overlay_endpoint and dst.address in (src.subnet or ()):
             entry = _find_conntrack_entry(sent.outcomes)
             if entry is not None and entry.server_address == dst.address and entry.snat_address != entry.client_address:
@@ -496,6 +490,20 @@ class ContainerProber:
         )
         other_port = 0 if counter.reply_source_port == flow.port else counter.reply_source_port
         return ProbeOutcomesAndHops(outcomes, [*here, *remote], mtu, target, counter.other_reply_source, other_port)
+
+
+def _explain_external_loss(probes: ProbeResult, src: TraceEndpoint, entry: NatEntry) -> Finding:
+    """Refine the verdict on probes that an external server did not answer with their source after SNAT."""
+    source, source_device = entry.snat_address, kernel.find_route(entry.snat_address).device
+    if entry.client_address == src.address or source != entry.client_address:
+        return explain_loss_by_snat(probes, src, source, is_host_address=source_device == "lo")
+    # A runtime does not masquerade the packets to its own host, or within its bridge.
+    uplink = kernel.find_route(entry.server_address).device
+    if source.is_global or uplink in ("lo", source_device):
+        return probes.verdict
+    missing = codes.BRIDGE_NOT_MASQUERADED.finding(bridge=source_device, address=source)
+    cause = f"{probes.flow_name}: the packets left {uplink} as {source}, without SNAT, and were not answered"
+    return replace(probes.verdict, cause=cause, remedy=f"{missing.remedy}; otherwise {probes.verdict.remedy}")
 
 
 def _shares_lan_with(status: RouterStatus, owner: TraceEndpoint) -> bool:

@@ -8,6 +8,7 @@ import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, everywhere, h1, h2, iptables, npc, run_check, service
+from tests.unit.diagnosis.test_runtime_bridges import ON_BRIDGE, VIA_BRIDGE
 from weave.api import codes
 from weave.api.check import CheckReport, HopKind
 from weave.api.services import ServicePort
@@ -15,6 +16,7 @@ from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import CHECKS_FEATURE, MAX_BYTES
+from weave.diagnosis.findings.host import EXTERNAL
 from weave.diagnosis.findings.packets import REFUSED
 from weave.diagnosis.findings.site_responses import HttpResponse
 from weave.diagnosis.ingress.messages import decode_ingress_probes, encode_ingress_probes
@@ -99,6 +101,7 @@ def check(*changes: Change) -> CheckReport:
         case("published-port-dead", BROKEN, "between eth0 and docker_gwbridge", ports(80), *NOT_FORWARDED),
         case("published-port-dead", BROKEN, "--dport 80", ports(80), *NOT_FORWARDED, firewall("-i eth0")),
         case("published-port-dead", BROKEN, "c2 received the packets", *PUBLISHED, everywhere(**LOST)),
+        case("bridge-not-masqueraded", WARNING, "restart Docker", ON_BRIDGE, c1(routes={str(EXTERNAL[4]): VIA_BRIDGE})),
         case("published-port-redirected", BROKEN, "", ports(80), h1(dnat_target=(ip_address("10.0.0.7"), 80))),
         case("probes-not-allowed", WARNING, "", ports(80), *NOT_FORWARDED, firewall("! -s 192.0.2.0/24")),
         case("firewall-drops-routed", WARNING, "", ports(80), *NOT_ARRIVED, firewall("-i eth0")),

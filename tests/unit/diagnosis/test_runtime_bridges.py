@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.codes.simulated_hosts import SERVER, Change, c1, everywhere, h1, h2, run_check
+from tests.unit.codes.test_connection_check import LOST
 from tests.unit.codes.test_network_check import container, runtime
 from tests.unit.diagnosis.test_compose_hosts import ETH0, GATEWAY, SOURCE, docker_rules
 from weave.api.severity import BROKEN, WARNING, severity_of
@@ -16,6 +17,7 @@ from weave.diagnosis.findings.host import EXTERNAL
 from weave.diagnosis.findings.runtime_bridges import RoutedContainer, runtime_bridge_findings
 from weave.model.addresses import ip_address
 from weave.model.runtime_containers import PublishedPort
+from weave.netlink.conntrack import NatEntry
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
 HTTP = PublishedPort("tcp", ip_address("0.0.0.0"), 8080, 80)
@@ -28,9 +30,17 @@ ON_BRIDGE = h1(foreign_interfaces=[replace(ETH0, container="c1")])
 NO_FORWARDING = {"ipv4.ip_forward": "0", "ipv4.conf.docker_gwbridge.forwarding": "0"}
 
 
+def nat(*rules: str) -> FirewallRuleset:
+    saved = "*nat\n:POSTROUTING ACCEPT\n:zone -\n-A POSTROUTING -j zone\n" + "".join(
+        f"-A zone {rule}\n" for rule in rules
+    )
+    return parse_iptables_save(saved, 4, legacy=True)
+
+
 def docker_after(*rules: str) -> FirewallRuleset:
     """Return Docker's rules, preceded by some of the operator."""
-    return docker_rules("\n".join([*(f"-A FORWARD {rule}" for rule in rules), PUBLISH]))
+    masquerade = nat("-s 172.18.0.0/16 ! -o docker_gwbridge -j MASQUERADE")
+    return docker_rules("\n".join([*(f"-A FORWARD {rule}" for rule in rules), PUBLISH])).merge(masquerade)
 
 
 def second_firewall(*rules: str) -> FirewallRuleset:
@@ -79,6 +89,27 @@ def test_a_firewall_that_may_be_intended_causes_no_finding(rules: FirewallRulese
 )
 def test_a_drop_is_an_error_if_it_stops_both_directions(rules: FirewallRuleset, severity: str) -> None:
     assert severities(rules) == [severity]
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected"),
+    [
+        ("-s 172.17.0.0/16 -j MASQUERADE", [WARNING]),
+        ("-o wg0 -j MASQUERADE", [WARNING]),
+        ("-o eth0 -j SNAT --to-source 192.0.2.1", []),
+        ("! -d 224.0.0.0/4 -j MASQUERADE", []),
+    ],
+)
+def test_a_bridge_needs_a_snat_rule_that_may_match(rule: str, expected: list[str]) -> None:
+    assert severities(nat(rule)) == expected
+
+
+def test_lost_probes_that_have_left_without_snat_name_the_runtime() -> None:
+    server = ip_address(SERVER)
+    entry = NatEntry(6, SOURCE, 40_000, server, 80, server, 80, SOURCE, 40_000, has_seen_reply=False)
+    host = h1(find_conntrack_entry=entry, routes={str(SOURCE): RouteLookup("docker_gwbridge")})
+    report = run_check(f"c1 {SERVER} 80", ON_BRIDGE, host, LOST, c1(routes={SERVER: VIA_BRIDGE}))
+    assert "left eth0 as 172.18.0.2, without SNAT" in report["Findings"][0]["Text"]
 
 
 def test_a_port_on_loopback_needs_no_forwarding() -> None:

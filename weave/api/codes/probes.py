@@ -382,6 +382,14 @@ SNAT_TO_FOREIGN_ADDRESS = FindingType(
     remedy="remove or correct the SNAT rule on {host}, unless the network routes {address} to that host",
     basis=Basis.MEASURED,
 )
+BRIDGE_NOT_MASQUERADED = FindingType(
+    "bridge-not-masqueraded",
+    "forwarding",
+    "no NAT rule masquerades the containers on {bridge}, so their outbound connections get no replies",
+    remedy="unless the network routes {address} to this host, restore the runtime's NAT rules: restart Docker, or run "
+    "`podman network reload --all`",
+    basis=Basis.INFERRED,
+)
 REPLIES_FROM_OTHER_ADDRESS = FindingType(
     "replies-from-other-address",
     "packets",

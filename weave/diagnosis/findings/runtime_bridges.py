@@ -19,7 +19,7 @@ from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.firewall.required_flows import forward_hooks, forward_hooks_after_nat
 from weave.model.addresses import IPAddress, int_to_address
 from weave.model.runtime_containers import PublishedPort
-from weave.nft.foreign.evaluator import FirewallDrop, HookPoint, TracedPacket, find_partial_and_full_drops
+from weave.nft.foreign.evaluator import FirewallDrop, HookPoint, TracedPacket, find_partial_and_full_drops, may_snat
 from weave.nft.foreign.ruleset import FirewallRuleset
 
 ANY_ADDRESS = int_to_address(4, 0)
@@ -43,7 +43,23 @@ def runtime_bridge_findings(host: HostNetnsFacts, containers: Sequence[RoutedCon
     if disabled := forwarding_findings(host, 4):
         is_bridge_forwarding = host.is_sysctl_enabled(interface_forwarding_sysctl(bridge))
         return [disabled[0].qualified_if(is_bridge_forwarding, Qualifier.UNCONFIRMED)]
-    return [] if uplink in ("", "lo") else _firewall_findings(host.firewall_ruleset, containers, bridge, uplink)
+    if uplink in ("", "lo"):
+        return []
+    rules = host.firewall_ruleset
+    return _firewall_findings(rules, containers, bridge, uplink) or _snat_findings(rules, containers, bridge, uplink)
+
+
+def _snat_findings(
+    rules: FirewallRuleset, containers: Sequence[RoutedContainer], bridge: str, uplink: str
+) -> list[Finding]:
+    address, postrouting = containers[0].address, HookPoint(("ip", "inet"), "postrouting", bridge, uplink)
+    if (
+        address.is_global
+        or bridge == uplink
+        or any(may_snat(rules, request, postrouting) for request in _outbound_requests(containers))
+    ):
+        return []
+    return [codes.BRIDGE_NOT_MASQUERADED.finding(bridge=bridge, address=address)]
 
 
 def _firewall_findings(

@@ -166,6 +166,28 @@ def _list_possible_verdicts(walk: _ChainTraversal, chain: FirewallChain, depth: 
     return possible | {"return"}
 
 
+def may_snat(rules: FirewallRuleset, packet: TracedPacket, postrouting: HookPoint) -> bool:
+    """Return whether any SNAT rule may match the packet. Any target of iptables counts as such a rule."""
+    return rules.is_incomplete or any(
+        _may_snat_in_chain(_ChainTraversal(rules, packet, postrouting, (chain.family, chain.table)), chain, 0)
+        for chain in rules.chains.values()
+        if chain.is_nat and chain.hook == postrouting.hook and chain.family in postrouting.families
+    )
+
+
+def _may_snat_in_chain(walk: _ChainTraversal, chain: FirewallChain, depth: int) -> bool:
+    for rule in (rule for rule in chain.rules if rule and _matches_rule(walk, rule) is not False):
+        if "xt" in rule[-1]:
+            return True
+        for verb, target in _rule_verdicts(walk, rule):
+            called = walk.rules.chains.get((*walk.table_family_and_name, target))
+            if verb in NAT_VERBS or (target and called is None):
+                return True
+            if called is not None and depth < MAX_DEPTH and _may_snat_in_chain(walk, called, depth + 1):
+                return True
+    return False
+
+
 def find_rule_limiting_pings(
     rules: FirewallRuleset, ping: TracedPacket, path: Sequence[HookPoint]
 ) -> FirewallDrop | None:

@@ -25,6 +25,7 @@ WEAVE_PREFIX = "weave"
 IPTABLES_COMMANDS = {"ip": "iptables", "ip6": "ip6tables"}
 IPTABLES_TABLES = {"raw": -300, "mangle": -150, "filter": 0, "security": 50}
 """The filtering tables of iptables, with their priorities."""
+SNAT_PRIORITY = 100
 UNKNOWN_MATCH: Json = {"xt": {"type": "match", "name": "unknown"}}
 """Stands for an iptables extension that cannot be evaluated. nft 0.9.8 lists every extension as null."""
 DESTINATION_TYPE: Json = {"fib": {"result": "type", "flags": ["daddr"]}}
@@ -218,17 +219,18 @@ def _parse_nft_chain(chain: Json, rules: Iterable[Sequence[Json]], texts: Iterab
 
 
 def parse_iptables_save(text: str, version: int, *, legacy: bool = False) -> FirewallRuleset:
-    """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6), without NAT."""
+    """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6). nft lists the NAT of iptables-nft."""
+    tables = {*IPTABLES_TABLES, "nat"} if legacy else {*IPTABLES_TABLES}
     family, table, suffix = ("ip" if version == 4 else "ip6"), "", (LEGACY if legacy else "")
     heads: dict[ObjectKey, str] = {}
     rules: dict[ObjectKey, list[str]] = {}
     for line in text.splitlines():
         if line.startswith("*"):
             table = line[1:].strip()
-        elif line.startswith(":") and table in IPTABLES_TABLES:
+        elif line.startswith(":") and table in tables:
             name, policy, *_ = line[1:].split()
             heads[family, table + suffix, name] = policy
-        elif line.startswith("-A ") and table in IPTABLES_TABLES:
+        elif line.startswith("-A ") and table in tables:
             rules.setdefault((family, table + suffix, line.split()[1]), []).append(line)
     return FirewallRuleset(
         {key: _parse_iptables_chain(key, policy, rules.get(key, ())) for key, policy in heads.items()}
@@ -238,13 +240,15 @@ def parse_iptables_save(text: str, version: int, *, legacy: bool = False) -> Fir
 def _parse_iptables_chain(key: ObjectKey, policy: str, lines: Sequence[str]) -> FirewallChain:
     family, table, name = key
     command = IPTABLES_COMMANDS[family] + ("-legacy" if table.endswith(LEGACY) else "")
+    is_nat = table.removesuffix(LEGACY) == "nat"
     return FirewallChain(
         *key,
         tuple(list(_parse_iptables_rule(shlex.split(line)[2:], family)) for line in lines),
-        "" if policy == "-" else name.lower(),
-        IPTABLES_TABLES[table.removesuffix(LEGACY)],
+        "" if policy == "-" or (is_nat and name != "POSTROUTING") else name.lower(),  # only SNAT is evaluated
+        SNAT_PRIORITY if is_nat else IPTABLES_TABLES[table.removesuffix(LEGACY)],
         "drop" if policy == "DROP" else "accept",
         iptables_command=command,
+        is_nat=is_nat,
         rule_texts=tuple(lines),
     )
 
