@@ -15,11 +15,12 @@ from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_o
 from weave.api.client import NotRunning, Unreachable
 from weave.api.severity import BROKEN, WARNING, Severity
 from weave.api.sites import NO_SITES, BackendState
-from weave.cli.diagnosis import liveness, proxy_hosts, site_check
+from weave.cli.diagnosis import liveness, site_check
 from weave.diagnosis.facts import HostFacts, ProcessFacts
 from weave.diagnosis.findings.offline import status_without_router
 from weave.diagnosis.gather import offline, process
 from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.observations import SiteObservations
 from weave.diagnosis.status import Bridge
 from weave.errors import EnvironmentFailure
 from weave.features.traffic.sites.report import list_sites
@@ -95,6 +96,8 @@ def test_the_check_of_a_site_reports_its_containers(
     proxies = [{"Workload": "edge/traefik", "Hosts": ["h1"] * (PROXY in containers)}]
     monkeypatch.setattr(site_check, "fetch_sites", lambda: {**NO_SITES, "Sites": sites, "Proxies": proxies})
     monkeypatch.setattr(site_check, "request_path_diagnosis", lambda *_, **__: run_check("c1 c2 80"))
-    router = SimpleNamespace(request_json=lambda *_, **__: run_check(""))
-    monkeypatch.setattr(proxy_hosts, "router_client", lambda: router)
+    router = SimpleNamespace(
+        request_json=lambda *_, **__: build_report(SiteObservations("a.example.com", ()), record=True)
+    )
+    monkeypatch.setattr(site_check, "router_client", lambda: router)
     assert_checked(code, verdict, build_report(site_check.observe_site("a.example.com"), record=True))

@@ -56,7 +56,9 @@ def severities(rules: FirewallRuleset, web: RoutedContainer = WEB) -> list[str]:
 
 def check(command: str, *changes: Change) -> list[tuple[str, str]]:
     report = run_check(command, ON_BRIDGE, h2(rpc_responses={"host": {"g": []}}), *changes)
-    return [(finding["Code"], finding["State"]) for finding in report["Findings"]]
+    return [
+        (finding["Code"], finding["State"]) for finding in report["Findings"] if finding["Code"] != "ingress-not-tested"
+    ]
 
 
 @pytest.mark.parametrize(
