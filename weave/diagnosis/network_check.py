@@ -2,7 +2,8 @@
 
 operation  message   keys
 host       request   "v": 2 to ask for structured findings; "s": true to ask only for the findings about settings,
-                     without probes. An older router ignores "s". "p": true to run the workload probes too.
+                     without probes. An older router ignores "s". "p": true to run the workload probes too, and to
+                     get the notes about what was not tested.
            response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings (see `trace.messages`)
 container  request   "n": the name of a container that is not on the weave network
            response  "g": the findings that say why
@@ -298,13 +299,14 @@ class NetworkChecker:
             return encode_findings(
                 [*await self._host_checker.check_settings(status), *status.warnings], structured=True
             )
-        findings, _ = await self._find_local_problems(
-            status, is_initiator=False, probes_workloads=request.get("p") is True
-        )
+        probes_workloads = request.get("p") is True
+        findings, _ = await self._find_local_problems(status, is_initiator=False, probes_workloads=probes_workloads)
         structured = request.get("v") == STRUCTURED  # that router merges the findings, and needs the symptoms
         return {
             **encode_findings(
-                sort_by_severity(findings) if structured else merge_host_findings(findings), structured=structured
+                sort_by_severity(findings) if structured else merge_host_findings(findings),
+                structured=structured,
+                with_untested=probes_workloads,
             ),
             **encode_host_settings(await self._host_checker.read_compared_settings(status)),
         }

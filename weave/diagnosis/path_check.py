@@ -7,6 +7,8 @@ path       request   the keys of a trace request (see `trace.messages`); "v": th
 ports      request   "t": destination IP; "w": true to ask for the warnings about its traffic instead
            response  "l": the open ports, each as [protocol, port]; "b": the TCP ports bound to other addresses;
                      or "s", "d": the warnings. An older router ignores "w".
+ports      request   "t": source IP; "r": [IP, protocol, port] of a flow, to ask for its route instead
+           response  "i": the interface by which the flow leaves. An older router ignores "r".
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -22,6 +24,7 @@ from weave.api.flows import FlowReport
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
+from weave.defaults import MAX_PORT
 from weave.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.diagnosis.findings.packets import explain_send_error
 from weave.diagnosis.findings.path_warnings import select_path_warnings
@@ -35,7 +38,7 @@ from weave.diagnosis.prober import ContainerProber
 from weave.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace import messages
-from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, named_endpoint_at
+from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, list_container_addresses, named_endpoint_at
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
@@ -45,7 +48,7 @@ from weave.model.names import PeerName
 from weave.net.bridge.dns_port import LISTEN_PORT as DNS_LISTEN_PORT
 from weave.system.concurrency import gather
 from weave.system.recent import CachedResult
-from weave.wire import Plain, WireError
+from weave.wire import Plain, WireError, expect_int, expect_list
 
 TIMEOUT_S = 10.0
 """The timeout for the source's router, which waits for probes, probe bursts and DNS servers."""
@@ -99,6 +102,38 @@ class PathChecker:
             return path
         drops = await self._check_server_traffic(dst)
         return replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *drops])
+
+    async def choose_sender(self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> TraceEndpoint:
+        """Return the weave interface by which a container in several networks routes a flow; by default, `src`."""
+        others = {
+            other.overlay_endpoint.interface: other
+            for other in reversed(list_container_addresses(self._get_status(), src))
+            if other.overlay_endpoint
+            and other.overlay_endpoint != src.overlay_endpoint
+            and other.address.version == src.address.version
+        }
+        if not others:
+            return src
+        request: Mapping[str, Plain] = {
+            "o": "ports",
+            "t": src.address.packed,
+            "r": [dst.address.packed, flow.protocol, flow.port],
+        }
+        with trio.move_on_after(PORTS_S), suppress(WeaveError):  # the probes report the same failure
+            response = await (
+                self.handle_listening_ports_request(request)
+                if src.is_local
+                else self._rpc.call(PeerName(src.peer), request)
+            )
+            return others.get(str(response.get("i")), src)
+        return src
+
+    async def _find_outgoing_interface(self, src: TraceEndpoint, encoded_flow: object) -> str:
+        address, protocol, port = expect_list(encoded_flow, "a flow", size=3)
+        flow = messages.decode_address(address), str(protocol), expect_int(port, "a port", high=MAX_PORT)
+        with suppress(WeaveError):  # the probes report that the network namespace is unknown
+            return (await self._reader.run_in_endpoint_netns(src, partial(kernel.find_outgoing_route, *flow))).device
+        return ""
 
     async def _check_server_traffic(self, dst: TraceEndpoint) -> list[Finding]:
         """Return the warnings about the packets that a container has dropped. The trace reports a silent router."""
@@ -232,6 +267,8 @@ class PathChecker:
         endpoint = endpoint_at(self._get_status(), messages.decode_address(request.get("t")))
         if not endpoint.is_local:
             raise WireError(f"the endpoint {endpoint.address} is not on this host")
+        if "r" in request:
+            return {"i": await self._find_outgoing_interface(endpoint, request["r"])}
         if request.get("w") is True:
             named = named_endpoint_at(self._get_status(), endpoint.address)
             return messages.encode_steps(await self.traffic_checker.check_drop_counters(named))

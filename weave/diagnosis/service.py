@@ -28,6 +28,7 @@ from weave.diagnosis.address_check import AddressChecker, Flows
 from weave.diagnosis.bundles import BundleCollector
 from weave.diagnosis.capture import CaptureServer
 from weave.diagnosis.connection_check import ConnectionChecker
+from weave.diagnosis.docker_resolver_check import DockerResolverChecker
 from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
 from weave.diagnosis.guest_bridge_check import check_guest_bridges
@@ -126,7 +127,11 @@ class DiagnosisService:
             ),
             initiator_probes=(cluster.check_services,),
             addresses=addresses,
-            workload_probes=(cluster.check_pod_network, EgressChecker(mesh, calls, reader, prober, self.tracer).check),
+            workload_probes=(
+                DockerResolverChecker(reader, policy).check,
+                cluster.check_pod_network,
+                EgressChecker(mesh, calls, reader, prober, self.tracer).check,
+            ),
             flows=flows,
             components=components,
             inventory=inventory,

@@ -2,11 +2,26 @@
 
 import errno
 from collections.abc import Sequence
+from typing import Any
 
 import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
-from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, egress_ip, everywhere, h1, h2, iptables, npc, run_check
+from tests.unit.codes.simulated_hosts import (
+    H1,
+    H2,
+    SERVER,
+    Change,
+    c1,
+    egress_ip,
+    everywhere,
+    h1,
+    h2,
+    iptables,
+    npc,
+    run_check,
+)
+from tests.unit.codes.test_connection_check import endpoint_of
 from tests.unit.codes.test_network_check import DENIAL
 from weave.api.check import CheckReport, HopKind
 from weave.api.severity import BROKEN, OK, WARNING, Severity
@@ -70,6 +85,24 @@ def test_a_fault_is_reported_and_replayed(code: str, verdict: Severity, changes:
 def test_a_loss_names_its_hop(change: Change, host: str, hops: str) -> None:
     [finding] = [row for row in check(change)["Findings"] if row["Code"] == "egress-probes-lost"]
     assert (finding["Host"], hops in finding["Cause"]) == (host, True), finding["Cause"]
+
+
+def add_second_network(report: Any) -> None:
+    for name, number in (("c1", 1), ("c2", 2)):
+        second = {"Interface": "ethwe1", "MAC": f"02:00:00:00:07:0{number}", "Addresses": [f"10.42.7.{number}/24"]}
+        report["Endpoints"].insert(0, {**endpoint_of(report, name), **second})
+
+
+@pytest.mark.parametrize(("client", "address"), [("c1", H1.container_ip), ("c2", H2.container_ip)])
+def test_a_container_in_two_networks_is_probed_at_the_interface_of_its_route(client: str, address: str) -> None:
+    report = run_check(
+        f"{client} {SERVER} 80", everywhere(edit_report=add_second_network, further_interfaces=["ethwe1"])
+    )
+    assert (report["Findings"], address in str(report["Paths"]), "10.42.7." in str(report["Paths"])) == (
+        [],
+        True,
+        False,
+    )
 
 
 def test_the_periodic_check_of_the_web_ui_sends_no_probes() -> None:

@@ -72,6 +72,10 @@ WEB_AND_DHCP = ContainerNetworking(
 PI_HOLE = h1(**{**ports().readings, "runtime_containers": [RuntimeContainer("c1", "c1", {}, WEB_AND_DHCP)]})
 
 
+def redirect_other_hosts(connection: Any) -> Any:
+    return ip_address("172.17.0.2") if connection[0] == ip_address(H2.underlay_ip).packed else GATEWAY_IP, 80
+
+
 def firewall(rule: str) -> Change:
     return h1(read_ruleset=iptables("FORWARD", f"{rule} -p tcp -m tcp --dport 80 -j DROP"))
 
@@ -103,6 +107,7 @@ def check(*changes: Change) -> CheckReport:
         case("published-port-dead", BROKEN, "c2 received the packets", *PUBLISHED, everywhere(**LOST)),
         case("bridge-not-masqueraded", WARNING, "restart Docker", ON_BRIDGE, c1(routes={str(EXTERNAL[4]): VIA_BRIDGE})),
         case("published-port-redirected", BROKEN, "", ports(80), h1(dnat_target=(ip_address("10.0.0.7"), 80))),
+        case("published-port-redirected", BROKEN, "172.17.0.2:80", ports(80), h1(dnat_target=redirect_other_hosts)),
         case("probes-not-allowed", WARNING, "", ports(80), *NOT_FORWARDED, firewall("! -s 192.0.2.0/24")),
         case("firewall-drops-routed", WARNING, "", ports(80), *NOT_ARRIVED, firewall("-i eth0")),
         case(
@@ -148,7 +153,13 @@ def check(*changes: Change) -> CheckReport:
         case("site-backend-unresponsive", BROKEN, "c2 on h2", proxy({8000: SILENT}, SILENT)),
         case("site-backend-unresponsive", BROKEN, "c2 on h2", proxy({80: HttpResponse(401)}, SILENT)),
         case("site-backend-unresponsive", WARNING, "", proxy({80: HttpResponse(403)}, HttpResponse(error="closed"))),
-        case("site-application-error", BROKEN, "", proxy({80: TO_LOGIN}, HttpResponse(502))),
+        case(
+            "site-backend-unresponsive",
+            WARNING,
+            "",
+            proxy({80: HttpResponse(502)}, HttpResponse(error="closed", is_closed_by_server=True)),
+        ),
+        case("site-application-error", BROKEN, "'Host': 'h2'", proxy({80: TO_LOGIN}, HttpResponse(502))),
         case("site-not-routed", BROKEN, "", proxy({80: LANDING_PAGE}, site=BESIDE_CATCH_ALL)),
         case("site-not-routed", BROKEN, "", proxy({80: HttpResponse(404)}, site=BESIDE_CATCH_ALL)),
         case("site-application-error", BROKEN, "", proxy({80: HttpResponse(503)}, HttpResponse(503))),

@@ -42,6 +42,7 @@ from weave.diagnosis.facts import DOCKER_DNS, RouteLookup
 from weave.diagnosis.findings.names import ResolverFiles, parse_resolv_conf
 from weave.diagnosis.findings.packets import REFUSED
 from weave.errors import EnvironmentFailure
+from weave.model.addresses import ip_address
 from weave.model.labels import POD_NAME, POD_NAMESPACE
 from weave.nft.foreign.ruleset import parse_iptables_save
 
@@ -218,3 +219,37 @@ def test_a_fix_edits_only_the_chains_of_the_operator(chain: str, fix: str) -> No
 
 def test_a_periodic_check_probes_no_pod_and_reads_no_service() -> None:
     assert run_check("", cluster(), *LOST_ON_H2, probes_workloads=False)["Findings"] == []
+
+
+def docker_upstream(servers: str, dead: str = "192.168.1.20") -> tuple[Change, Change]:
+    conf = parse_resolv_conf(f"nameserver {DOCKER_DNS}\n# ExtServers: [{servers}]\n")
+    silent = everywhere(query_nameserver=nameserver(dead, lookup_error=TIMEOUT))
+    return h2(find_resolver_files=ResolverFiles(conf)), silent
+
+
+DNS_DENIED = h2(read_dns_denied_ips={ip_address(H2.container_ip)})
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "changes"),
+    [
+        case("dns-docker-upstream-failed", WARNING, *docker_upstream("host(192.168.1.20)")),
+        case("dns-docker-upstream-failed", WARNING, *docker_upstream("192.168.1.20")),
+        case("dns-denied-by-policy", OK, *docker_upstream("192.168.1.20"), DNS_DENIED),
+    ],
+)
+def test_the_plain_check_tests_docker_s_resolver(code: str, verdict: Verdict, changes: Sequence[Change]) -> None:
+    assert_checked(code, verdict, run_check("", *changes))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        docker_upstream("192.168.1.20 192.168.1.21"),
+        docker_upstream("192.175.48.1", dead="192.175.48.1"),
+        (*docker_upstream("192.168.1.20"), c2(routes={"192.168.1.20": RouteLookup(error="Network is unreachable")})),
+    ],
+    ids=["second server", "public server", "internal network"],
+)
+def test_an_upstream_that_is_not_needed_or_not_queried_causes_no_finding(changes: Sequence[Change]) -> None:
+    assert run_check("", *changes)["Findings"] == []

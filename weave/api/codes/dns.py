@@ -96,6 +96,13 @@ DNS_DOCKER_UPSTREAM_FAILED = FindingType(
     "/etc/resolv.conf and restart the container",
     basis=Basis.MEASURED,
 )
+DNS_DENIED_BY_POLICY = FindingType(
+    "dns-denied-by-policy",
+    "names",
+    "network policy allows no DNS for {containers}, so external names do not resolve there",
+    remedy="unless that is intended, allow udp/53 and tcp/53 in an egress rule",
+    basis=Basis.NOT_TESTED,
+)
 DNS_TCP_BLOCKED = FindingType(
     "dns-tcp-blocked",
     "names",

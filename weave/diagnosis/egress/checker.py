@@ -181,9 +181,9 @@ class EgressChecker:
         """Return False for a container in an internal network, or with a VPN or a NIC, where no rule drops probes."""
         assert client.overlay_endpoint is not None
         route = await self._reader.run_in_endpoint_netns(
-            client, partial(kernel.find_route_of_flow, dst.address, flow.protocol, flow.port)
+            client, partial(kernel.find_outgoing_route, dst.address, flow.protocol, flow.port)
         )
-        if route is None or route.device == client.overlay_endpoint.interface:
+        if route.device == client.overlay_endpoint.interface:
             return True
         if route.error:
             return route.errno != errno.ENETUNREACH

@@ -57,6 +57,8 @@ class HttpResponse:
     error: str = ""
     is_connected: bool = True
     is_timed_out: bool = False
+    is_closed_by_server: bool = False
+    """The server has closed the connection without a byte, as nginx does for `return 444`."""
     certificate_error: str = ""
     needs_client_certificate: bool = False
 
@@ -96,6 +98,7 @@ class DirectResponse(NamedTuple):
     """The response of a backend to a request from the proxy's network namespace."""
 
     backend: str
+    host: str
     response: HttpResponse
 
 
@@ -220,13 +223,14 @@ def find_https_warning(proxy: LocalProxy, site: ProxiedSite, exchanges: Sequence
 
 
 def _find_backend_fault(proxy: LocalProxy, name: str, url: str, direct: DirectResponse) -> Finding | None:
-    backend, response = direct
+    backend, host, response = direct
     if response.status in SERVER_ERRORS:
-        error = codes.SITE_APPLICATION_ERROR.finding(backend=backend, name=name, status=response.status)
+        error = codes.SITE_APPLICATION_ERROR.finding(host, backend=backend, name=name, status=response.status)
         return error.qualified_if(response.status == 500, Qualifier.UNCONFIRMED)  # only HEAD may fail
     if response.status:
         return None
-    return codes.SITE_BACKEND_UNRESPONSIVE.finding(proxy=proxy.name, url=url, backend=backend, error=response)
+    fault = codes.SITE_BACKEND_UNRESPONSIVE.finding(proxy=proxy.name, url=url, backend=backend, error=response)
+    return fault.qualified_if(response.is_closed_by_server, Qualifier.UNCONFIRMED)  # other paths may work
 
 
 def _describe_proxy_fault(proxy: str, url: str, exchange: Exchange, direct: DirectResponse | None) -> Finding:

@@ -61,6 +61,9 @@ async def _request(stream: trio.abc.Stream, host_name: str) -> HttpResponse:
     http = h11.Connection(h11.CLIENT)
     headers = [("Host", host_name), ("User-Agent", "weave-check"), ("Connection", "close")]
     await stream.send_all(http.send(h11.Request(method="HEAD", target="/", headers=headers)))
+    if not (first := await stream.receive_some()):
+        return HttpResponse(error="the connection was closed without a response", is_closed_by_server=True)
+    http.receive_data(bytes(first))
     while not isinstance(event := http.next_event(), h11.Response):
         if not isinstance(event, h11.InformationalResponse):
             http.receive_data(bytes(await stream.receive_some()))

@@ -101,6 +101,15 @@ def find_route_of_flow(destination: IPAddress, protocol: str, port: int) -> Rout
         return None if _is_rerouted(netlink, lookup, destination) else _look_up_route(netlink, lookup)
 
 
+def find_outgoing_route(destination: IPAddress, protocol: str, port: int) -> RouteLookup:
+    """Return the route by which a flow leaves this network namespace, also if weave reroutes it to an egress IP."""
+    with Netlink() as netlink:
+        lookup = _build_flow_lookup(destination, protocol, port)
+        if _is_rerouted(netlink, lookup, destination):
+            lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP.value)
+        return _look_up_route(netlink, lookup)
+
+
 def _build_flow_lookup(destination: IPAddress, protocol: str, port: int) -> Message:
     return messages.get_route(destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None)
 

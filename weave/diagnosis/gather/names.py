@@ -20,7 +20,9 @@ from weave.diagnosis.findings.names import (
     parse_hosts_file,
     parse_resolv_conf,
 )
-from weave.model.addresses import ip_address
+from weave.model.addresses import IPAddress, ip_address
+from weave.nft.hooks import ADMISSION, DNS_DENIED_SETS
+from weave.nft.kernel import host_nftables
 from weave.system.procfs import list_pids
 from weave.system.readings import read_text
 
@@ -194,6 +196,12 @@ def is_query_ignored(server: str, name: str, qtype: int) -> bool:
     except OSError:
         return True
     return False
+
+
+def read_dns_denied_ips() -> set[IPAddress]:
+    """Return the IPs of the containers whose egress policies allow no DNS."""
+    keys = (key for name in DNS_DENIED_SETS.values() for key in host_nftables().element_keys(ADMISSION, name))
+    return set(map(ip_address, keys))
 
 
 def query_type_name(qtype: int) -> str:

@@ -26,7 +26,7 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.rpc import Body, RpcChannel
 from weave.defaults import MAX_PORT
-from weave.diagnosis.capture import find_dnat_target
+from weave.diagnosis.capture import NatTarget, find_dnat_target
 from weave.diagnosis.facts import HostNetnsFacts, ListeningSocket
 from weave.diagnosis.findings.host import EXTERNAL, local_underlay_ips
 from weave.diagnosis.findings.packets import ANSWERED, REFUSED, verdict_from_probe_outcomes
@@ -114,12 +114,8 @@ class PortProber:
         [first] = await send([0])
         translated = find_dnat_target([first.five_tuple])
         target = translated[0] if translated else port.targets[0]
-        if target not in port.targets and (port.container_id or not endpoint_at(self.status, target).is_on_overlay):
-            assert translated is not None
-            host, actual = self.status.nickname, join_host_port(str(target), translated[1])
-            return self._result(
-                port, codes.PUBLISHED_PORT_REDIRECTED.finding(nickname=host, target=port, actual=actual)
-            )
+        if redirect := self._find_redirect(port, translated):
+            return redirect
         is_proxied = translated is None and first.status == ANSWERED and bool(port.interfaces)
         if is_proxied:  # docker-proxy accepts every connection, so repeat its connection to the container
             send = partial(_send_from_host, port.port.protocol, target, port.port.target_port)
@@ -137,6 +133,16 @@ class PortProber:
         if is_proxied:
             return self._untested(port, "docker-proxy forwards the port, so only its own host connects")
         return await self._probe_from_other_host(port, target)
+
+    def _find_redirect(self, port: HostPort, translated: NatTarget | None) -> IngressProbe | None:
+        """Return a fault if the host has DNATed a probe to another server than a backend of the port."""
+        if translated is None:
+            return None
+        target, target_port = translated
+        if target in port.targets or (not port.container_id and endpoint_at(self.status, target).is_on_overlay):
+            return None
+        host, actual = self.status.nickname, join_host_port(str(target), target_port)
+        return self._result(port, codes.PUBLISHED_PORT_REDIRECTED.finding(nickname=host, target=port, actual=actual))
 
     async def _follow(self, port: HostPort, target: IPAddress, send: Send, *, is_proxied: bool) -> IngressProbe | None:
         """Find the hop at which this host's connections end; None if they pass now."""
@@ -168,7 +174,12 @@ class PortProber:
         if link is None or link.remote_ip is None:
             return await self._evaluate_without_client(port, target)
         send = partial(self._send_from_peer, link, port)
-        if ANSWERED in await send([0]):
+        source_port = SystemRandom().choice(SOURCE_PORTS)
+        outcomes = await send([source_port])
+        connection = (link.remote_ip.packed, port.address.packed, kernel.PROTOCOLS["tcp"], source_port, port.port.port)
+        if redirect := self._find_redirect(port, find_dnat_target([connection])):
+            return redirect
+        if ANSWERED in outcomes:
             return self._result(port)
         if await self._is_denied(port, target, link.remote_ip):
             return self._untested(port, DENIED)
@@ -194,6 +205,8 @@ class PortProber:
                 return self._dead(port, client, replace(block, evidence=cause.cause))
             is_filtered = path.may_filter_clients(uplink)
         if is_filtered:
+            remedy = f"a firewall may accept other clients than {client}; test from such a client"
+            cause = replace(cause, remedy=remedy, fix_command="")
             return self._result(port, codes.PROBES_NOT_ALLOWED.finding(target=port).with_root_cause(cause))
         return self._dead(port, client, cause)
 

@@ -127,7 +127,10 @@ class SiteProber:
         async def request(address: IPAddress, port: int, uses_tls: bool) -> DirectResponse:
             backend = named_endpoint_at(self._status, address)
             response = await self._request_in_proxy(address, port, site.name, uses_tls=uses_tls)
-            return DirectResponse(f"{backend.display_name} on {backend.host}", response)
+            may_need_tls = response.is_closed_by_server and not uses_tls
+            if may_need_tls and (await self._request_in_proxy(address, port, site.name, uses_tls=True)).status:
+                response = HttpResponse(error="the port needs HTTPS")
+            return DirectResponse(f"{backend.display_name} on {backend.host}", backend.host, response)
 
         responses = await gather(lambda backend: request(*backend), site.backends[:MAX_BACKENDS])
         return max(responses, key=lambda direct: (not direct.response.status, direct.response.status), default=None)

@@ -11,7 +11,6 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
-from weave.api.severity import is_broken
 from weave.api.text.formatting import abbreviate_list
 from weave.api.virtual_servers import VirtualServer
 from weave.diagnosis.address_check import AddressChecker, flows_for_service_ports
@@ -183,11 +182,12 @@ async def _run_probes(
     with trio.move_on_after(DEADLINE_S):
         try:
             faults = await probe()
-            may_be_denied = bool(faults) and has_foreign_policy_controller(await trio.to_thread.run_sync(read_ruleset))
+            has_failed = any(not fault.has_code(codes.POD_NETWORK_NOT_PROBED) for fault in faults)
+            may_be_denied = has_failed and has_foreign_policy_controller(await trio.to_thread.run_sync(read_ruleset))
         except* WeaveError as group:
             faults = [codes.ADDRESS_NOT_TESTED.finding(src.host, target=target, error=group.exceptions[0])]
             may_be_denied = False
-        return [fault.qualified_if(may_be_denied and is_broken(fault), Qualifier.PROBES_FILTERED) for fault in faults]
+        return [fault.qualified_if(may_be_denied, Qualifier.PROBES_FILTERED) for fault in faults]
     return [
         codes.ADDRESS_TIMED_OUT.finding(
             src.host, target=target, deadline_s=DEADLINE_S, sender=src.display_name, address=dst.address

@@ -214,12 +214,9 @@ def find_pairs_for_addresses(
     name: str = "",
 ) -> EndpointPairs:
     """Return the pairs for a client that connects to some addresses, such as those in the DNS answer for `name`."""
-    if (own := client.overlay_endpoint) is None:
+    if client.overlay_endpoint is None:
         raise NotFound(f"no container or host has the source address {client.address}")
-    interfaces = (
-        other for other in status.endpoints if (other.peer, other.container_id) == (own.peer, own.container_id)
-    )
-    senders = [client, *(src for other in interfaces for src in _endpoint_per_address(client.user_argument, other))]
+    senders = [client, *list_container_addresses(status, client)]
     receivers = []
     for address in addresses:
         services = [
@@ -229,6 +226,13 @@ def find_pairs_for_addresses(
         ]
         receivers += services or [endpoint_at(status, address, name)]
     return _choose_endpoint_pairs(status, senders, receivers)
+
+
+def list_container_addresses(status: RouterStatus, client: TraceEndpoint) -> list[TraceEndpoint]:
+    """Return an endpoint for each address of a client's container, on all its interfaces."""
+    key = client.overlay_endpoint and (client.peer, client.overlay_endpoint.container_id)
+    interfaces = (other for other in status.endpoints if (other.peer, other.container_id) == key)
+    return [src for other in interfaces for src in _endpoint_per_address(client.user_argument, other)]
 
 
 def is_external_source(status: RouterStatus, source: str) -> bool:

@@ -18,8 +18,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from weave.api import codes
 from weave.api.check import LABELS
-from weave.api.findings import ContainerRef, Finding, NameLookup, Qualifier
+from weave.api.findings import Basis, ContainerRef, Finding, NameLookup, Qualifier
 from weave.api.legacy_text import (
     HOP_LABELS,
     parse_hop_label,
@@ -201,12 +202,17 @@ def decode_probe_results(body: Mapping[str, object]) -> list[ProbeResult]:
     ]
 
 
-def encode_findings(findings: Sequence[Finding], *, structured: bool) -> Mapping[str, Plain]:
+def encode_findings(
+    findings: Sequence[Finding], *, structured: bool, with_untested: bool = False
+) -> Mapping[str, Plain]:
     """Encode the findings of a host. Strings and lists above the limits are truncated.
 
     If `structured` is false (an older router sent the request), each finding's text is one string.
+    Notes are omitted, except those about what was not tested if `with_untested` is set.
     """
-    known = [finding for finding in findings if severity_of(finding) != NOTE][:MAX_FINDINGS]
+    known = [
+        finding for finding in findings if severity_of(finding) != NOTE or (with_untested and _is_untested(finding))
+    ][:MAX_FINDINGS]
     if not structured:
         return {
             "f": [[severity_of(finding), finding.subject, finding.host, finding.text[:MAX_TEXT]] for finding in known]
@@ -233,14 +239,18 @@ def encode_findings(findings: Sequence[Finding], *, structured: bool) -> Mapping
 def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
     """Decode the findings of another host; raise `WireError` if they are invalid.
 
-    Omit the faults that an older router has repaired, which count as notes. Current routers send no notes.
+    Omit the faults that an older router has repaired, which count as notes.
     """
     if "g" in body:
         findings = _decode_structured_findings(body, host)
     else:
         rows = expect_list(body.get("f"), "findings", max_len=MAX_FINDINGS)
         findings = [_decode_legacy_finding(row, host) for row in rows]
-    return [finding for finding in findings if severity_of(finding) != NOTE]
+    return [finding for finding in findings if severity_of(finding) != NOTE or _is_untested(finding)]
+
+
+def _is_untested(finding: Finding) -> bool:
+    return codes.basis_of(finding) is Basis.NOT_TESTED
 
 
 def _decode_structured_findings(body: Mapping[str, object], host: str) -> list[Finding]:
