@@ -294,6 +294,7 @@ FAILURES: Final = {
     "site-port-closed",
     "site-probe-failed",
     "site-proxy-closed",
+    "site-proxy-restarting",
     "site-proxy-unresponsive",
     "site-without-proxy",
     "snat-between-containers",

@@ -37,6 +37,8 @@ class BackendState(StrEnum):
     DRAINING = "draining"
     UNREACHABLE = "unreachable"
     """The container's host does not serve."""
+    RESTARTING = "restarting"
+    """The container has exited, and waits for its restart policy."""
     ISOLATED = "isolated"
     """The container shares no network with a proxy."""
     REJECTED = "rejected"

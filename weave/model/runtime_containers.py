@@ -84,6 +84,8 @@ class ContainerDetails:
     lacks_web_ports: bool = False
     """The container publishes neither port 80 nor port 443 to the LAN. Only Docker reports that."""
     health: Health = Health.HEALTHY
+    is_restarting: bool = False
+    """The container has exited, and waits for its restart policy. Only Docker reports that."""
     addresses: tuple[IPAddress, ...] = ()
     """The container's IPs in all its networks. Only Docker reports them."""
     netns_owner: str = ""

@@ -119,7 +119,7 @@ def check(*changes: Change) -> CheckReport:
             firewall("-i eth0"),
             h1(list_uplinks=["eth0", "wg0"]),
         ),
-        case("ingress-not-tested", OK, "no other host", ports(80), *NOT_ARRIVED),
+        case("ingress-not-tested", OK, "a firewall before the host", ports(80), *NOT_ARRIVED),
         case(
             "ingress-not-tested",
             OK,
@@ -197,6 +197,13 @@ def test_a_working_site_causes_no_finding(changes: Sequence[Change]) -> None:
 @pytest.mark.parametrize(("source", "verdict"), [("lan", BROKEN), ("host", OK)])
 def test_a_check_of_one_port_sends_the_probes_of_its_client(source: str, verdict: Severity) -> None:
     assert run_check(f"{source} {H1.underlay_ip} 80", ports(80), *NOT_FORWARDED)["Verdict"]["State"] == verdict
+
+
+@pytest.mark.parametrize(
+    ("code", "verdict", "changes"), [case("published-port-filtered", WARNING, ports(80), *NOT_ARRIVED)]
+)
+def test_a_named_port_is_expected_to_be_open(code: str, verdict: Severity, changes: Sequence[Change]) -> None:
+    assert_checked(code, verdict, run_check(f"lan {H1.underlay_ip} 80", *changes))
 
 
 @pytest.mark.parametrize(("other_proxy", "count"), [("e/internal", 0), ("e/external", 1)])

@@ -12,6 +12,7 @@ from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import run_check
 from tests.unit.diagnosis.test_host import FINE
 from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
+from weave.api.check import finding_to_json
 from weave.api.client import NotRunning, Unreachable
 from weave.api.severity import BROKEN, WARNING, Severity
 from weave.api.sites import NO_SITES, BackendState
@@ -79,6 +80,7 @@ def test_an_unresponsive_router_is_reported_and_replayed(
 
 PROXY, SITE = member(1, "edge", {}), {"weave.site": "a.example.com"}
 HEALTHY, UNHEALTHY = member(2, "shop", SITE), member(3, "shop", SITE, state=BackendState.UNHEALTHY)
+RESTARTING: dict[str, Any] = {"state": BackendState.UNHEALTHY, "is_restarting": True, "addresses": ()}
 
 
 @pytest.mark.parametrize(
@@ -86,15 +88,21 @@ HEALTHY, UNHEALTHY = member(2, "shop", SITE), member(3, "shop", SITE, state=Back
     [
         case("site-down", BROKEN, PROXY, UNHEALTHY),
         case("site-backend-down", WARNING, PROXY, HEALTHY, UNHEALTHY),
+        case("site-backend-down", WARNING, PROXY, HEALTHY, member(3, "shop", SITE, **RESTARTING)),
+        case("site-proxy-restarting", BROKEN, member(1, "edge", {}, **RESTARTING), HEALTHY),
+        case("site-proxy-restarting", WARNING, PROXY, member(4, "edge", {}, **RESTARTING), HEALTHY),
         case("site-without-proxy", BROKEN, HEALTHY),
     ],
 )
 def test_the_check_of_a_site_reports_its_containers(
     code: str, verdict: Severity, containers: Sequence[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sites = list_sites(table_of(*containers), SETTINGS, {PROXY.peer: "h1"}).rows
+    sites = list_sites(table_of(*containers), SETTINGS, {PROXY.peer: "h1"})
+    findings = [{"Sites": row.host_names, "Finding": finding_to_json(row.finding)} for row in sites.problems]
     proxies = [{"Workload": "edge/traefik", "Hosts": ["h1"] * (PROXY in containers)}]
-    monkeypatch.setattr(site_check, "fetch_sites", lambda: {**NO_SITES, "Sites": sites, "Proxies": proxies})
+    monkeypatch.setattr(
+        site_check, "fetch_sites", lambda: {**NO_SITES, "Sites": sites.rows, "Findings": findings, "Proxies": proxies}
+    )
     monkeypatch.setattr(site_check, "request_path_diagnosis", lambda *_, **__: run_check("c1 c2 80"))
     router = SimpleNamespace(
         request_json=lambda *_, **__: build_report(SiteObservations("a.example.com", ()), record=True)

@@ -12,6 +12,13 @@ PUBLISHED_PORT_REDIRECTED = FindingType(
     remedy="find the rule with `nft list ruleset`, or publish another port",
     basis=Basis.MEASURED,
 )
+PUBLISHED_PORT_FILTERED = FindingType(
+    "published-port-filtered",
+    "published",
+    "the connections from {client} to {target} do not arrive at {nickname}, although both routers are connected",
+    remedy="unless the port is reserved for other clients, open it in the provider's firewall or the security group",
+    basis=Basis.MEASURED,
+)
 INGRESS_NOT_TESTED = FindingType(
     "ingress-not-tested",
     "probe",

@@ -117,6 +117,12 @@ SITE_NO_SHARED_NETWORK = FindingType(
     "container {container} shares no weave network with a proxy",
     remedy="add the container to the proxy's network",
 )
+SITE_PROXY_RESTARTING = FindingType(
+    "site-proxy-restarting",
+    "sites",
+    "the proxy {container} has exited, and is restarting",
+    remedy="read `docker logs {container}`",
+)
 SITE_PROXY_MISSING = FindingType(
     "site-proxy-missing",
     "sites",

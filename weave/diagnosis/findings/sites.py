@@ -1,6 +1,7 @@
 """Evaluate the backends of a site, for plain `weave check` and for `weave check HOSTNAME`. No I/O."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from weave.api import codes
@@ -8,6 +9,11 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.sites import BackendState, SiteBackendReport
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import IPAddress, ip_address
+
+REMEDY_BY_STATE: Mapping[str, str] = {
+    BackendState.RESTARTING: "to see why the container exits, read its log with `docker logs`",
+    BackendState.ISOLATED: codes.SITE_NO_SHARED_NETWORK.remedy,
+}
 
 
 class SitePath(NamedTuple):
@@ -34,12 +40,14 @@ def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_pr
     up = [row for row in backends if row["State"] == BackendState.UP]
     if not up:
         states = ", ".join(f"{row['Container']} on {row['NickName']} is {row['State']}" for row in backends)
-        yield codes.SITE_DOWN.finding(name=name, states=states)
+        outage = codes.SITE_DOWN.finding(name=name, states=states)
+        remedies = dict.fromkeys(REMEDY_BY_STATE.get(row["State"], outage.remedy) for row in backends)
+        yield replace(outage, remedy="; ".join(remedies))
         return
     if not has_proxy or all(row["Port"] and not row["ProxyAddresses"] for row in up):
         yield codes.SITE_WITHOUT_PROXY.finding(name=name)
     for row in backends:
-        if row["State"] in (BackendState.UNHEALTHY, BackendState.UNREACHABLE):
+        if row["State"] in (BackendState.UNHEALTHY, BackendState.RESTARTING, BackendState.UNREACHABLE):
             yield codes.SITE_BACKEND_DOWN.finding(
                 row["NickName"], container=row["Container"], name=name, state=row["State"]
             )

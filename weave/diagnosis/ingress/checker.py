@@ -178,7 +178,16 @@ class IngressChecker:
             peer.name for peer in self.mesh.core.peers() if peer.reachable and INGRESS_PROBES_FEATURE in peer.features
         }
         clients = None if scope.is_local_only else [link for link in status.links if link.peer in able]
-        prober = PortProber(status, self.reader, self.tracer, self.paths, self.calls, clients, HostFactsCache())
+        prober = PortProber(
+            status,
+            self.reader,
+            self.tracer,
+            self.paths,
+            self.calls,
+            clients,
+            HostFactsCache(),
+            is_explicit=scope != Scope(),
+        )
         caddies = {proxy.container_id for proxy in proxies if proxy.is_caddy and not scope.port}
         if scope.port:
             ports = [port for port in ports if port.frontend == scope.port][:1]

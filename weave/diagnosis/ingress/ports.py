@@ -99,6 +99,8 @@ class PortProber:
     clients: Sequence[PeerLink] | None
     """The hosts that can play an external client; None to test only this host's own connections."""
     host_facts: HostFactsCache
+    is_explicit: bool = False
+    """The operator has named the port or its site, and so expects it to be open."""
 
     async def probe_if_open(self, port: HostPort) -> IngressProbe:
         """Probe a port, unless its container has no socket for the port."""
@@ -188,8 +190,11 @@ class PortProber:
         failure = await self._count_probes(port, link.remote_ip, port.address, hops, send)
         if failure is None:
             return self._result(port)
-        if not failure.outcomes or not any(hop.probe_count for hop in failure.hops[:1]):
+        if not (failure.outcomes and failure.hops):
             return await self._evaluate_without_client(port, target)
+        if not failure.hops[0].probe_count:
+            result = await self._evaluate_without_client(port, target)
+            return result if result.fault else self._filtered(port, link.nickname)
         return await self._explain_inbound_failure(port, target, link.nickname, uplink, failure)
 
     async def _explain_inbound_failure(
@@ -312,6 +317,13 @@ class PortProber:
     def _dead(self, port: HostPort, client: str, cause: Finding, *, is_unused: bool = False) -> IngressProbe:
         dead = codes.PUBLISHED_PORT_DEAD.finding(cause.host, target=f"{port} on {self.status.nickname}", client=client)
         return self._result(port, dead.with_root_cause(cause).qualified_if(is_unused, Qualifier.UNUSED))
+
+    def _filtered(self, port: HostPort, client: str) -> IngressProbe:
+        if not self.is_explicit:
+            return self._untested(port, "a firewall before the host drops the connections of another host")
+        return self._result(
+            port, codes.PUBLISHED_PORT_FILTERED.finding(client=client, target=port, nickname=self.status.nickname)
+        )
 
     def _untested(self, port: HostPort, reason: str) -> IngressProbe:
         return replace(self._result(port), untested_reason=reason)

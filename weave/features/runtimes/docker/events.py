@@ -29,7 +29,9 @@ log = logging.getLogger("weave.docker")
 HttpEvent = TypeVar("HttpEvent", h11.Response, h11.Data)
 
 HEALTH_STATUS = "health_status"
-KINDS = ("create", "start", "rename", "destroy", "die", "connect", "disconnect", HEALTH_STATUS)
+EXITS = ("die", "stop")
+"""A container that is stopped while it waits for a restart causes only the event `stop`."""
+KINDS = ("create", "start", "rename", "destroy", *EXITS, "connect", "disconnect", HEALTH_STATUS)
 RETRY_S = 2.0
 STOPPING_S = 1.0
 """The timeout for a response from a daemon that may be shutting down."""
@@ -83,7 +85,7 @@ class DockerEventWatcher:
                 if event.action == "die":  # a stopping daemon kills its containers, then waits 5 s for open requests
                     await self._engine.negotiate_api_version(STOPPING_S)
                 self.on_changed()
-                for call in self.on_event if event.action != "die" else ():
+                for call in self.on_event if event.action not in EXITS else ():
                     await _call_subscriber(call, event)
 
 

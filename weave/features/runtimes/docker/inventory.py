@@ -147,6 +147,7 @@ def _parse_details(
 ) -> ContainerDetails:
     status = str(entry.get("Status"))
     health = next((health for end, health in _HEALTH_BY_SUFFIX.items() if status.endswith(end)), Health.HEALTHY)
+    is_restarting = entry.get("State") == "restarting"
     return ContainerDetails(
         container_id=str(entry["Id"]),
         name=container_name_in_list(entry),
@@ -155,7 +156,8 @@ def _parse_details(
         created_at=int(entry["Created"]),
         exposed_ports=exposed_ports,
         lacks_web_ports=not any(map(_is_web_port, entry.get("Ports") or ())),
-        health=Health.UNHEALTHY if entry.get("State") == "restarting" else health,
+        health=Health.UNHEALTHY if is_restarting else health,
+        is_restarting=is_restarting,
         addresses=tuple(
             ip_address(network[key])
             for network in ((entry.get("NetworkSettings") or {}).get("Networks") or {}).values()

@@ -21,6 +21,7 @@ from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import ServiceReport
 from weave.api.site_proxies import LocalProxy
 from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
+from weave.api.text.formatting import abbreviate_list
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.names import NameRegistrar
@@ -56,6 +57,7 @@ FIRST_POLL_S = 60.0
 """The time in which a Traefik polls, even if it has backed off while the router was down."""
 LATE_SYNC_S = 2.0
 """The time for the gossip of a peer that connects only after the initial sync has timed out."""
+MAX_LISTED = 5
 MAX_SETTINGS = 12_000
 """Includes the claims, of which a site has about three. The mesh allows 16,384 entries for each host."""
 
@@ -378,7 +380,7 @@ class SiteController:
             "Proxies": [self._describe_proxy(*proxy) for proxy in view.settings.proxies.items()],
             "Allowed": sorted(view.settings.allowed),
             "Shared": {name: list(projects) for name, projects in view.settings.shares.items()},
-            "Claimed": sorted(set(map(host_name_of, view.settings.claims)) - {""}),
+            "Claimed": sorted(self._list_claimed_names()),
             "Domains": [
                 {"Name": name, "LAN": [*map(str, lan)], "Upstreams": [*map(str, view.settings.upstreams.get(name, ()))]}
                 for name, lan in view.settings.domains.items()
@@ -420,7 +422,24 @@ class SiteController:
     def _list_check_findings(self) -> list[Finding]:
         """Return the findings that a check on any host must show. The warnings reach only a check on this host."""
         silent = [finding for finding in self._list_proxy_findings() if finding.has_code(codes.SITE_PROXY_SILENT)]
-        return [*self._list_local_findings(), *(replace(finding, host=THIS_HOST) for finding in silent)]
+        return [
+            *self._list_local_findings(),
+            *(replace(finding, host=THIS_HOST) for finding in silent),
+            *self._list_stopped_sites(),
+        ]
+
+    def _list_claimed_names(self) -> set[str]:
+        return set(map(host_name_of, self.settings().claims)) - {""}
+
+    def _list_stopped_sites(self) -> list[Finding]:
+        """Return a note instead of a warning, because a project also keeps the names that it has given up."""
+        stopped = sorted(self._list_claimed_names() - {row["Name"] for row in self.view().sites.rows})
+        reason = "no running container has the site (`weave sites release` forgets it)"
+        return (
+            [codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list(stopped, MAX_LISTED))]
+            if stopped
+            else []
+        )
 
     def _list_local_findings(self) -> list[Finding]:
         problems = [problem for problem in self.view().sites.problems if problem.member.peer == self._local_peer]

@@ -5,7 +5,8 @@ channel `sites` (durable)    key    KIND NAME; see `SettingKind`
 channel `site_containers`    key    the container's id
                              value  map {"n": name, "p": project, "s": Compose service, "t": creation time, "h": state,
                                     "a": [address, network] rows, "e": lowest exposed port, "l": [key, value] rows,
-                                    "x": whether the labels exceed the limit, "o": true for an outdated proxy}
+                                    "x": whether the labels exceed the limit, "o": true for an outdated proxy,
+                                    "r": true while the container waits for a restart}
 """
 
 import re
@@ -87,6 +88,8 @@ class SiteContainer:
     """The container is a proxy that does not load its current configuration."""
     lacks_web_ports: bool = False
     """The container is a proxy that is known to publish neither port 80 nor port 443 on its own host."""
+    is_restarting: bool = False
+    """The container has exited, and waits for its restart policy. Its `state` is unhealthy."""
 
     @property
     def workload(self) -> str:
@@ -147,6 +150,8 @@ def _encode_container(container: SiteContainer) -> bytes:
         body["o"] = True
     if container.lacks_web_ports:
         body["c"] = True
+    if container.is_restarting:
+        body["r"] = True
     return pack(body)
 
 
@@ -166,6 +171,7 @@ def _decode_container(container_id: str, value: bytes) -> SiteContainer:
             expect_bool(body.get("x"), "the mark of too many labels"),
             is_outdated=expect_bool(body.get("o", False), "the mark of an outdated proxy"),
             lacks_web_ports=expect_bool(body.get("c", False), "the mark of a proxy without ports"),
+            is_restarting=expect_bool(body.get("r", False), "the mark of a restarting container"),
         )
     except (LocalError, ValueError) as exc:
         raise WireError(f"a container of a site is invalid: {exc}") from exc

@@ -1,9 +1,10 @@
 """List each host name with its containers, and find the sites that no proxy can serve. No I/O."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
 
 from weave.api import codes
+from weave.api.findings import Qualifier
 from weave.api.sites import BackendState, SiteBackendReport, SiteReport
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
@@ -52,6 +53,7 @@ def list_sites(table: SiteTable, settings: SiteSettings, nicknames: Mapping[Peer
             backends.get(key, {}).pop((problem.member.container.container_id, ""), None)
             add(*key, problem.member, _backend_row(problem.member, BackendState.REJECTED))
     sites.problems += [Problem.of(codes.SITE_NO_SHARED_NETWORK, member, names) for member, names in isolated.items()]
+    sites.problems += _list_restarting_proxies(table, {name for name, _ in backends})
     sites.rows = [
         {"Name": name, "Project": project, "Backends": sorted(rows.values(), key=_backend_sort_key)}
         for (name, project), rows in sorted(backends.items())
@@ -64,8 +66,19 @@ def _list_proxies(table: SiteTable, settings: SiteSettings, router: Definition) 
     return [
         proxy
         for proxy, workload in table.proxies.items()
-        if proxy.peer in table.hosts.serving and router.applies_to(settings.proxies[workload])
+        if proxy.peer in table.hosts.serving
+        and not proxy.container.is_restarting
+        and router.applies_to(settings.proxies[workload])
     ]
+
+
+def _list_restarting_proxies(table: SiteTable, host_names: set[str]) -> Iterator[Problem]:
+    """Yield an error for each proxy that has exited; a warning if another proxy runs."""
+    proxies = [proxy for proxy in table.proxies if proxy.peer in table.hosts.serving]
+    restarting = [proxy for proxy in proxies if proxy.container.is_restarting]
+    for proxy in restarting:
+        problem = Problem.of(codes.SITE_PROXY_RESTARTING, proxy, host_names)
+        yield replace(problem, finding=problem.finding.qualified_if(restarting != proxies, Qualifier.DEGRADED))
 
 
 def _describe_backend(
@@ -73,6 +86,8 @@ def _describe_backend(
 ) -> tuple[SiteBackendReport, list[Member]]:
     """Return the row of a container, and the proxies that can reach the container."""
     row = _backend_row(member, table.hosts.state_of(member))
+    if member.container.is_restarting and row["State"] == BackendState.UNHEALTHY:  # it is in no network until then
+        return _backend_row(member, BackendState.RESTARTING), []
     if server is None or not server.port:
         in_scope = [proxy for proxy in proxies if ProxyScope.of(table, proxy).includes(router)]
         if proxies and not in_scope and member not in table.proxies:

@@ -9,7 +9,7 @@ import trio
 from weave.features.runtimes.docker.engine import DockerApiClient
 from weave.features.runtimes.docker.events import ContainerEvent, DockerEventWatcher
 
-EVENTS = "".join(json.dumps({"Action": kind, "Actor": {"ID": "c"}}) + "\n" for kind in ("die", "rename"))
+EVENTS = "".join(json.dumps({"Action": kind, "Actor": {"ID": "c"}}) + "\n" for kind in ("die", "stop", "rename"))
 
 
 @pytest.mark.parametrize("is_stopping", [False, True])

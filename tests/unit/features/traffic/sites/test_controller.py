@@ -256,3 +256,9 @@ async def test_a_login_without_effect_closes_the_site(
     await host.start(2, "shop1", SITE | router | labels)
     assert bool(host.servers()) is is_served
     assert ("would bypass the middlewares" not in str(host.sites.report()["Findings"])) is is_served
+
+
+async def test_a_site_without_a_container_stays_known(host: Host, autojump_clock) -> None:
+    await host.sites.put(SettingKind.CLAIM, "stopped.example.com", ("shop",))
+    assert "stopped.example.com" in host.sites.report()["Claimed"]
+    assert "stopped.example.com" in str(host.sites.components[0].check.findings())
