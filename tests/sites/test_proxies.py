@@ -303,7 +303,7 @@ def test_the_check_is_not_misled_by_a_catch_all_router_or_a_login(lab: DockerHos
         for name, options in routers.items():
             router = {"rule": f"Host(`{name}.blog.test`)", **options}
             labels = {f"traefik.http.routers.{name}.{key}": value for key, value in router.items()}
-            start(lab.docker["h3"], name, f"blog/{name}", shared | labels, "--expose=80")
+            start(lab.docker["h3"], name, f"blog/{name}", shared | labels, "--expose=80", "--init=false")
         lab.docker["h3"].run("exec", "landing", "sh", "-c", "printf landing >/www/index.html")  # has a Content-Length
         expect(lab, TRAEFIKS[0], "rejected.blog.test", "landing")
         expect_check(lab, "rejected.blog.test", "^BROKEN.*has no route")

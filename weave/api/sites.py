@@ -105,8 +105,8 @@ class SitesReport(TypedDict):
     Allowed: list[str]
     Shared: NotRequired[dict[str, list[str]]]
     """The projects that share each host name."""
-    Claimed: NotRequired[list[str]]
-    """The host names that projects own. A project keeps its names while its containers are stopped."""
+    Stopped: NotRequired[list[str]]
+    """The host names that projects own, and that no running container has."""
     Domains: list[DomainReport]
     Findings: list[SiteFindingReport]
 

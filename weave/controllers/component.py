@@ -54,6 +54,8 @@ class CheckInputs:
 
     findings: Callable[[], Iterable[Finding]] = tuple
     """The findings that `weave check` shows in addition to the warnings."""
+    inspect_containers: Callable[[], Awaitable[Sequence[Finding]]] | None = None
+    """Reads further findings from the namespaces of local containers."""
     query_findings: Callable[[], Awaitable[Sequence[Finding]]] | None = None
     """Asks other processes or hosts for further findings about this host, for `weave check`."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
@@ -247,6 +249,11 @@ class ComponentRegistry:
     def check_only_findings(self) -> list[Finding]:
         """Return the findings of all components for `weave check`."""
         return [finding for component in self.components for finding in component.check.findings()]
+
+    async def inspect_containers(self) -> list[Finding]:
+        """Return the findings for which the components enter the local containers."""
+        inspections = [component.check.inspect_containers for component in self.components]
+        return [finding for inspect in inspections if inspect is not None for finding in await inspect()]
 
     async def query_findings(self) -> list[Finding]:
         """Return the findings for which the components ask other processes or hosts."""

@@ -117,8 +117,7 @@ class AddressChecker:
 
         Set `is_fallback` if clients that are refused at `dst` can fall back to an IPv4 address of the same name.
         """
-        if dst.kind is EndpointKind.EXTERNAL:
-            src = await self._path_checker.choose_sender(src, dst, flow)
+        src = await self._path_checker.choose_sender(src, dst, flow)
         server = dst.virtual_server
         listening_flows = [flow]
         untested: list[Finding] = []

@@ -115,6 +115,9 @@ class NetworkChecker:
         self._components = components
         self._inventory = inventory
 
+    async def _inspect_containers(self, host: str) -> list[Finding]:
+        return [replace(finding, host=host) for finding in await self._components.inspect_containers()]
+
     async def read_suspects(self, hosts: Collection[str]) -> list[Finding]:
         """Return the findings about the settings of some hosts, and about those hosts that are unreachable."""
         status = self._cached_status()
@@ -195,6 +198,7 @@ class NetworkChecker:
         ]
         jobs += [partial(probe_workloads, probe) for probe in self._workload_probes if probes_workloads]
         jobs += [partial(probe, status) for probe in self._initiator_probes if probes_workloads and is_initiator]
+        jobs += [partial(self._inspect_containers, host)] if probes_workloads else []
         checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
         checked += [
             replace(finding, host=finding.host and host)

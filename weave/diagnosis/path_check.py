@@ -38,7 +38,13 @@ from weave.diagnosis.prober import ContainerProber
 from weave.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace import messages
-from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, list_container_addresses, named_endpoint_at
+from weave.diagnosis.trace.endpoints import (
+    EndpointKind,
+    TraceEndpoint,
+    endpoint_at,
+    list_container_addresses,
+    named_endpoint_at,
+)
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
@@ -104,7 +110,7 @@ class PathChecker:
         return replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *drops])
 
     async def choose_sender(self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> TraceEndpoint:
-        """Return the weave interface by which a container in several networks routes a flow; by default, `src`."""
+        """Return the weave interface by which a container in several networks reaches an external IP, or `src`."""
         others = {
             other.overlay_endpoint.interface: other
             for other in reversed(list_container_addresses(self._get_status(), src))
@@ -112,7 +118,7 @@ class PathChecker:
             and other.overlay_endpoint != src.overlay_endpoint
             and other.address.version == src.address.version
         }
-        if not others:
+        if not others or dst.kind is not EndpointKind.EXTERNAL:
             return src
         request: Mapping[str, Plain] = {
             "o": "ports",

@@ -186,9 +186,9 @@ class DiagnosisService:
         flow = flow_with_target_port(status, destination, parse_flow(port))
         if (published := await self._published_tracer.trace(status, source, destination, flow)) is not None:
             return published.to_json()
-        return trace_to_json(
-            await self.tracer.trace_both_directions(status, *find_endpoints(status, source, destination), flow)
-        )
+        src, dst = find_endpoints(status, source, destination)
+        src = await self._path_checker.choose_sender(src, dst, flow)
+        return trace_to_json(await self.tracer.trace_both_directions(status, src, dst, flow))
 
     async def check(
         self,

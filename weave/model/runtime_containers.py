@@ -60,6 +60,8 @@ class RuntimeContainer:
     """For a Podman pod, the part of `labels` that does not come from the pod's containers."""
     inherited_namespace_keys: tuple[str, ...] = ()
     """The keys of the labels that decide a running container's policy namespace, and come from its image."""
+    has_site_labels: bool = False
+    """Only Docker reports that."""
 
 
 class Health(Enum):

@@ -45,7 +45,7 @@ def test_check_follows_the_proxy_to_the_backend(router: FakeControl, run: Run) -
 
 
 def test_check_warns_of_a_stopped_site(router: FakeControl, run: Run) -> None:
-    router.sites.the_report["Claimed"] = ["a.example.com"]
+    router.sites.the_report["Stopped"] = ["a.example.com"]
     result = run("check", "a.example.com")
     assert (result.exit_code, result.output[0], "are stopped" in result.output) == (0, "?", True)
     assert "specify both FROM and TO" in run("check", "b.example.com").output

@@ -29,7 +29,7 @@ def observe_site(argument: str) -> SiteObservations:
         report = fetch_sites()
     name = normalise_host_name(argument) or argument
     backends = [row for site in report["Sites"] if site["Name"] == name for row in site["Backends"]]
-    if not backends and name in report.get("Claimed", ()):
+    if not backends and name in report.get("Stopped", ()):
         stopped = codes.SITE_DOWN.finding(name=name, states="its containers are stopped, or no longer have its labels")
         return SiteObservations(name, [stopped.qualified(Qualifier.STOPPED)], summary=f"{name}: no container up")
     if not backends:

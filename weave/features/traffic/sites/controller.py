@@ -21,7 +21,6 @@ from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import ServiceReport
 from weave.api.site_proxies import LocalProxy
 from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
-from weave.api.text.formatting import abbreviate_list
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.names import NameRegistrar
@@ -37,12 +36,12 @@ from weave.features.traffic.sites.caddyfiles import CaddyfileWriter, caddyfile_p
 from weave.features.traffic.sites.documents import add_revision_site, revision_of
 from weave.features.traffic.sites.gossip import Arguments, SettingKind
 from weave.features.traffic.sites.names import LanDnsServer, find_public_addresses, resolve_sites
-from weave.features.traffic.sites.ownership import host_name_of
 from weave.features.traffic.sites.probe_targets import describe_proxy
 from weave.features.traffic.sites.provider import ProviderServer
 from weave.features.traffic.sites.publisher import ContainerPublisher
 from weave.features.traffic.sites.replica import SiteReplica
 from weave.features.traffic.sites.state import SiteSettings
+from weave.features.traffic.sites.stopped import find_unserved_names, stopped_site_warnings, unserved_name_notes
 from weave.features.traffic.sites.view import Members, SiteView, parse_members
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address
@@ -57,7 +56,6 @@ FIRST_POLL_S = 60.0
 """The time in which a Traefik polls, even if it has backed off while the router was down."""
 LATE_SYNC_S = 2.0
 """The time for the gossip of a peer that connects only after the initial sync has timed out."""
-MAX_LISTED = 5
 MAX_SETTINGS = 12_000
 """Includes the claims, of which a site has about three. The mesh allows 16,384 entries for each host."""
 
@@ -136,7 +134,11 @@ class SiteController:
             on_containers_changed=self._handle_attachments_changed,
             report_rows=lambda: {"Sites": self.view().sites.rows},
             warnings=self._list_warnings,
-            check=CheckInputs(findings=self._list_check_findings, local_proxies=self._list_local_proxies),
+            check=CheckInputs(
+                findings=self._list_check_findings,
+                inspect_containers=self._list_stopped_sites,
+                local_proxies=self._list_local_proxies,
+            ),
         )
         return (component,)
 
@@ -380,7 +382,7 @@ class SiteController:
             "Proxies": [self._describe_proxy(*proxy) for proxy in view.settings.proxies.items()],
             "Allowed": sorted(view.settings.allowed),
             "Shared": {name: list(projects) for name, projects in view.settings.shares.items()},
-            "Claimed": sorted(self._list_claimed_names()),
+            "Stopped": [*self._find_unserved_names()],
             "Domains": [
                 {"Name": name, "LAN": [*map(str, lan)], "Upstreams": [*map(str, view.settings.upstreams.get(name, ()))]}
                 for name, lan in view.settings.domains.items()
@@ -425,21 +427,15 @@ class SiteController:
         return [
             *self._list_local_findings(),
             *(replace(finding, host=THIS_HOST) for finding in silent),
-            *self._list_stopped_sites(),
+            *unserved_name_notes(self._find_unserved_names()),
         ]
 
-    def _list_claimed_names(self) -> set[str]:
-        return set(map(host_name_of, self.settings().claims)) - {""}
+    def _find_unserved_names(self) -> dict[str, str]:
+        return find_unserved_names(self.settings().claims, self.view().sites.rows)
 
-    def _list_stopped_sites(self) -> list[Finding]:
-        """Return a note instead of a warning, because a project also keeps the names that it has given up."""
-        stopped = sorted(self._list_claimed_names() - {row["Name"] for row in self.view().sites.rows})
-        reason = "no running container has the site (`weave sites release` forgets it)"
-        return (
-            [codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list(stopped, MAX_LISTED))]
-            if stopped
-            else []
-        )
+    async def _list_stopped_sites(self) -> list[Finding]:
+        unserved = self._find_unserved_names()
+        return [*stopped_site_warnings(unserved, await self.publisher.list_stopped_containers())] if unserved else []
 
     def _list_local_findings(self) -> list[Finding]:
         problems = [problem for problem in self.view().sites.problems if problem.member.peer == self._local_peer]

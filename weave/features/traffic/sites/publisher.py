@@ -4,6 +4,7 @@ A runtime that does not answer changes nothing: its attached containers keep the
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import trio
@@ -11,16 +12,18 @@ import trio
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.registry import DOCKER_PREFIX, PODMAN_PREFIX
+from weave.errors import EnvironmentFailure
 from weave.features.traffic.sites.local_containers import select_site_containers
 from weave.features.traffic.sites.replica import SiteReplica
 from weave.features.traffic.sites.state import SiteSettings
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.names import PeerName
-from weave.model.runtime_containers import ContainerDetails
+from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
 from weave.net import Endpoint
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.05
+CHECK_TIMEOUT_S = 4.0
 RUNTIME_TIMEOUT_S = 10.0
 """How long a starting router waits for its runtimes to describe all attached containers."""
 
@@ -73,6 +76,13 @@ class ContainerPublisher:
         """Publish which proxies do not load their configuration."""
         self._outdated_proxies = containers
         self.reconciler.trigger()
+
+    async def list_stopped_containers(self) -> list[RuntimeContainer]:
+        """Return the stopped containers with site labels. Other checks report a runtime that does not respond."""
+        with trio.move_on_after(CHECK_TIMEOUT_S), suppress(EnvironmentFailure):
+            containers = await self._runtime_inventory.list_containers(includes_stopped=True)
+            return [container for container in containers if container.has_site_labels and not container.is_running]
+        return []
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Publish until cancelled, from the time at which this router has the settings and drains of all hosts."""

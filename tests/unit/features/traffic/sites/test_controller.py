@@ -27,7 +27,7 @@ from weave.hooks import Hook
 from weave.mesh import channels
 from weave.mesh.peers import MeshConfig
 from weave.model.networks import NetworkMap
-from weave.model.runtime_containers import ContainerDetails, Health
+from weave.model.runtime_containers import ContainerDetails, ContainerNetworking, Health, RuntimeContainer
 from weave.net import Endpoint
 
 SITE = {"weave.site": "a.example.com 80"}
@@ -260,5 +260,14 @@ async def test_a_login_without_effect_closes_the_site(
 
 async def test_a_site_without_a_container_stays_known(host: Host, autojump_clock) -> None:
     await host.sites.put(SettingKind.CLAIM, "stopped.example.com", ("shop",))
-    assert "stopped.example.com" in host.sites.report()["Claimed"]
+    assert "stopped.example.com" in host.sites.report()["Stopped"]
     assert "stopped.example.com" in str(host.sites.components[0].check.findings())
+    query = host.sites.components[0].check.inspect_containers
+    assert query is not None
+    assert await query() == []
+
+    async def list_containers() -> list[RuntimeContainer]:
+        return [RuntimeContainer("id", "shop", {}, ContainerNetworking(), is_running=False, has_site_labels=True)]
+
+    host.inventory.container_sources.subscribe(list_containers)
+    assert [finding.cause for finding in await query()] == ["no container serves stopped.example.com: shop is stopped"]

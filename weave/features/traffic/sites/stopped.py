@@ -1,0 +1,46 @@
+"""Report the host names that a project owns, and that no running container has. No I/O.
+
+A project also keeps the names that it has given up. So only a project with a stopped container gets a warning.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from weave.api import codes
+from weave.api.findings import Finding, Qualifier
+from weave.api.sites import SiteReport
+from weave.api.text.formatting import abbreviate_list
+from weave.api.workloads import identify_workload
+from weave.features.traffic.sites.ownership import host_name_of
+from weave.model.labels import compose_service_of
+from weave.model.runtime_containers import RuntimeContainer
+
+MAX_LISTED = 5
+
+
+def find_unserved_names(claims: Mapping[str, str], sites: Iterable[SiteReport]) -> dict[str, str]:
+    """Return the project of each such host name."""
+    served = {site["Name"] for site in sites}
+    names = {host_name_of(claim): project for claim, project in sorted(claims.items())}
+    return {name: project for name, project in names.items() if name and name not in served}
+
+
+def unserved_name_notes(unserved: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield one note for all names."""
+    if unserved:
+        reason = "no running container has the site (`weave sites release` forgets it)"
+        yield codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list([*unserved], MAX_LISTED))
+
+
+def stopped_site_warnings(unserved: Mapping[str, str], stopped: Sequence[RuntimeContainer]) -> Iterator[Finding]:
+    """Yield a warning for each project that has both such names and stopped containers."""
+    for project in sorted(set(unserved.values())):
+        names = [name for name, owner in unserved.items() if owner == project]
+        if states := [f"{container.name} is stopped" for container in stopped if _project_of(container) == project]:
+            yield codes.SITE_DOWN.finding(
+                name=abbreviate_list(names, MAX_LISTED), states=abbreviate_list(sorted(states), MAX_LISTED)
+            ).qualified(Qualifier.STOPPED)
+
+
+def _project_of(container: RuntimeContainer) -> str:
+    compose = compose_service_of(container.labels)
+    return compose[0] if compose else identify_workload(container.container_id, [container.name], {}).workload_name
