@@ -11,7 +11,7 @@ from itertools import count
 
 from weave.dns import rtypes
 from weave.dns.finding import LookupOutcome, LookupResult
-from weave.dns.labels import Labels, labels_to_wire
+from weave.dns.labels import Labels, labels_to_wire, reverse_name_to_subnet
 from weave.dns.message import (
     OWNER_IS_QUESTION,
     BadQuery,
@@ -60,7 +60,7 @@ class ContainerDnsView:
             return None
         name = query.lower_case_name
         if name[-1] == ARPA and name[-2:] != HOME_ARPA:
-            return self._reverse_lookup_reply(query, name)
+            return self._reverse_lookup_reply(query, name, networks)
         clusterset = self._record_store.clusterset
         if clusterset is not None and COMMON in networks and name[-len(clusterset.apex) :] == clusterset.apex:
             return self._clusterset_reply(query, self._record_store.lookup(name, query.qtype))
@@ -117,8 +117,11 @@ class ContainerDnsView:
             query, self._positive_reply(replace(result, rdatas=result.rdatas[turn:] + result.rdatas[:turn]))
         )
 
-    def _reverse_lookup_reply(self, query: Query, name: Labels) -> bytes | None:
-        """Return the reply to a reverse (PTR) query; None if there is no record for the address."""
+    def _reverse_lookup_reply(self, query: Query, name: Labels, networks: Collection[str]) -> bytes | None:
+        """Return the reply to a PTR query; None if the address has no record, or is in another isolated network."""
+        subnet = reverse_name_to_subnet(name)
+        if subnet and subnet.num_addresses == 1 and self._record_store.network_of(subnet[0]) not in (COMMON, *networks):
+            return None
         result = self._record_store.lookup(name, query.qtype)
         return self._encode(query, self._positive_reply(result)) if result.outcome is LookupOutcome.RECORDS else None
 

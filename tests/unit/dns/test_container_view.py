@@ -107,6 +107,12 @@ def test_an_address_has_its_names(view: ContainerDnsView) -> None:
     assert records(reply) == ["PTR cache.weave.local."]
 
 
+@pytest.mark.parametrize("network", ["shop_front", ""])
+def test_a_reverse_lookup_hides_only_other_isolated_networks(view: ContainerDnsView, network: str) -> None:
+    assert ask(view, "4.2.40.10.in-addr.arpa", network, qtype="PTR") is None
+    assert ask(view, "6.0.33.10.in-addr.arpa", network, qtype="PTR") is not None
+
+
 def test_a_name_without_ipv6_gets_nodata_and_is_not_forwarded(view: ContainerDnsView) -> None:
     reply = ask(view, "web", "shop_front", qtype="AAAA")
     assert reply is not None
