@@ -220,6 +220,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(SERVICES, "filter_output", 0),  # a packet that was not DNATed has no backend
         BaseChain(VIP_DNAT, "filter_output", 0),
         BaseChain(FORWARDER, "drop_redirects", 0),
+        BaseChain(REPLY_SOURCE, "drop_outbound", 0),  # only in containers; after the DNAT of service IPs
         BaseChain(DNS_PORT_REWRITE, "after_dnat_output", 190, "nat"),
         BaseChain(OWN, "own", 300),  # after NAT
     ),

@@ -4,7 +4,7 @@ host (.1, and the client) ── eth0  container  ethwe0 ── peer (.1)
 """
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_interface, ip_network
 
@@ -54,9 +54,11 @@ class Site:
         client.connect((f"{self.gateway}2", PORT))
         return client
 
-    async def apply(self) -> None:
+    async def apply(self, internal_networks: Sequence[str] = ()) -> None:
         bridge, primary, previous, other = (ip_interface(f"{self.weave}{last}/{self.length}") for last in (1, 2, 3, 4))
-        attachment = ContainerAttachment("app", "ethwe0", WEAVE_MAC, (primary, previous), 1376, self.container.path)
+        attachment = ContainerAttachment(
+            "app", "ethwe0", WEAVE_MAC, (primary, previous), 1376, self.container.path, network_name="app"
+        )
         gateway = ForeignInterface("app", "eth0", GATEWAY_MAC, (ip_address(f"{self.gateway}2"),), 1, DOCKER_GATEWAY, ())
         nat = plan_nat(
             [attachment, replace(attachment, interface="ethweb0", addresses=(other,))], gateway, [previous.ip], ()
@@ -66,7 +68,7 @@ class Site:
             return build_namespace_state(nat, netns, masquerades_vpn_clients=True)
 
         await ManagedNamespaces(NamespaceScope(tables=[PRIMARY_IP])).apply([attachment], desired)
-        replies = ReplyRouteController([ip_network("10.32.0.0/12")], lambda: [bridge], tuple)
+        replies = ReplyRouteController([ip_network("10.32.0.0/12")], lambda: [bridge], tuple, lambda: internal_networks)
         replies.set_backends([(attachment, primary.ip, [ServicePort(PORT, PORT), ServicePort(PORT, PORT, "udp")])])
         replies.mark_synced()
         await replies.reconciler.reconcile_now()
@@ -154,3 +156,18 @@ def test_packets_from_another_network_are_not_masqueraded(site: Site) -> None:
     client = site.bind(site.host, site.client)
     client.connect((f"{site.weave}1", PORT))
     assert exchange(client, site.bind(site.peer, "", PORT)) == site.client
+
+
+@pytest.mark.parametrize("is_wildcard", [False, True])
+def test_a_backend_in_an_internal_network_only_replies(site: Site, is_wildcard: bool) -> None:
+    site.container.run("ip", "route", "del", "default", "via", f"{site.gateway}1")
+    site.peer.run("ip", "address", "add", site.client, "dev", "port", "nodad")
+    trio.run(site.apply, ["app"])
+    server = site.bind(site.container, "" if is_wildcard else f"{site.weave}2", PORT)
+    client = site.bind(site.peer, site.client)
+    with pytest.raises(PermissionError):
+        server.sendto(b"query", client.getsockname())
+    for neighbour in (1, 9):
+        server.sendto(b"query", (f"{site.weave}{neighbour}", PORT))
+    client.connect((f"{site.weave}2", PORT))
+    assert exchange(client, server) == site.client

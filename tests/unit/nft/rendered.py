@@ -119,7 +119,9 @@ TABLES = [
         )
         for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT, hooks.HOST_PORTS)
     ),
-    reply_source_table([PublishedAddress(ip_interface(address), MAC, address, UDP_PORTS) for address in (FIRST, SIX)]),
+    reply_source_table(
+        [PublishedAddress(ip_interface(address), MAC, address, UDP_PORTS, True) for address in (FIRST, SIX)]
+    ),
     primary_ip_table(
         ContainerNat(
             ContainerAttachment("web", "ethwe0", MAC, (), 1376), MAC, SNAT, {SECOND: FIRST}, [*SNAT.values(), SECOND]

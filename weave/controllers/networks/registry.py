@@ -167,6 +167,11 @@ class NetworkRegistry:
         network = self._local_networks.get(network_id)
         return "" if network is None else self._strip_host_suffix(network.name, self._local_peer)
 
+    def internal_network_names(self) -> set[str]:
+        """Return the names of this host's internal networks, of Docker and of Podman."""
+        entries = self._local_networks.values()
+        return {self._strip_host_suffix(network.name, self._local_peer) for network in entries if network.is_internal}
+
     def cluster_wide_network_name(self, name: str, options: NetworkOptions) -> str:
         """Return the name under which a network is gossiped, which is `NAME@PEER` with `scope=host`."""
         return f"{name}{HOST_SEPARATOR}{self._local_peer}" if options.is_host_scoped else name

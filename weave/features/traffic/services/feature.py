@@ -42,6 +42,7 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
         core.settings.container_ranges,
         core.datapath.bridge_addresses,
         lambda: core.containers.attachments() if dnat.has_tables_in_kernel() else (),
+        networks.internal_network_names,
     )
     backends = _build_backends(core, state, LocalBackendTracker(replies.state_of))
     publisher = _build_publisher(core, state, dnat)

@@ -86,12 +86,7 @@ class PrimaryIpController:
             by_container.setdefault(attachment.container, []).append(attachment)
         gateways = {row.container: row for row in self._foreign_interfaces.interfaces if row.bridge == DOCKER_GATEWAY}
         previous_ips = self._networks.previous_addresses.find_secondary_ips(row.addresses for row in attachments)
-        registry = self._networks.registry
-        internal_networks = {
-            registry.docker_network_name(network_id)
-            for network_id, network in registry.local_docker_networks.items()
-            if network.is_internal
-        }
+        internal_networks = self._networks.registry.internal_network_names()
         return {
             container: plan_nat(interfaces, gateways.get(container), previous_ips, internal_networks)
             for container, interfaces in by_container.items()

@@ -82,11 +82,13 @@ class ReplyRouteController:
         container_ranges: Collection[IPNetwork],
         bridge_addresses: Callable[[], Collection[IPInterface]],
         adoptable_attachments: Callable[[], Collection[ContainerAttachment]],
+        internal_networks: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """`adoptable_attachments` returns the containers that may have rules of the previous router process."""
         self._container_ranges = container_ranges
         self._bridge_addresses = bridge_addresses
         self._adoptable_attachments = adoptable_attachments
+        self._internal_networks = internal_networks
         self._backends: Sequence[LocalBackend] = ()
         self._adopted_macs = frozenset[str]()
         self._is_synced = False
@@ -151,14 +153,17 @@ class ReplyRouteController:
         raise_first_failure(errors)
 
     async def _desired_state(self, ports: _PortsByAttachment, netns: ContainerNamespace) -> NamespaceState:
+        internal = self._internal_networks()
         ifindexes = {
-            PublishedAddress(address, attachment.mac, gateway, frozenset(targets)): netns.require_link(attachment).index
+            PublishedAddress(
+                address, attachment.mac, gateway, frozenset(targets), attachment.network_name in internal
+            ): netns.require_link(attachment).index
             for attachment in netns.attachments
             for address, targets in ports[attachment].items()
             if (gateway := choose_gateway(address, self._bridge_addresses())) is not None
         }
         backends = sorted(ifindexes, key=lambda backend: backend.address.ip.packed)
-        source_table = reply_source_table(backends) if _can_set_udp_source() else None
+        source_table = reply_source_table(backends, can_set_udp_source=_can_set_udp_source())
         return NamespaceState(
             tables=[] if source_table is None else [source_table],
             rules=[*reply_rules(backends, self._container_ranges)],

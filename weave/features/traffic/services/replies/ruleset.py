@@ -15,6 +15,8 @@ A UDP server that binds the wildcard address replies from the IP of its default 
 remembers the clients that have sent to the backend's IP, and restores that IP as the source of their replies. The
 clients of the same port that Docker publishes keep their route.
 
+An ip rule cannot distinguish a reply from a new flow. In an internal network, the same table drops the new flows.
+
 Older releases use other numbers and another table name, and delete their rules from the backends of external IPs. They
 leave these rules alone, so the connections without SNAT survive a rollback.
 """
@@ -37,7 +39,7 @@ from weave.nft.routing import (
     REPLY_FALLBACK_PRIORITY,
     REPLY_PRIORITY,
 )
-from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, base_chain
+from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 PRIORITIES = (OVERLAY_PRIORITY, REPLY_PRIORITY, REPLY_FALLBACK_PRIORITY, *FORMER_REPLY_PRIORITIES)
 _ICMP = {4: 1, 6: 58}
@@ -55,6 +57,7 @@ class PublishedAddress:
     """Identifies the interface."""
     gateway: IPAddress
     ports: frozenset[TargetPorts]
+    is_internal: bool = False
 
 
 def choose_gateway(address: IPInterface, bridge_addresses: Collection[IPInterface]) -> IPAddress | None:
@@ -81,8 +84,8 @@ def reply_rules(backends: Sequence[PublishedAddress], container_ranges: Collecti
                 yield SocketRule(version, REPLY_FALLBACK_PRIORITY, table, None, None, PROTOCOL_NUMBERS[protocol], ports)
 
 
-def reply_source_table(backends: Sequence[PublishedAddress]) -> Table | None:
-    """Return the table that sets the source of UDP replies; None without UDP ports."""
+def reply_source_table(backends: Sequence[PublishedAddress], *, can_set_udp_source: bool = True) -> Table | None:
+    """Return the table that sets the source of UDP replies, and keeps networks internal; None if it is empty."""
     sets, learn, set_source = list[NftSet](), list[str](), list[str]()
     for backend in backends:
         ranges = [
@@ -90,7 +93,7 @@ def reply_source_table(backends: Sequence[PublishedAddress]) -> Table | None:
             for protocol, first, last in sorted(backend.ports)
             if protocol == "udp"
         ]
-        if not ranges:
+        if not (ranges and can_set_udp_source):
             continue
         address, ip = backend.address, IP[backend.address.version]
         name = f"clients_{address.ip.packed.hex()}"
@@ -111,5 +114,19 @@ def reply_source_table(backends: Sequence[PublishedAddress]) -> Table | None:
         reply = f"{ip} daddr . udp dport . udp sport"
         is_known = f"{reply} @{name} update @{name} {{ {reply} }}"
         set_source.append(f"{is_known} {ip} saddr set {address.ip} accept")
-    chains = [base_chain(REPLY_SOURCE, "learn_clients", learn), base_chain(REPLY_SOURCE, "set_source", set_source)]
-    return Table(REPLY_SOURCE, sets, chains) if sets else None
+    rules = {"learn_clients": learn, "set_source": set_source, "drop_outbound": _outbound_rules(backends)}
+    chains = [base_chain(REPLY_SOURCE, name, texts) for name, texts in rules.items() if texts]
+    return Table(REPLY_SOURCE, sets, chains) if chains else None
+
+
+def _outbound_rules(backends: Sequence[PublishedAddress]) -> list[str]:
+    """Return the rules that reserve the routes of internal networks for replies."""
+    drops = [
+        f"ct state new {ip} saddr {backend.address.network} {ip} daddr != {backend.gateway} "
+        f"rt {ip} nexthop {backend.gateway} counter drop"
+        for backend in backends
+        for version, ip in IP.items()
+        if backend.is_internal and backend.address.version == version
+    ]
+    is_open = commented_rule("tcp flags & ack == ack accept", "the connection may be older than its conntrack entry")
+    return [is_open, *drops] if drops else []
