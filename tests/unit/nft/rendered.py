@@ -24,6 +24,7 @@ from weave.features.traffic.external_ips.uplinks import Uplink, uplink_fwmark_ta
 from weave.features.traffic.services.replies.ruleset import PublishedAddress, reply_source_table
 from weave.features.traffic.vip.eligibility import Nic
 from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.runtime_containers import PublishedPort
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.net.bridge.dns_port import port_rewrite_table
 from weave.net.crypt.ruleset import encryption_filter_table
@@ -85,6 +86,7 @@ RESTRICTIONS = Restrictions(
         for ip in (FIRST, SIX)
     ),
     unmasqueraded=(ForeignInterface("web", "eth0", MAC, (SECOND, SIX), 6, "docker0", ()),),
+    blocked_ports_by_client={SECOND: [PublishedPort("tcp", FIRST, 8080, 80)]},
     settled_ips=frozenset({SECOND}),
     ipv6_unforwarded_interfaces=frozenset({"eth0", "eth1"}),
 )

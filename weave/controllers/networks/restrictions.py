@@ -4,12 +4,13 @@ All weave networks of a host share `docker_gwbridge`, so Docker cannot apply one
 each published port to all host IPs, and masquerades every container. These rules drop what the options forbid.
 """
 
-from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.model.networks import outermost_subnets
+from weave.model.runtime_containers import PublishedPort
 from weave.nft.hooks import ROUTED_ISOLATION, is_quotable_ifname, quote_ifname
 from weave.nft.marks import VIA_PUBLISHED_PORT
 from weave.nft.table import IP, Chain, base_chain, commented_rule
@@ -40,6 +41,8 @@ class Restrictions:
     """The IPs of all hosts, which those interfaces still reach."""
     bound_ports: tuple[BoundPorts, ...] = ()
     unmasqueraded: tuple[ForeignInterface, ...] = ()
+    blocked_ports_by_client: Mapping[IPAddress, Sequence[PublishedPort]] = field(default_factory=dict)
+    """The published ports that each unmasqueraded IP on `docker_gwbridge` must not reach."""
     settled_ips: frozenset[IPAddress] | None = None
     """While the rules of a starting container are incomplete, the only IPs on `docker_gwbridge` that may connect."""
     ipv6_unforwarded_interfaces: frozenset[str] = frozenset()
@@ -63,10 +66,12 @@ def restriction_chains(restrictions: Restrictions, bridge: str, bridge_mac: str)
         *_binding_rules(restrictions.bound_ports, is_dnated=True),
         *_hold_rules(restrictions.settled_ips, "oifname", "daddr"),
     ]
+    to_blocked_ports = [*_blocked_port_rules(restrictions.blocked_ports_by_client)]
     rules = {
-        "restrict_input": [*_binding_rules(restrictions.bound_ports, is_dnated=False)],
+        "restrict_input": [*_binding_rules(restrictions.bound_ports, is_dnated=False), *to_blocked_ports],
         "restrict_forward": [
             *to_containers,
+            *(f'oifname != "{bridge}" {rule}' for rule in to_blocked_ports),  # with `userland-proxy: false`
             *_hold_rules(restrictions.settled_ips, "iifname", "saddr"),
             *_routing_rules(restrictions, bridge, bridge_mac),
         ],
@@ -90,6 +95,22 @@ def _binding_rules(bound_ports: Iterable[BoundPorts], *, is_dnated: bool) -> Ite
             f"ct direction original {exempt}counter reject",
             "host_binding_ipv4",
         )
+
+
+def _blocked_port_rules(ports_by_client: Mapping[IPAddress, Sequence[PublishedPort]]) -> Iterator[str]:
+    for client, ports in ports_by_client.items():
+        ip = IP[client.version]
+        numbers: dict[str, set[int]] = {}
+        for port in ports:
+            if port.host_ip is not None and port.host_ip.version == client.version:
+                address = "" if port.host_ip.is_unspecified else f"ct original {ip} daddr {port.host_ip} "
+                numbers.setdefault(f"{address}meta l4proto {port.protocol}", set()).add(port.host_port)
+        for match, host_ports in numbers.items():
+            yield commented_rule(
+                f"{ip} saddr {client} {match} ct original proto-dst {_format_set(host_ports)} "
+                "ct direction original counter drop",
+                "enable_ip_masquerade=false",
+            )
 
 
 def _hold_rules(settled_ips: Collection[IPAddress] | None, interface: str, address: str) -> Iterator[str]:

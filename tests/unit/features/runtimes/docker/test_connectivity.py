@@ -208,11 +208,29 @@ async def test_the_gateway_network_is_chosen_as_docker_does(fields: dict, priori
     assert [listed.gateway_endpoint for listed in (await read_listing(engine)).containers] == [expected]
 
 
+async def test_the_ports_of_all_other_networks_are_blocked_without_masquerading() -> None:
+    engine = FakeEngine()
+    engine.networks = {"a": network("a"), "b": network("b"), "c": network("c", Driver="bridge")}
+    engine.containers = [
+        {
+            "Id": name,
+            "NetworkSettings": {"Networks": {name: {"NetworkID": name, "EndpointID": name}}},
+            "Ports": [{"Type": "tcp", "PublicPort": number, "PrivatePort": 80}],
+        }
+        for number, name in enumerate("abc", 1)
+    ]
+    ports = (await read_listing(engine)).list_ports_outside("a")
+    record = EndpointRecord(NetworkSettings(BridgeOptions(masquerades=False)), MAC, blocked_ports=ports)
+    assert restrict(record, WEB, OTHER).blocked_ports_by_client == {WEB.addresses[0]: (port(2), port(3))}
+
+
 async def test_records_outlast_a_restart() -> None:
     store = MemoryStore()
     before, after = ConnectivityRecords(store), ConnectivityRecords(store)
     before.networks["n"] = DUAL_STACK
-    before.endpoints["e"] = EndpointRecord(LOOPBACK, MAC, (port(1),), (port(1, "::"),), False, (port(2, "::"),))
+    before.endpoints["e"] = EndpointRecord(
+        LOOPBACK, MAC, (port(1),), (port(1, "::"),), False, (port(2, "::"),), (port(3),)
+    )
     await before.save()
     await after.load()
     assert (after.networks, after.endpoints) == (before.networks, before.endpoints)

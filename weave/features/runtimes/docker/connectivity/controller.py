@@ -213,8 +213,13 @@ class ConnectivityController:
         endpoints = self._records.endpoints
         for container in self._listing.containers:
             for endpoint in container.networks_by_endpoint.keys() & endpoints.keys():
+                record, network_id = endpoints[endpoint], container.networks_by_endpoint[endpoint].network_id
+                masquerades = record.network.options.masquerades
                 endpoints[endpoint] = replace(
-                    endpoints[endpoint], listed_ports=container.ports, is_gateway=endpoint == container.gateway_endpoint
+                    record,
+                    listed_ports=container.ports,
+                    is_gateway=endpoint == container.gateway_endpoint,
+                    blocked_ports=() if masquerades else self._listing.list_ports_outside(network_id),
                 )
 
     def _is_dnated(self, port: PublishedPort) -> bool:

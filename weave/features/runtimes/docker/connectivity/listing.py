@@ -25,7 +25,7 @@ LAN_DRIVERS = ("macvlan", "ipvlan")
 
 @dataclass(frozen=True, slots=True)
 class ListedContainer:
-    """A running container that has a weave network."""
+    """A running container."""
 
     container_id: str
     name: str
@@ -35,6 +35,11 @@ class ListedContainer:
     ports: tuple[PublishedPort, ...]
     has_lost_ports: bool = False
     """Docker has bound none of the ports that the container requests."""
+
+    @property
+    def has_weave_network(self) -> bool:
+        """Return whether any of the container's networks uses the weave driver."""
+        return any(network.driver in NAMES for network in self.networks_by_endpoint.values())
 
     def external_networks(self, *drivers: str) -> list[DockerNetworkInfo]:
         """Return the container's networks of these drivers, except internal networks."""
@@ -51,6 +56,16 @@ class DockerListing:
 
     networks: Sequence[DockerNetworkInfo] = ()
     containers: Sequence[ListedContainer] = ()
+    other_ports: Sequence[PublishedPort] = ()
+    """The published ports of the containers without a weave network."""
+
+    def list_ports_outside(self, network_id: str) -> tuple[PublishedPort, ...]:
+        """Return the ports that Docker publishes for the containers that are not in this weave network."""
+        ports = [*self.other_ports]
+        for container in self.containers:
+            if all(network.network_id != network_id for network in container.networks_by_endpoint.values()):
+                ports += container.ports
+        return tuple(sorted(ports, key=str))
 
 
 async def read_listing(engine: DockerApiClient) -> DockerListing:
@@ -67,8 +82,9 @@ async def read_listing(engine: DockerApiClient) -> DockerListing:
             [
                 replace(container, has_lost_ports=await _has_lost_ports(engine, container))
                 for container in containers
-                if any(network.driver in NAMES for network in container.networks_by_endpoint.values())
+                if container.has_weave_network
             ],
+            [port for container in containers if not container.has_weave_network for port in container.ports],
         )
 
 

@@ -111,6 +111,7 @@ def _encode_endpoint(record: EndpointRecord) -> Plain:
         "listed": None if record.listed_ports is None else _encode_ports(record.listed_ports),
         "gateway": record.is_gateway,
         "dnat": _encode_ports(record.dnat_ports),
+        "blocked": _encode_ports(record.blocked_ports),
     }
 
 
@@ -123,6 +124,7 @@ def _decode_endpoint(value: object) -> EndpointRecord:
         None if row.get("listed") is None else _decode_ports(row["listed"]),
         expect_bool(row.get("gateway"), "gateway"),
         _decode_ports(row.get("dnat")),
+        _decode_ports(row.get("blocked", [])),
     )
 
 

@@ -55,6 +55,8 @@ class EndpointRecord:
     is_gateway: bool = True
     dnat_ports: tuple[PublishedPort, ...] = ()
     """The IPv6 ports that weave DNATs to this interface."""
+    blocked_ports: tuple[PublishedPort, ...] = ()
+    """Without masquerading, the published ports of this host's other networks."""
 
 
 class ProxyReason(Enum):
@@ -74,6 +76,7 @@ def build_restrictions(
     """Return what the host must enforce for these endpoints."""
     bound: list[BoundPorts] = []
     unmasqueraded: list[ForeignInterface] = []
+    blocked: dict[IPAddress, tuple[PublishedPort, ...]] = {}
     starting: set[str | None] = set()
     for record in (record for record in records if record.is_gateway):
         container = containers_by_mac.get(record.mac)
@@ -81,6 +84,9 @@ def build_restrictions(
         bound += _list_bound_ports(record, {DOCKER_GATEWAY, *(interface.bridge for interface in interfaces)})
         if not record.network.options.masquerades:
             unmasqueraded += interfaces
+        if record.blocked_ports:
+            clients = (ip for row in interfaces if row.bridge == DOCKER_GATEWAY for ip in row.addresses)
+            blocked |= dict.fromkeys(clients, record.blocked_ports)
         if _has_incomplete_rules(record, interfaces):
             starting.add(container)
     settled = (ip for interface in foreign if interface.container not in starting for ip in interface.addresses)
@@ -88,6 +94,7 @@ def build_restrictions(
         isolated_macs=frozenset(record.mac for record in records if not record.network.options.allows_icc),
         bound_ports=tuple(bound),
         unmasqueraded=tuple(unmasqueraded),
+        blocked_ports_by_client=blocked,
         settled_ips=frozenset(settled) if starting else None,
     )
 
