@@ -54,18 +54,19 @@ class Site:
         client.connect((f"{self.gateway}2", PORT))
         return client
 
-    async def apply(self, internal_networks: Sequence[str] = ()) -> None:
+    async def apply(self, internal_networks: Sequence[str] = (), docker_bridge: str = DOCKER_GATEWAY) -> None:
         bridge, primary, previous, other = (ip_interface(f"{self.weave}{last}/{self.length}") for last in (1, 2, 3, 4))
         attachment = ContainerAttachment(
             "app", "ethwe0", WEAVE_MAC, (primary, previous), 1376, self.container.path, network_name="app"
         )
-        gateway = ForeignInterface("app", "eth0", GATEWAY_MAC, (ip_address(f"{self.gateway}2"),), 1, DOCKER_GATEWAY, ())
+        host_ip, own_ip = (ip_address(f"{self.gateway}{last}") for last in (1, 2))
+        gateway = ForeignInterface("app", "eth0", GATEWAY_MAC, (own_ip,), 1, docker_bridge, (host_ip,))
         nat = plan_nat(
-            [attachment, replace(attachment, interface="ethweb0", addresses=(other,))], gateway, [previous.ip], ()
+            [attachment, replace(attachment, interface="ethweb0", addresses=(other,))], [gateway], [previous.ip], ()
         )
 
         async def desired(netns: ContainerNamespace) -> NamespaceState:
-            return build_namespace_state(nat, netns, masquerades_vpn_clients=True)
+            return await build_namespace_state(nat, netns, masquerades_vpn_clients=True)
 
         await ManagedNamespaces(NamespaceScope(tables=[PRIMARY_IP])).apply([attachment], desired)
         replies = ReplyRouteController([ip_network("10.32.0.0/12")], lambda: [bridge], tuple, lambda: internal_networks)
@@ -171,3 +172,12 @@ def test_a_backend_in_an_internal_network_only_replies(site: Site, is_wildcard: 
         server.sendto(b"query", (f"{site.weave}{neighbour}", PORT))
     client.connect((f"{site.weave}2", PORT))
     assert exchange(client, server) == site.client
+
+
+def test_the_containers_of_a_bridge_network_do_not_reach_the_primary_ip(site: Site) -> None:
+    site.host.run("ip", "address", "add", f"{site.gateway}7", "dev", "port", "nodad")
+    trio.run(site.apply, (), "docker0")
+    server = site.bind(site.container, f"{site.weave}2", PORT)
+    assert_refused(replace(site, client=f"{site.gateway}7").call_published_port())
+    for client in (site.client, f"{site.gateway}1"):
+        assert exchange(replace(site, client=client).call_published_port(), server) == client

@@ -126,9 +126,10 @@ TABLES = [
     ),
     primary_ip_table(
         ContainerNat(
-            ContainerAttachment("web", "ethwe0", MAC, (), 1376), MAC, SNAT, {SECOND: FIRST}, [*SNAT.values(), SECOND]
+            ContainerAttachment("web", "ethwe0", MAC, (), 1376), (), SNAT, {SECOND: FIRST}, [*SNAT.values(), SECOND]
         ),
         1,
+        [V4, V6],
     ),
     *return_path_tables(
         ReturnPathConfig(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}), published_frontends=PUBLISHED)

@@ -1,5 +1,6 @@
 """Which of a container's IPs gets the connections to its other IPs."""
 
+from dataclasses import replace
 from ipaddress import ip_address, ip_interface
 
 import pytest
@@ -22,7 +23,7 @@ def attachment(interface: str, network: str, *addresses: str) -> ContainerAttach
 )
 def test_the_primary_network_is_chosen_as_by_docker(interface: str, internal: list[str], primary: str) -> None:
     attachments = [attachment("ethwe0", "front"), attachment(interface, "back")]
-    assert plan_nat(attachments, GATEWAY, (), internal).primary_attachment.network_name == primary
+    assert plan_nat(attachments, [GATEWAY], (), internal).primary_attachment.network_name == primary
 
 
 def test_a_previous_ip_stays_in_its_network() -> None:
@@ -30,7 +31,7 @@ def test_a_previous_ip_stays_in_its_network() -> None:
         attachment("ethwe0", "a", "10.42.7.2/24", "10.42.7.3/24"),
         attachment("ethweb0", "b", "10.42.8.2/24", "fd00::2/64", "fd00::3/64"),
     ]
-    targets = plan_nat(attachments, GATEWAY, [ip_address("10.42.7.3"), ip_address("fd00::2")], ()).dnat_targets
+    targets = plan_nat(attachments, [GATEWAY], [ip_address("10.42.7.3"), ip_address("fd00::2")], ()).dnat_targets
     assert {str(ip): str(primary) for ip, primary in targets.items()} == {
         "172.18.0.2": "10.42.7.2",
         "10.42.7.3": "10.42.7.2",
@@ -40,4 +41,15 @@ def test_a_previous_ip_stays_in_its_network() -> None:
 
 def test_a_published_port_does_not_reach_the_ip_in_an_internal_network() -> None:
     attachments = [attachment("ethwe0", "back", "10.42.7.2/24"), attachment("ethweb0", "front", "10.42.8.2/24")]
-    assert plan_nat(attachments, GATEWAY, (), ["back"]).all_primary_ips == [ip_address("10.42.8.2")]
+    assert plan_nat(attachments, [GATEWAY], (), ["back"]).all_primary_ips == [ip_address("10.42.8.2")]
+
+
+@pytest.mark.parametrize(
+    ("bridge", "internal", "has_dnat"),
+    [("br-0123456789ab", [], True), ("docker0", ["a"], False), ("br-lan", [], False)],
+)
+def test_a_bridge_network_of_docker_replaces_the_gateway_bridge(
+    bridge: str, internal: list[str], has_dnat: bool
+) -> None:
+    nat = plan_nat([attachment("ethwe0", "a", "10.42.7.2/24")], [replace(GATEWAY, bridge=bridge)], (), internal)
+    assert bool(nat.dnat_targets) == has_dnat

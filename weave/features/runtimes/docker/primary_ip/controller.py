@@ -14,7 +14,8 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.features.runtimes.docker.primary_ip.ruleset import has_missed_dnat, primary_ip_table
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat, plan_nat
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.addresses import IPNetwork
+from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
 from weave.net.host.inspection import list_addresses
 from weave.net.host.namespace import belongs_to_initial_user_namespace
@@ -84,36 +85,46 @@ class PrimaryIpController:
         by_container: dict[str, list[ContainerAttachment]] = {}
         for attachment in attachments:
             by_container.setdefault(attachment.container, []).append(attachment)
-        gateways = {row.container: row for row in self._foreign_interfaces.interfaces if row.bridge == DOCKER_GATEWAY}
+        foreign: dict[str, list[ForeignInterface]] = {}
+        for interface in self._foreign_interfaces.interfaces:
+            foreign.setdefault(interface.container, []).append(interface)
         previous_ips = self._networks.previous_addresses.find_secondary_ips(row.addresses for row in attachments)
         internal_networks = self._networks.registry.internal_network_names()
         return {
-            container: plan_nat(interfaces, gateways.get(container), previous_ips, internal_networks)
+            container: plan_nat(interfaces, foreign.get(container, ()), previous_ips, internal_networks)
             for container, interfaces in by_container.items()
         }
 
     async def _desired_state(self, netns: ContainerNamespace) -> NamespaceState:
         nat = self._nat_by_container[netns.attachments[0].container]
-        return build_namespace_state(nat, netns, masquerades_vpn_clients=self._masquerades_vpn_clients)
+        return await build_namespace_state(nat, netns, masquerades_vpn_clients=self._masquerades_vpn_clients)
 
 
-def build_namespace_state(
+async def build_namespace_state(
     nat: ContainerNat, netns: ContainerNamespace, *, masquerades_vpn_clients: bool
 ) -> NamespaceState:
     """Return the desired state of one container; raise `LocalError` until Docker has moved the interface."""
     primary = netns.require_link(nat.primary_attachment, must_be_up=False)
+    is_in_bridge_network = any(gateway.bridge != DOCKER_GATEWAY for gateway in nat.gateways)
+    gateway_macs = {gateway.mac for gateway in nat.gateways}
     table = primary_ip_table(
         nat,
         primary.index if masquerades_vpn_clients else None,
+        await netns.run(partial(_list_gateway_subnets, nat)) if is_in_bridge_network else (),
         can_rewrite_headers=belongs_to_initial_user_namespace(netns.descriptor),  # a rule of recent kernels
     )
     return NamespaceState(
         tables=[table],
         # A strict filter would follow the reply routes of the primary IP.
-        loose_rp_filter_ifindexes=[link.index for link in netns.links if link.mac and link.mac == nat.gateway_mac],
+        loose_rp_filter_ifindexes=[link.index for link in netns.links if link.mac in gateway_macs],
         after_table_loaded=partial(_move_flows_to_primary_ips, nat),
         cache_s=inf,
     )
+
+
+def _list_gateway_subnets(nat: ContainerNat) -> list[IPNetwork]:
+    with Netlink() as netlink:
+        return [row.cidr.network for row in list_addresses(netlink) if row.cidr.ip in nat.primary_by_gateway_ip]
 
 
 def _move_flows_to_primary_ips(nat: ContainerNat) -> None:

@@ -7,10 +7,10 @@
 The kernel makes each decision, so the table needs no running router. The container's own NAT rules come first.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat
-from weave.model.addresses import IPAddress, ip_network
+from weave.model.addresses import IPAddress, IPNetwork, ip_network
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import PRIMARY_IP
 from weave.nft.marks import VIA_PUBLISHED_PORT
@@ -24,14 +24,25 @@ _FROM_VPN = (
 _ACCEPT_IF_LISTENING = [commented_rule(f"socket transparent {flag} accept", "a socket has the port") for flag in (0, 1)]
 
 
-def primary_ip_table(nat: ContainerNat, vpn_egress_ifindex: int | None, *, can_rewrite_headers: bool = True) -> Table:
-    """Return the table of one container. Its VPN clients are masqueraded on the given interface, if any."""
+def primary_ip_table(
+    nat: ContainerNat,
+    vpn_egress_ifindex: int | None,
+    bridge_subnets: Collection[IPNetwork] = (),
+    *,
+    can_rewrite_headers: bool = True,
+) -> Table:
+    """Return the table of one container. Its VPN clients are masqueraded on the given interface, if any.
+
+    The other containers in `bridge_subnets` get no DNAT, because they are not in the network of the primary IP.
+    """
     masquerade = [
         f"{match} meta oif {vpn_egress_ifindex} counter {MASQUERADE}" for match in _FROM_VPN if vpn_egress_ifindex
     ]
     searches = dict(_server_search_chains(nat)) if can_rewrite_headers else {}
     rules = {
-        "dnat_prerouting": [*_dnat_rules(nat, searches)] if nat.dnat_targets else [],
+        "dnat_prerouting": [*_neighbour_rules(nat, bridge_subnets), *_dnat_rules(nat, searches)]
+        if nat.dnat_targets
+        else [],
         "reject_unbound": [*_reject_rules(nat)] if nat.dnat_targets else [],
         "mark_replies": [*_mark_rules(nat)],
         "snat_vpn_clients": masquerade,
@@ -57,6 +68,14 @@ def _server_search_chains(nat: ContainerNat) -> Iterator[tuple[IPAddress, Chain]
         ]
         if len(rules) > 1:
             yield address, Chain(f"find_server_{address.packed.hex()}", [*rules, restore])
+
+
+def _neighbour_rules(nat: ContainerNat, subnets: Collection[IPNetwork]) -> Iterator[str]:
+    host_ips = [address for gateway in nat.gateways for address in gateway.bridge_addresses]
+    for subnet in subnets:
+        ip = IP[subnet.version]
+        exempt = "".join(f"{ip} saddr != {address} " for address in host_ips if address in subnet)
+        yield commented_rule(f"{ip} saddr {subnet} {exempt}accept", "from a container of a bridge network")
 
 
 def _dnat_rules(nat: ContainerNat, searches: Mapping[IPAddress, Chain]) -> Iterator[str]:

@@ -1,15 +1,19 @@
 """Derive the NAT that a Docker container needs from its interfaces. No I/O.
 
 On a bridge network, one IP has the container's host name, its published ports and its default route. On weave, the
-*primary IP* has only the host name. The rest is on `docker_gwbridge`.
+*primary IP* has only the host name. The rest is on `docker_gwbridge`, or on the container's bridge networks.
 """
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+
+_DOCKER_BRIDGE = re.compile("docker0|br-[0-9a-f]{12}")
+"""On another bridge, external clients may reach ports that are not published."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,8 +21,8 @@ class ContainerNat:
     """The NAT of one container."""
 
     primary_attachment: ContainerAttachment
-    gateway_mac: str
-    """The MAC of the interface on `docker_gwbridge`; empty if there is none."""
+    gateways: Sequence[ForeignInterface]
+    """The interfaces at which Docker may publish the container's ports."""
     primary_by_gateway_ip: Mapping[IPAddress, IPAddress]
     primary_by_previous_ip: Mapping[IPAddress, IPAddress]
     all_primary_ips: Sequence[IPAddress] = ()
@@ -32,24 +36,27 @@ class ContainerNat:
 
 def plan_nat(
     attachments: Sequence[ContainerAttachment],
-    gateway: ForeignInterface | None,
+    foreign_interfaces: Sequence[ForeignInterface],
     previous_ips: Collection[IPAddress],
     internal_networks: Collection[str],
 ) -> ContainerNat:
-    """Return the NAT of the container that has these weave interfaces, and this interface on `docker_gwbridge`."""
+    """Return the NAT of the container that has these weave interfaces, and these interfaces on other bridges."""
     ranked = sorted(attachments, key=lambda attachment: _rank(attachment, internal_networks))
     primary = ranked[0]
     by_previous_ip: dict[IPAddress, IPAddress] = {}
     for attachment in ranked:
         ips = [address.ip for address in attachment.addresses if address.ip in previous_ips]
         by_previous_ip |= _map_to_primary_ips(ips, attachment, previous_ips)
-    if gateway is None:
-        return ContainerNat(primary, "", {}, by_previous_ip)
-    published = [primary, *(other for other in ranked[1:] if other.network_name not in internal_networks)]
+    gateways = [row for row in foreign_interfaces if row.bridge == DOCKER_GATEWAY] or [
+        row for row in foreign_interfaces if _DOCKER_BRIDGE.fullmatch(row.bridge)
+    ]
+    published = [attachment for attachment in ranked if attachment.network_name not in internal_networks]
+    if not (gateways and published):
+        return ContainerNat(primary, (), {}, by_previous_ip)
     return ContainerNat(
         primary,
-        gateway.mac,
-        _map_to_primary_ips(gateway.addresses, primary, previous_ips),
+        gateways,
+        _map_to_primary_ips([ip for gateway in gateways for ip in gateway.addresses], primary, previous_ips),
         by_previous_ip,
         [address.ip for attachment in published for address in attachment.addresses if address.ip not in previous_ips],
     )
