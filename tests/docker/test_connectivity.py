@@ -146,6 +146,22 @@ def test_the_ipv6_route_and_the_ports_move_to_the_gateway_network(hosts: DockerH
     docker.run("network", "rm", "front", "back")
 
 
+def test_a_port_on_a_bridge_network_reaches_the_weave_ip_with_a_finding(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    create(hosts, "shop", "--subnet=10.40.7.0/24")
+    docker.run("network", "create", "local")
+    server = ("sh", "-c", f"{SERVER} -p 10.40.7.10:80")
+    docker.run("create", "--name=mixed", "--network=shop", "--ip=10.40.7.10", "-p3050:80", IMAGE, *server)
+    docker.run("network", "connect", "local", "mixed")
+    docker.run("start", "mixed")
+    wait(hosts, lambda: client_seen(hosts, HOST, 3050), LAN)
+    wait(
+        hosts, lambda: "published-port-other-network" in hosts.net.lab.execute("h1", "weave", "check", "--json").stdout
+    )
+    docker.run("rm", "-f", "mixed")
+    docker.run("network", "rm", "shop", "local")
+
+
 def test_ports_stay_listed_or_get_a_finding(hosts: DockerHosts) -> None:
     docker = hosts.docker["h1"]
     create(hosts, "exposed", "--subnet=10.40.4.0/24", "--gateway=10.40.4.77")

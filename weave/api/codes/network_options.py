@@ -33,6 +33,14 @@ PUBLISHED_PORT_LOST = FindingType(
     "Docker has not published the ports of {container}, because the {driver} network {network} is its gateway",
     remedy="connect to the container's IP in {network}, or add a bridge network whose name sorts before {network}",
 )
+PUBLISHED_PORT_OTHER_NETWORK = FindingType(
+    "published-port-other-network",
+    "router",
+    "the published port {port} of {container} reaches a server that binds {address} in the network {network}; the "
+    "bridge driver would not publish that IP",
+    remedy="if the server is only for {network}, remove the published port; otherwise let the server bind 0.0.0.0",
+    basis=Basis.INFERRED,
+)
 IPV6_CLIENTS_HIDDEN = FindingType(
     "ipv6-clients-hidden",
     "router",

@@ -46,6 +46,7 @@ def build(
         core.containers.attachments,
         core.foreign_interfaces,
         core.networks,
+        docker.connectivity.list_containers,
         masquerades_vpn_clients=not core.settings.no_source_guard,  # without the guard, users route their clients
     )
     return Feature(

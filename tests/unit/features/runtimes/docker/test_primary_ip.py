@@ -5,9 +5,15 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 
+from tests.unit.codes.assertions import assert_replayed
+from tests.unit.features.runtimes.docker.test_connectivity import container, port
 from weave.api.control import ContainerAttachment
+from weave.api.findings import Finding
+from weave.api.severity import WARNING
+from weave.features.runtimes.docker.primary_ip.findings import find_unpublished_ips, other_network_findings
 from weave.features.runtimes.docker.primary_ip.state import plan_nat
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.netlink.sock_diag import Listener
 
 GATEWAY = ForeignInterface("web", "eth0", "", (ip_address("172.18.0.2"),), 7, DOCKER_GATEWAY, ())
 
@@ -53,3 +59,19 @@ def test_a_bridge_network_of_docker_replaces_the_gateway_bridge(
 ) -> None:
     nat = plan_nat([attachment("ethwe0", "a", "10.42.7.2/24")], [replace(GATEWAY, bridge=bridge)], (), internal)
     assert bool(nat.dnat_targets) == has_dnat
+
+
+def find_for_servers(*ips: str) -> list[Finding]:
+    attachments = [attachment("ethwe0", "shop", "10.42.7.2/24"), attachment("ethweb0", "tools", "10.42.8.2/24")]
+    web, nat = container(port(8080)), plan_nat(attachments, [GATEWAY], (), ())
+    listeners = [Listener(6, ip_address(ip), 80, 1) for ip in ips]
+    return [*other_network_findings(web, nat, find_unpublished_ips(web, nat, attachments), listeners)]
+
+
+def test_a_published_server_in_a_second_network_gets_a_finding() -> None:
+    assert_replayed("published-port-other-network", WARNING, find_for_servers("10.42.8.2"))
+
+
+@pytest.mark.parametrize("ips", [[], ["0.0.0.0"], ["::"], ["10.42.8.2", "10.42.7.2"]])
+def test_a_server_that_the_bridge_driver_would_publish_gets_no_finding(ips: list[str]) -> None:
+    assert find_for_servers(*ips) == []

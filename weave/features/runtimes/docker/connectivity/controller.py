@@ -23,7 +23,12 @@ from weave.controllers.networks.restrictions import Restrictions
 from weave.features.runtimes.docker.connectivity import findings
 from weave.features.runtimes.docker.connectivity.forwarding import list_ipv6_interfaces, list_uplinks
 from weave.features.runtimes.docker.connectivity.ipv6 import Ipv6Controller, endpoint_of
-from weave.features.runtimes.docker.connectivity.listing import DockerListing, parse_port_map, read_listing
+from weave.features.runtimes.docker.connectivity.listing import (
+    DockerListing,
+    ListedContainer,
+    parse_port_map,
+    read_listing,
+)
 from weave.features.runtimes.docker.connectivity.options import BridgeOptions, parse_bridge_options
 from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
 from weave.features.runtimes.docker.connectivity.state import EndpointRecord, NetworkSettings, build_restrictions
@@ -94,6 +99,10 @@ class ConnectivityController:
             warnings=self._list_warnings,
             check=CheckInputs(explain_unreachable=self._explain_unreachable),
         )
+
+    def list_containers(self) -> Sequence[ListedContainer]:
+        """Return the running containers that have a weave network, as of the last query."""
+        return self._listing.containers
 
     def add_network(self, network_id: str, options: Mapping[str, object], *, is_internal: bool, has_ipv6: bool) -> None:
         """Record a network that Docker is creating, without waiting for the disk."""
