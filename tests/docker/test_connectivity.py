@@ -65,6 +65,10 @@ def wait_for_warning(hosts: DockerHosts, text: str) -> None:
     wait(hosts, lambda: text in " ".join(hosts.net.weave("h1", "status").split()))
 
 
+def wait_for_finding(hosts: DockerHosts, code: str) -> None:
+    wait(hosts, lambda: code in hosts.net.lab.execute("h1", "weave", "check", "--json").stdout)
+
+
 def test_restricting_options_are_enforced(hosts: DockerHosts) -> None:
     options = ("host_binding_ipv4=127.0.0.1", "enable_icc=false", "enable_ip_masquerade=false")
     create(hosts, "closed", "--subnet=10.40.1.0/24", *(BRIDGE + option for option in options))
@@ -105,6 +109,14 @@ def test_ipv6_works_in_both_directions(hosts: DockerHosts) -> None:
 
     net.inside("h1", "ip6tables", "-A", "INPUT", "-p", "tcp", "--dport", "3012", "-s", LAN6, "-j", "REJECT")
     wait(hosts, lambda: [client_seen(hosts, HOST6, port) for port in (3010, 3012)], [LAN6, ""])
+
+    netns = docker.run("inspect", "-f", "--net=/proc/{{.State.Pid}}/ns/net", "web")
+    kill_switch = "table inet own { chain out { type filter hook output priority 0; oifname eth0 reject; }; }"
+    net.inside("h1", "nsenter", netns, "nft", kill_switch)
+    wait(hosts, lambda: "default" in docker.run("exec", "web", "ip", "-6", "route"), False)
+    wait_for_finding(hosts, "container-firewall-bypassed")
+    net.inside("h1", "nsenter", netns, "nft", "delete table inet own")
+    wait(hosts, lambda: client_seen(hosts, HOST6, 3010), LAN6)
     docker.run("rm", "-f", "web")
     docker.run("network", "rm", "dual")
     wait(hosts, lambda: net.inside("h1", *sysctls), before)
@@ -155,9 +167,7 @@ def test_a_port_on_a_bridge_network_reaches_the_weave_ip_with_a_finding(hosts: D
     docker.run("network", "connect", "local", "mixed")
     docker.run("start", "mixed")
     wait(hosts, lambda: client_seen(hosts, HOST, 3050), LAN)
-    wait(
-        hosts, lambda: "published-port-other-network" in hosts.net.lab.execute("h1", "weave", "check", "--json").stdout
-    )
+    wait_for_finding(hosts, "published-port-other-network")
     docker.run("rm", "-f", "mixed")
     docker.run("network", "rm", "shop", "local")
 

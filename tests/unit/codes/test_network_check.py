@@ -215,11 +215,6 @@ CONTAINERS = [
     case(
         "tunnel-masqueraded", WARNING, c1(read_forwarded_packet_count=1, read_rules_if_tunnel_is_masqueraded=["accept"])
     ),
-    case(
-        "tunnel-bypasses-rule",
-        WARNING,
-        c1(read_forwarded_packet_count=1, read_rules_if_tunnel_is_masqueraded=["masquerade", "oif eth0 drop"]),
-    ),
     case("forwards-without-snat", WARNING, c1(read_forwarded_packet_count=12), h1(source_guard_drop_count=12)),
     case("accept-queue-overflow", WARNING, c2(read_counters=Counter(TcpExtListenOverflows=263, TcpPassiveOpens=900))),
     case("checksum-errors", WARNING, h1(read_counters=Counter(UdpInCsumErrors=60, UdpInDatagrams=100))),

@@ -16,7 +16,6 @@ SERVER = "-A POSTROUTING -s 10.8.0.0/24 -o eth0 -j MASQUERADE"
         (["-A POSTROUTING ! -o wg0 -j MASQUERADE"], []),
         ([], ["tunnel-masqueraded"]),
         (["-A POSTROUTING -o wg0 -j MASQUERADE"], ["tunnel-masqueraded"]),
-        ([SERVER, 'oif "eth0" ip daddr 10.0.0.0/8 reject'], ["tunnel-bypasses-rule"]),
     ],
 )
 def test_only_a_difference_from_a_bridge_network_is_reported(rules: list[str], expected: list[str]) -> None:

@@ -236,13 +236,6 @@ TUNNEL_MASQUERADED = FindingType(
     remedy="if that is intended, masquerade with `-o eth+` in {container}; otherwise turn off its IP forwarding",
     basis=Basis.INFERRED,
 )
-TUNNEL_BYPASSES_RULE = FindingType(
-    "tunnel-bypasses-rule",
-    "traffic",
-    "the VPN clients of {container} reach other containers through weave's interface, which `{rule}` does not match",
-    remedy="match `eth+` (nftables: `eth*`) instead of eth0 in that rule",
-    basis=Basis.INFERRED,
-)
 LABEL_UNKNOWN = FindingType(
     "label-unknown",
     "container",

@@ -41,6 +41,30 @@ PUBLISHED_PORT_OTHER_NETWORK = FindingType(
     remedy="if the server is only for {network}, remove the published port; otherwise let the server bind 0.0.0.0",
     basis=Basis.INFERRED,
 )
+CONTAINER_FIREWALL_BYPASSED = FindingType(
+    "container-firewall-bypassed",
+    "container",
+    "{container} is more open than on a bridge network: its rule `{rule}` restricts {assumed}, but not {interface}",
+    remedy="match `eth+` (nftables: `eth*`) instead of {assumed}, or add a rule for {interface}; weave removes an IPv6 "
+    "default route that would bypass such a rule",
+    basis=Basis.INFERRED,
+)
+CONTAINER_FIREWALL_BLOCKS_NETWORK = FindingType(
+    "container-firewall-blocks-network",
+    "container",
+    "the {hook} rules of {container} allow the subnet of docker_gwbridge, but not its network {subnet} on {interface}",
+    remedy="if {container} needs the other containers, allow {subnet} on {interface} in its firewall",
+    basis=Basis.INFERRED,
+)
+ROUTE_VIA_CONTAINER = FindingType(
+    "route-via-container",
+    "container",
+    "{container} routes {destination} through the container {gateway}, and the source guard drops the replies",
+    remedy="share that container's network namespace (`network_mode: service:NAME`), or start the routers with "
+    "--no-source-guard",
+    router_option="--no-source-guard",
+    basis=Basis.INFERRED,
+)
 IPV6_CLIENTS_HIDDEN = FindingType(
     "ipv6-clients-hidden",
     "router",

@@ -8,7 +8,6 @@ from weave.api.findings import Finding
 
 _SNAT = re.compile(r"\b(masquerade|snat)\b", re.IGNORECASE)
 _OUTPUT_INTERFACE = re.compile(r'(?<!! )(?:-o|\boif(?:name)?) "?(\w+)')
-_DROP = re.compile(r"\b(drop|reject)\b", re.IGNORECASE)
 _RESOLVER = "127.0.0.11"
 """Docker has its own SNAT rules for this address in every container."""
 
@@ -19,6 +18,3 @@ def masquerading_findings(container: str, rules: Sequence[str]) -> Iterator[Find
     snat_rules = [rule for rule in rules if _SNAT.search(rule) and _RESOLVER not in rule]
     if rules and not any(not interfaces[rule] or interfaces[rule].startswith("eth") for rule in snat_rules):
         yield codes.TUNNEL_MASQUERADED.finding(container=container)
-    drops = [rule for rule in rules if interfaces[rule] == "eth0" and _DROP.search(rule)]
-    if drops:
-        yield codes.TUNNEL_BYPASSES_RULE.finding(container=container, rule=drops[0])

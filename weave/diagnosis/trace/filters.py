@@ -26,7 +26,7 @@ from weave.diagnosis.firewall.required_flows import (
     tunnel_flows,
     wireguard_flows,
 )
-from weave.diagnosis.trace.endpoints import underlay_ip_of
+from weave.diagnosis.trace.endpoints import endpoint_at, underlay_ip_of
 from weave.diagnosis.trace.path import TraceContext
 from weave.nft.foreign.evaluator import (
     HookPoint,
@@ -63,7 +63,7 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
     flows: list[RequiredFlow] = []
     if path.dst.overlay_endpoint:
         flows = [*_bridged_flows(path, kernel.host_netns_facts)]
-    elif uplink and not _is_routed_outside_weave(path):
+    elif uplink and not _bypasses_host_routing(path):
         flows = [*_external_flows(path, uplink)]
     steps += _reverse_path_steps(path, kernel.host_netns_facts, uplink)
     steps += firewall_findings(
@@ -76,12 +76,13 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
     yield from steps or [codes.FIREWALL_OK.finding(source=path.src.display_name)]
 
 
-def _is_routed_outside_weave(path: TraceContext) -> bool:
-    """Return whether a container sends the request through an interface that is not on a bridge of this host."""
+def _bypasses_host_routing(path: TraceContext) -> bool:
+    """Return whether a container sends the request to another container, or not to a bridge of this host."""
     netns = path.kernel_state.sender_netns_facts
     if netns is None or path.src.is_host or path.flow.is_return_path or path.kernel_state.foreign_interface:
         return False
-    return netns.route.device not in ("", path.sender_interface)
+    next_hop = netns.route.gateway and endpoint_at(path.status, netns.route.gateway).overlay_endpoint
+    return netns.route.device not in ("", path.sender_interface) or bool(next_hop and not next_hop.is_host)
 
 
 def _host_output_flows(path: TraceContext, uplink: str) -> list[RequiredFlow]:

@@ -125,7 +125,7 @@ def underlay_addresses(
 ) -> tuple[IPAddress, ...]:
     """Return this host's underlay addresses. `confirmed` lists this host's source IPs as observed by peers."""
     return uplink.underlay_addresses(
-        list_links(netlink), list_addresses(netlink), _read_routes(netlink), config.devices, confirmed
+        list_links(netlink), list_addresses(netlink), list_main_routes(netlink), config.devices, confirmed
     )
 
 
@@ -164,19 +164,19 @@ def lan_neighbours(netlink: Netlink, own_devices: Collection[str]) -> list[uplin
         for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")
     ]
     return uplink.lan_neighbours(
-        list_links(netlink), list_addresses(netlink), _read_routes(netlink), filter(None, neighbours), own_devices
+        list_links(netlink), list_addresses(netlink), list_main_routes(netlink), filter(None, neighbours), own_devices
     )
 
 
 def foreign_container_bridges(netlink: Netlink, config: DatapathConfig) -> frozenset[str]:
     """Return the bridges of other container networks on this host."""
-    return uplink.foreign_container_bridges(list_links(netlink), _read_routes(netlink), config.devices)
+    return uplink.foreign_container_bridges(list_links(netlink), list_main_routes(netlink), config.devices)
 
 
 def foreign_container_subnets(netlink: Netlink, config: DatapathConfig) -> list[IPNetwork]:
     """Return the subnets of the bridges of other container networks on this host."""
     links = list_links(netlink)
-    bridges = uplink.foreign_container_bridges(links, _read_routes(netlink), config.devices)
+    bridges = uplink.foreign_container_bridges(links, list_main_routes(netlink), config.devices)
     indexes = {link.index for link in links if link.name in bridges}
     addresses = (address.cidr for address in list_addresses(netlink) if address.ifindex in indexes)
     return [address.network for address in addresses if not address.ip.is_link_local]
@@ -186,7 +186,7 @@ def uplink_bridges(netlink: Netlink) -> frozenset[str]:
     """Return the bridges that connect this host to a LAN."""
     devices = list_links(netlink)
     bridges = frozenset(device.name for device in devices if device.kind == "bridge")
-    return bridges - uplink.foreign_container_bridges(devices, _read_routes(netlink), ())
+    return bridges - uplink.foreign_container_bridges(devices, list_main_routes(netlink), ())
 
 
 def overlay_mtu(netlink: Netlink, config: DatapathConfig) -> int:
@@ -194,7 +194,7 @@ def overlay_mtu(netlink: Netlink, config: DatapathConfig) -> int:
     return uplink.overlay_mtu(
         list_links(netlink),
         list_addresses(netlink),
-        _read_routes(netlink),
+        list_main_routes(netlink),
         config.devices,
         advertised=config.advertise,
         encryption_overhead=config.sealing,
@@ -203,7 +203,7 @@ def overlay_mtu(netlink: Netlink, config: DatapathConfig) -> int:
 
 def underlay_mtu(netlink: Netlink, own_devices: Collection[str]) -> int:
     """Return the lowest MTU of the uplinks."""
-    return uplink.underlay_mtu(list_links(netlink), list_addresses(netlink), _read_routes(netlink), own_devices)
+    return uplink.underlay_mtu(list_links(netlink), list_addresses(netlink), list_main_routes(netlink), own_devices)
 
 
 def max_udp_payload(netlink: Netlink, own_devices: Collection[str]) -> int:
@@ -266,7 +266,8 @@ def addresses_most_stable_first(netlink: Netlink, own_devices: Collection[str]) 
     }
 
 
-def _read_routes(netlink: Netlink) -> list[KernelRoute]:
+def list_main_routes(netlink: Netlink) -> list[KernelRoute]:
+    """Return the routes of the main table, of both IP versions."""
     return [*_main_routes(netlink, 4), *_main_routes(netlink, 6)]
 
 

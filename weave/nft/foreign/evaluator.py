@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
-from weave.model.addresses import IPAddress, ip_address, ip_network
+from weave.model.addresses import IPAddress, int_to_address, ip_address, ip_network
 from weave.nft.foreign.ruleset import (
     CLIENT_MATCHES,
     DESTINATION_TYPE,
@@ -286,6 +286,32 @@ def _requires_mark(expression: Json) -> bool:
     """Return whether an expression matches only marked packets, as in kube-proxy's rule for KUBE-MARK-DROP."""
     match = expression.get("match", {})
     return _matched_field(expression) in _MARKS and (match.get("op") == "!=") == (match.get("right") == 0)
+
+
+def is_interface_match(expression: Json, direction: str) -> bool:
+    """Return whether an expression reads the interface of a direction, `iif` or `oif`."""
+    return _matched_field(expression).get("meta", {}).get("key") in (direction, f"{direction}name")
+
+
+def list_verdicts_at_interface(
+    rules: FirewallRuleset, chain: FirewallChain, rule: Sequence[Json], direction: str, interface: str
+) -> set[str]:
+    """Return the verdicts that a rule, or a chain to which it jumps, has for any packet of an interface."""
+    unknown = int_to_address(6 if chain.family == "ip6" else 4, 0)
+    hook_point = HookPoint((), chain.hook, interface, interface)
+    walk = _ChainTraversal(rules, TracedPacket("tcp", 0, unknown, unknown), hook_point, (chain.family, chain.table))
+    verdicts, visited, pending = set[str](), set[str](), [rule]
+    while pending:
+        current = pending.pop()
+        if _matches_rule(walk, [match for match in current if is_interface_match(match, direction)]) is False:
+            continue
+        for verb, target in _rule_verdicts(walk, current):
+            if not target:
+                verdicts.add(verb)
+            elif target not in visited and (called := rules.chains.get((*walk.table_family_and_name, target))):
+                visited.add(target)
+                pending += called.rules
+    return verdicts
 
 
 def is_source_mac_match(expression: Json) -> bool:

@@ -1,6 +1,7 @@
 """Read the firewall rules of other programs in the network namespace of the calling thread. Blocking."""
 
 import json
+from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
@@ -41,6 +42,14 @@ def read_ruleset() -> FirewallRuleset:
             is_incomplete |= not saved
             ruleset = ruleset.merge(parse_iptables_save(saved, version, legacy=True))
     return replace(ruleset, bound_queues=_read_bound_queues(), is_incomplete=is_incomplete)
+
+
+def has_filter_tables(versions: Collection[int] = (4, 6)) -> bool:
+    """Return whether another program has a table that can filter these IP versions. This starts no process."""
+    families = {"inet", *(family for family, (version, _) in _NFT_SAVE.items() if version in versions)}
+    names = [table.name for table in list_tables() if table.family in families]
+    names += [name for version in versions for name in read_text(THREAD_NET / _LEGACY_TABLES[version][0]).split()]
+    return any(name != "nat" and not name.startswith(WEAVE_PREFIX) for name in names)
 
 
 def _read_bound_queues() -> frozenset[int] | None:

@@ -4,10 +4,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.controllers.component import Feature, Stage
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.router_core import RouterCore
 from weave.features.runtimes.published_ports.feature import PublishedPorts
 from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.features.traffic.services.controller import ServiceController
+from weave.model.addresses import IPAddress
 
 if TYPE_CHECKING:
     from weave.features.runtimes.docker.controller import DockerIntegration
@@ -24,6 +26,7 @@ def build(
         return Feature(name="Docker", controller=None)
     from weave.features.runtimes.docker.connectivity.feature import build_connectivity
     from weave.features.runtimes.docker.controller import build_docker_integration
+    from weave.features.runtimes.docker.primary_ip.check import ContainerInspector
     from weave.features.runtimes.docker.primary_ip.controller import PrimaryIpController
 
     docker = build_docker_integration(
@@ -46,12 +49,24 @@ def build(
         core.containers.attachments,
         core.foreign_interfaces,
         core.networks,
-        docker.connectivity.list_containers,
         masquerades_vpn_clients=not core.settings.no_source_guard,  # without the guard, users route their clients
+    )
+    inspector = ContainerInspector(
+        docker.connectivity.list_containers,
+        core.containers.attachments,
+        primary_ips.find_nat,
+        partial(_list_guarded_ips, core),
     )
     return Feature(
         name="Docker",
         stage=Stage.AFTER_LINKS,
         controller=docker,
-        parts=(docker.connectivity.component, docker.component, primary_ips.component),
+        parts=(docker.connectivity.component, docker.component, primary_ips.component, inspector.component),
     )
+
+
+def _list_guarded_ips(core: RouterCore) -> set[IPAddress]:
+    endpoints = () if core.settings.no_source_guard else core.retained_endpoints()
+    return {
+        address.ip for endpoint in endpoints if endpoint.container != EXPOSE_OWNER_ID for address in endpoint.addresses
+    }

@@ -38,6 +38,7 @@ _PROXY_TEXTS = {
         "weave cannot list its sockets",
         "use a kernel with CONFIG_INET_DIAG and CONFIG_INET_UDP_DIAG",
     ),
+    ProxyReason.OWN_FIREWALL: ("its own IPv6 firewall restricts only eth0", "match `eth+` in that firewall"),
     ProxyReason.INPUT_RESTRICTS: (
         "the host's INPUT rules may restrict the port, and DNAT would bypass them",
         "accept the port for all clients in INPUT",

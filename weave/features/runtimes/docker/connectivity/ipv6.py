@@ -5,6 +5,8 @@
 
 `docker-proxy` still listens on each port, and serves the ports for which there is a `ProxyReason`. The kernel does not
 report new listening sockets, so the containers that publish IPv6 ports are polled.
+
+A container whose own IPv6 firewall restricts only `eth0` gets neither, because both would bypass that firewall.
 """
 
 import errno
@@ -12,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import trio
@@ -24,6 +27,7 @@ from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.controllers.networks.vip_gateways import ALLOCATION_TIMEOUT_S
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.features.runtimes.docker.connectivity.container_firewall import FIRST_INTERFACE, find_bypassed_rule
 from weave.features.runtimes.docker.connectivity.forwarding import Ipv6Forwarding
 from weave.features.runtimes.docker.connectivity.input_rules import InputRules
 from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
@@ -41,6 +45,7 @@ from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import RT_TABLE_MAIN
 from weave.netlink.replies import read_route
+from weave.nft.foreign.reader import has_filter_tables, read_ruleset
 from weave.system.reconciler import Reconciler
 
 METRIC = 6790
@@ -88,6 +93,8 @@ class Ipv6Controller:
         self._ports_by_endpoint: dict[str, dict[PublishedPort, ProxyReason | None]] = {}
         """The IPv6 ports as of the last poll, each with the container's reason against DNAT."""
         self._loaded_targets: Sequence[tuple[IPAddress, PortMapping]] = []
+        self._firewall_verdicts: dict[str, tuple[bool, float]] = {}
+        """By endpoint, whether the route would bypass the container's firewall, and when to read the rules again."""
         self._changed_at = 0.0
         exposure.snat_gateway_users.subscribe(self._list_subnets)
 
@@ -209,6 +216,9 @@ class Ipv6Controller:
         if await netns.run(partial(_find_route_ifindex, gateway)) != link.index:
             self._ports_by_endpoint[endpoint_of(attachment)] = dict.fromkeys(ports, ProxyReason.NO_IPV6)
             raise LocalError("the container has disabled IPv6, or has no route to its IPv6 subnet yet")
+        if await self._bypasses_firewall(netns, endpoint_of(attachment), link.name):
+            self._ports_by_endpoint[endpoint_of(attachment)] = dict.fromkeys(ports, ProxyReason.OWN_FIREWALL)
+            return NamespaceState()
         self._ports_by_endpoint[endpoint_of(attachment)] = (
             await netns.run(partial(_inspect_ports, link.index, attachment, ports))
             if ports and record.network.allows_ipv6_dnat
@@ -217,9 +227,20 @@ class Ipv6Controller:
         route = NamespaceRoute(RT_TABLE_MAIN, EVERYWHERE[6], link.index, gateway)
         return NamespaceState(routes=[route], cache_s=0.0 if ports else RESYNC_S / 2)
 
+    async def _bypasses_firewall(self, netns: ContainerNamespace, endpoint: str, interface: str) -> bool:
+        if not await netns.run(partial(has_filter_tables, [6])):
+            return False
+        is_bypassed, expires_at = self._firewall_verdicts.get(endpoint, (False, -inf))
+        if trio.current_time() >= expires_at:
+            rule = await netns.run(lambda: find_bypassed_rule(read_ruleset(), FIRST_INTERFACE, [interface], 6))
+            is_bypassed = rule is not None
+            self._firewall_verdicts[endpoint] = is_bypassed, trio.current_time() + RESYNC_S / 2
+        return is_bypassed
+
     async def _sync_dnat(self) -> None:
         routed = set(map(endpoint_of, self._list_routed_attachments()))
         self._ports_by_endpoint = {key: ports for key, ports in self._ports_by_endpoint.items() if key in routed}
+        self._firewall_verdicts = {key: row for key, row in self._firewall_verdicts.items() if key in routed}
         polled = dict(self._ports_by_endpoint)
         candidates = [port for ports in polled.values() for port, reason in ports.items() if reason is None]
         failure: WeaveError | None = None

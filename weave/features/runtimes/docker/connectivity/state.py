@@ -68,6 +68,7 @@ class ProxyReason(Enum):
     IPV4_SERVER = auto()
     UNKNOWN_SERVER = auto()
     INPUT_RESTRICTS = auto()
+    OWN_FIREWALL = auto()
 
 
 def build_restrictions(

@@ -1,32 +1,24 @@
 """Keep the table `weave_primary` (`ruleset`) in each container of the Docker driver."""
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from math import inf
 
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
-from weave.controllers.component import CheckInputs, Component
+from weave.controllers.component import Component
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces, raise_first_failure
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import DOCKER_PREFIX
-from weave.errors import LocalError
-from weave.features.runtimes.docker.connectivity.listing import ListedContainer
-from weave.features.runtimes.docker.connectivity.state import PROTOCOL_NUMBERS
-from weave.features.runtimes.docker.primary_ip.findings import find_unpublished_ips, other_network_findings
 from weave.features.runtimes.docker.primary_ip.ruleset import has_missed_dnat, primary_ip_table
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat, plan_nat
-from weave.features.traffic.services.publish.listeners import read_listeners
 from weave.model.addresses import IPNetwork
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
 from weave.net.host.inspection import list_addresses
-from weave.net.host.namespace import belongs_to_initial_user_namespace, namespace
+from weave.net.host.namespace import belongs_to_initial_user_namespace
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.messages import deprecate_address
@@ -48,14 +40,12 @@ class PrimaryIpController:
         attachments: Callable[[], Sequence[ContainerAttachment]],
         foreign_interfaces: ForeignInterfaceTracker,
         networks: NetworkController,
-        list_containers: Callable[[], Sequence[ListedContainer]],
         *,
         masquerades_vpn_clients: bool,
     ) -> None:
         self._attachments = attachments
         self._foreign_interfaces = foreign_interfaces
         self._networks = networks
-        self._list_containers = list_containers
         self._masquerades_vpn_clients = masquerades_vpn_clients
         self._nat_by_container: Mapping[str, ContainerNat] = {}
         self._next_repair_at = -inf
@@ -71,13 +61,12 @@ class PrimaryIpController:
 
     @property
     def component(self) -> Component:
-        """Return the task, the handler and the check that the router runs for this controller."""
-        return Component(
-            name="primary IPs",
-            tasks=(self._run,),
-            on_containers_changed=self._reconciler.trigger,
-            check=CheckInputs(inspect_containers=self._inspect_containers),
-        )
+        """Return the task and the handler that the router runs for this controller."""
+        return Component(name="primary IPs", tasks=(self._run,), on_containers_changed=self._reconciler.trigger)
+
+    def find_nat(self, container: str) -> ContainerNat | None:
+        """Return the NAT of a container; None if the container has no weave interface."""
+        return self._nat_by_container.get(container)
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()  # the first pass after an upgrade runs nft in every container
@@ -113,25 +102,6 @@ class PrimaryIpController:
     async def _desired_state(self, netns: ContainerNamespace) -> NamespaceState:
         nat = self._nat_by_container[netns.attachments[0].container]
         return await build_namespace_state(nat, netns, masquerades_vpn_clients=self._masquerades_vpn_clients)
-
-    async def _inspect_containers(self) -> list[Finding]:
-        findings: list[Finding] = []
-        for container in self._list_containers():
-            if container.ports and (nat := self._nat_by_container.get(container.container_id)):
-                with suppress(LocalError):  # the container has stopped
-                    findings += await self._inspect_servers(container, nat)
-        return findings
-
-    async def _inspect_servers(self, container: ListedContainer, nat: ContainerNat) -> list[Finding]:
-        unpublished_ips = find_unpublished_ips(container, nat, self._attachments())
-        if not unpublished_ips or nat.primary_attachment.netns is None:
-            return []
-        protocols = {PROTOCOL_NUMBERS[port.protocol] for port in container.ports if port.protocol != "sctp"}
-        with namespace(nat.primary_attachment.netns) as descriptor:
-            listeners = await ContainerNamespace(descriptor).run(partial(read_listeners, protocols))
-            if not belongs_to_initial_user_namespace(descriptor):  # the table tries only the primary network
-                nat = replace(nat, all_primary_ips=[*nat.primary_by_gateway_ip.values()])
-        return [*other_network_findings(container, nat, unpublished_ips, listeners)]
 
 
 async def build_namespace_state(

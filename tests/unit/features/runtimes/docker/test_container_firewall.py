@@ -1,0 +1,74 @@
+"""A container's own firewall rules and routes that assume a bridge network."""
+
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from tests.unit.codes.assertions import assert_replayed
+from tests.unit.features.runtimes.docker.test_connectivity import container, port
+from tests.unit.features.runtimes.docker.test_primary_ip import GATEWAY, attachment
+from weave.api.findings import Finding
+from weave.api.severity import WARNING
+from weave.features.runtimes.docker.primary_ip.findings import firewall_findings, route_findings
+from weave.features.runtimes.docker.primary_ip.state import plan_nat
+from weave.netlink.replies import KernelRoute
+from weave.nft.foreign.ruleset import parse_iptables_save
+
+WEB = attachment("ethwe0", "shop", "10.42.7.2/24")
+
+
+def find(
+    policy: str, rules: list[str], weave: str = "ethwe0", gateway: str = "eth0", version: int = 4
+) -> list[Finding]:
+    chains = "".join(f"\n:{chain} {policy} [0:0]" for chain in ("INPUT", "FORWARD", "OUTPUT"))
+    ruleset = parse_iptables_save("\n-A ".join([f"*filter{chains}\n:user - [0:0]", *rules]), version)
+    nat = plan_nat([WEB], [replace(GATEWAY, name=gateway)], (), ())
+    return [*firewall_findings(container(port(8080)), nat, {weave: WEB.addresses}, ruleset)]
+
+
+@pytest.mark.parametrize(
+    ("policy", "rules"),
+    [
+        ("ACCEPT", ["OUTPUT -o eth0 -j REJECT"]),
+        ("ACCEPT", ["OUTPUT -o ethwe0 -d 10.42.7.9 -j ACCEPT", "OUTPUT -o eth0 -j REJECT"]),
+        ("ACCEPT", ["FORWARD -i wg0 -o eth0 -d 10.0.0.0/8 -j DROP"]),
+        ("ACCEPT", ["INPUT -i eth0 -j user", "user -p udp --dport 53 -j DROP"]),
+        ("DROP", ["OUTPUT ! -o eth0 -j ACCEPT"]),
+        ("DROP", ["INPUT -i eth0 -s 10.0.0.0/8 -j DROP", "INPUT -p tcp -j ACCEPT"]),
+    ],
+)
+def test_a_restriction_of_only_eth0_is_reported(policy: str, rules: list[str]) -> None:
+    assert_replayed("container-firewall-bypassed", WARNING, find(policy, rules))
+    assert find(policy, rules, version=6) == []
+
+
+@pytest.mark.parametrize(
+    ("policy", "rules"),
+    [
+        ("ACCEPT", ["OUTPUT -o eth+ -j REJECT", "INPUT -i eth0 -j LOG", "FORWARD -o eth0 -j ACCEPT"]),
+        ("ACCEPT", ["OUTPUT ! -o wg0 -j REJECT"]),
+        ("ACCEPT", ["INPUT -i eth0 -p udp -j DROP", "INPUT -i ethwe0 -p udp -j DROP"]),
+        ("ACCEPT", ["INPUT -i ethwe0 -j ACCEPT", "INPUT -i eth0 -p udp -j DROP"]),
+        ("DROP", ["OUTPUT -o eth0 -d 192.0.2.1 -j ACCEPT", "OUTPUT -o eth0 -j REJECT"]),
+    ],
+)
+def test_a_firewall_that_covers_the_weave_interface_is_not_reported(policy: str, rules: list[str]) -> None:
+    assert find(policy, rules) == []
+
+
+def test_a_renamed_weave_interface_leaves_the_default_route_open() -> None:
+    assert_replayed("container-firewall-bypassed", WARNING, find("ACCEPT", ["OUTPUT -o eth0 -j DROP"], "eth0", "eth1"))
+
+
+@pytest.mark.parametrize("rule", ["OUTPUT -d 172.18.0.0/16 -j ACCEPT", "INPUT -i eth0 -p tcp --dport 80 -j ACCEPT"])
+def test_a_kill_switch_that_allows_only_eth0_is_reported(rule: str) -> None:
+    assert_replayed("container-firewall-blocks-network", WARNING, find("DROP", [rule]))
+    assert find("DROP", [rule, "OUTPUT -d 10.42.7.0/24 -j ACCEPT", "INPUT -s 10.42.7.0/24 -j ACCEPT"]) == []
+
+
+def test_a_route_through_a_guarded_container_is_reported() -> None:
+    gateway = ip_address("10.42.7.9")
+    routes = [KernelRoute(254, ip_network("192.0.2.0/24"), gateway, 2, 0)]
+    assert_replayed("route-via-container", WARNING, route_findings(container(), routes, [WEB], [gateway]))
+    assert [*route_findings(container(), routes, [WEB], [])] == []

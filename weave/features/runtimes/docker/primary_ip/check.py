@@ -1,0 +1,83 @@
+"""Read the servers, the firewall and the routes of each Docker container for `weave check`."""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from functools import partial
+
+from weave.api import codes
+from weave.api.control import ContainerAttachment
+from weave.api.findings import Finding
+from weave.controllers.component import CheckInputs, Component
+from weave.errors import EnvironmentFailure, LocalError
+from weave.features.runtimes.docker.connectivity.listing import ListedContainer
+from weave.features.runtimes.docker.connectivity.state import PROTOCOL_NUMBERS
+from weave.features.runtimes.docker.primary_ip import findings
+from weave.features.runtimes.docker.primary_ip.state import ContainerNat
+from weave.features.traffic.services.publish.listeners import read_listeners
+from weave.model.addresses import IPAddress
+from weave.net.host import inspection
+from weave.net.host.namespace import belongs_to_initial_user_namespace, namespace, run_in_netns_async
+from weave.netlink.connection import Netlink
+from weave.nft.foreign.reader import has_filter_tables, read_ruleset
+
+
+class ContainerInspector:
+    """Finds the containers whose own configuration works differently on a bridge network."""
+
+    def __init__(
+        self,
+        containers: Callable[[], Sequence[ListedContainer]],
+        attachments: Callable[[], Sequence[ContainerAttachment]],
+        find_nat: Callable[[str], ContainerNat | None],
+        guarded_ips: Callable[[], Collection[IPAddress]],
+    ) -> None:
+        """`guarded_ips` returns the IPs of the containers to which the source guard applies."""
+        self._list_containers = containers
+        self._list_attachments = attachments
+        self._find_nat = find_nat
+        self._list_guarded_ips = guarded_ips
+
+    @property
+    def component(self) -> Component:
+        """Return the check that the router runs."""
+        return Component(name="Docker container check", check=CheckInputs(inspect_containers=self._inspect_all))
+
+    async def _inspect_all(self) -> list[Finding]:
+        guarded_ips = self._list_guarded_ips()
+        return [finding for row in self._list_containers() for finding in await self._inspect(row, guarded_ips)]
+
+    async def _inspect(self, container: ListedContainer, guarded_ips: Collection[IPAddress]) -> list[Finding]:
+        nat = self._find_nat(container.container_id)
+        if nat is None or (path := nat.primary_attachment.netns) is None:
+            return []
+        attachments = [row for row in self._list_attachments() if row.container == container.container_id]
+        try:
+            with namespace(path) as descriptor:
+                if not belongs_to_initial_user_namespace(descriptor):  # the table tries only the primary network
+                    nat = replace(nat, all_primary_ips=[*nat.primary_by_gateway_ip.values()])
+                read = partial(_read_findings, container, nat, attachments, guarded_ips)
+                return await run_in_netns_async(descriptor, lambda _: read())
+        except LocalError:  # the container has stopped
+            return []
+        except EnvironmentFailure as exc:
+            return [codes.ADDRESS_NOT_TESTED.finding(target=f"the configuration of {container.name}", error=exc)]
+
+
+def _read_findings(
+    container: ListedContainer,
+    nat: ContainerNat,
+    attachments: Sequence[ContainerAttachment],
+    guarded_ips: Collection[IPAddress],
+) -> list[Finding]:
+    """Return the findings of one container. Blocking, in its namespace."""
+    with Netlink() as netlink:
+        names_by_mac = {link.mac: link.name for link in inspection.list_links(netlink)}
+        routes = inspection.list_main_routes(netlink)
+    results = [*findings.route_findings(container, routes, attachments, guarded_ips)]
+    if container.ports and (unpublished_ips := findings.find_unpublished_ips(container, nat, attachments)):
+        protocols = {PROTOCOL_NUMBERS[port.protocol] for port in container.ports if port.protocol != "sctp"}
+        results += findings.other_network_findings(container, nat, unpublished_ips, read_listeners(protocols))
+    interfaces = {names_by_mac[row.mac]: row.addresses for row in attachments if row.mac in names_by_mac}
+    if interfaces and has_filter_tables():
+        results += findings.firewall_findings(container, nat, interfaces, read_ruleset())
+    return results
