@@ -87,6 +87,7 @@ RESTRICTIONS = Restrictions(
     ),
     unmasqueraded=(ForeignInterface("web", "eth0", MAC, (SECOND, SIX), 6, "docker0", ()),),
     blocked_ports_by_client={SECOND: [PublishedPort("tcp", FIRST, 8080, 80)]},
+    held_ipv6_ports=(PublishedPort("udp", SIX, 53, 53),),
     settled_ips=frozenset({SECOND}),
     ipv6_unforwarded_interfaces=frozenset({"eth0", "eth1"}),
 )

@@ -45,6 +45,8 @@ class Restrictions:
     """The published ports that each unmasqueraded IP on `docker_gwbridge` must not reach."""
     settled_ips: frozenset[IPAddress] | None = None
     """While the rules of a starting container are incomplete, the only IPs on `docker_gwbridge` that may connect."""
+    held_ipv6_ports: tuple[PublishedPort, ...] = ()
+    """The ports of starting containers, which `docker-proxy` must not serve before weave has loaded their DNAT."""
     ipv6_unforwarded_interfaces: frozenset[str] = frozenset()
     """The interfaces between which the host did not forward IPv6 before weave enabled forwarding."""
 
@@ -68,7 +70,11 @@ def restriction_chains(restrictions: Restrictions, bridge: str, bridge_mac: str)
     ]
     to_blocked_ports = [*_blocked_port_rules(restrictions.blocked_ports_by_client)]
     rules = {
-        "restrict_input": [*_binding_rules(restrictions.bound_ports, is_dnated=False), *to_blocked_ports],
+        "restrict_input": [
+            *_binding_rules(restrictions.bound_ports, is_dnated=False),
+            *to_blocked_ports,
+            *_held_port_rules(restrictions.held_ipv6_ports),
+        ],
         "restrict_forward": [
             *to_containers,
             *(f'oifname != "{bridge}" {rule}' for rule in to_blocked_ports),  # with `userland-proxy: false`
@@ -99,18 +105,26 @@ def _binding_rules(bound_ports: Iterable[BoundPorts], *, is_dnated: bool) -> Ite
 
 def _blocked_port_rules(ports_by_client: Mapping[IPAddress, Sequence[PublishedPort]]) -> Iterator[str]:
     for client, ports in ports_by_client.items():
-        ip = IP[client.version]
-        numbers: dict[str, set[int]] = {}
-        for port in ports:
-            if port.host_ip is not None and port.host_ip.version == client.version:
-                address = "" if port.host_ip.is_unspecified else f"ct original {ip} daddr {port.host_ip} "
-                numbers.setdefault(f"{address}meta l4proto {port.protocol}", set()).add(port.host_port)
-        for match, host_ports in numbers.items():
+        for match in _port_matches(ports, client.version):
             yield commented_rule(
-                f"{ip} saddr {client} {match} ct original proto-dst {_format_set(host_ports)} "
-                "ct direction original counter drop",
+                f"{IP[client.version]} saddr {client} {match} ct direction original counter drop",
                 "enable_ip_masquerade=false",
             )
+
+
+def _held_port_rules(ports: Iterable[PublishedPort]) -> Iterator[str]:
+    for match in _port_matches(ports, 6):
+        yield commented_rule(f"ip6 daddr != ::1 {match} ct state new drop", "the retransmission gets the DNAT")
+
+
+def _port_matches(ports: Iterable[PublishedPort], version: int) -> list[str]:
+    """Return the matches for the connections to the host ports of one IP version, before or after DNAT."""
+    numbers: dict[str, set[int]] = {}
+    for port in ports:
+        if port.host_ip is not None and port.host_ip.version == version:
+            address = "" if port.host_ip.is_unspecified else f"ct original {IP[version]} daddr {port.host_ip} "
+            numbers.setdefault(f"{address}meta l4proto {port.protocol}", set()).add(port.host_port)
+    return [f"{match} ct original proto-dst {_format_set(host_ports)}" for match, host_ports in numbers.items()]
 
 
 def _hold_rules(settled_ips: Collection[IPAddress] | None, interface: str, address: str) -> Iterator[str]:

@@ -5,6 +5,8 @@ from ipaddress import ip_interface
 from pathlib import Path
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import FakeHost, fake_host
@@ -51,6 +53,21 @@ async def test_unreadable_input_rules_end_the_dnat(monkeypatch: pytest.MonkeyPat
         with pytest.raises(EnvironmentFailure):
             await controller._sync_dnat()
         assert not controller.list_dnat_targets()
+
+
+@pytest.mark.parametrize("reason", [None, ProxyReason.IPV4_SERVER, ProxyReason.NO_IPV6])
+async def test_a_starting_container_is_held_until_its_dnat_is_decided(
+    reason: ProxyReason | None, autojump_clock: MockClock
+) -> None:
+    async with fake_host() as home:
+        controller = build_controller(home, e=EndpointRecord(DUAL_STACK, MAC, (HTTPS,)))
+        controller.hold_ports("e")
+        await controller._apply_dnat({}, ())
+        assert controller.is_held("e")
+        await controller._apply_dnat({"e": {HTTPS: reason}}, ())
+        assert controller.is_held("e") == (reason is ProxyReason.NO_IPV6)
+        await trio.sleep(ipv6.HOLD_S)
+        assert not controller.is_held("e")
 
 
 def test_without_sock_diag_the_ports_stay_with_docker_proxy(monkeypatch: pytest.MonkeyPatch) -> None:

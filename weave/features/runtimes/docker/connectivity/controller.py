@@ -31,7 +31,12 @@ from weave.features.runtimes.docker.connectivity.listing import (
 )
 from weave.features.runtimes.docker.connectivity.options import BridgeOptions, parse_bridge_options
 from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
-from weave.features.runtimes.docker.connectivity.state import EndpointRecord, NetworkSettings, build_restrictions
+from weave.features.runtimes.docker.connectivity.state import (
+    EndpointRecord,
+    NetworkSettings,
+    build_restrictions,
+    list_ipv6_ports,
+)
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.engine import JoiningContainer
 from weave.features.runtimes.docker.events import HEALTH_STATUS, ContainerEvent
@@ -137,6 +142,7 @@ class ConnectivityController:
                 self._records.endpoints[endpoint] = EndpointRecord(
                     settings, mac_bytes(mac).hex(":"), parse_port_map(port_map), is_gateway=not settings.is_internal
                 )
+                self.ipv6.hold_ports(endpoint)
                 await self._records.save()
             await self._isolation.ensure_rules_loaded()
             yield
@@ -178,18 +184,21 @@ class ConnectivityController:
 
     def _build_restrictions(self) -> Restrictions:
         attached = self._attachments_by_endpoint() if self._records.endpoints else {}
+        records = {
+            endpoint: record
+            for endpoint, record in sorted(self._records.endpoints.items())
+            if endpoint in attached or endpoint in self._joining_endpoints
+        }
+        held = (record for endpoint, record in records.items() if self.ipv6.is_held(endpoint))
         restrictions = build_restrictions(
-            [
-                record
-                for endpoint, record in sorted(self._records.endpoints.items())
-                if endpoint in attached or endpoint in self._joining_endpoints
-            ],
+            [*records.values()],
             {attachment.mac: attachment.container for attachment in attached.values()},
             self._list_foreign_interfaces(),
         )
         return replace(
             restrictions,
             host_ips=self._host_ips if restrictions.isolated_macs else frozenset(),
+            held_ipv6_ports=tuple(port for record in held for port in list_ipv6_ports(record)),
             ipv6_unforwarded_interfaces=self.ipv6.forwarding.unforwarded_interfaces,
         )
 

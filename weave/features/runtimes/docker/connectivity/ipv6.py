@@ -58,6 +58,8 @@ MAX_POLL_S = 3.0
 RESYNC_S = 60.0
 """The interval at which the route of a container without IPv6 ports is repaired."""
 FIREWALL_DEBOUNCE_S = 0.5
+HOLD_S = 15.0
+"""How long the IPv6 clients of a starting container wait for its DNAT, before `docker-proxy` may serve them."""
 
 
 class Ipv6Controller:
@@ -95,6 +97,7 @@ class Ipv6Controller:
         self._loaded_targets: Sequence[tuple[IPAddress, PortMapping]] = []
         self._firewall_verdicts: dict[str, tuple[bool, float]] = {}
         """By endpoint, whether the route would bypass the container's firewall, and when to read the rules again."""
+        self._held_until: dict[str, float] = {}
         self._changed_at = 0.0
         exposure.snat_gateway_users.subscribe(self._list_subnets)
 
@@ -124,6 +127,35 @@ class Ipv6Controller:
                     others = (other for other in self._list_candidates() if other.container == attachment.container)
                     await self._namespaces.apply([attachment, *others], self._desired_state)
                 self.trigger()
+
+    def hold_ports(self, endpoint: str) -> None:
+        """Keep `docker-proxy` from serving a joining endpoint's IPv6 clients, whose addresses it would hide."""
+        record = self._records.endpoints[endpoint]
+        if record.network.routes_ipv6 and record.network.allows_ipv6_dnat and record.requested_ports:
+            self._held_until[endpoint] = trio.current_time() + HOLD_S
+
+    def is_held(self, endpoint: str) -> bool:
+        """Return whether an endpoint's IPv6 ports wait for their DNAT."""
+        return trio.current_time() < self._held_until.get(endpoint, -inf)
+
+    def _release_ports(self, polled: Mapping[str, Mapping[PublishedPort, ProxyReason | None]]) -> None:
+        """End the holds of the containers whose DNAT is loaded. A starting container may not have its IPv6 yet."""
+        if not self._held_until:
+            return
+        containers = {endpoint_of(row): row.container for row in self._list_candidates()}
+        decided = {
+            container
+            for endpoint, container in containers.items()
+            if polled.get(endpoint) and ProxyReason.NO_IPV6 not in polled[endpoint].values()
+        }
+        self._held_until = {
+            endpoint: deadline
+            for endpoint, deadline in self._held_until.items()
+            if self.is_held(endpoint) and containers.get(endpoint) not in decided
+        }
+        self._isolation.reconcile_restrictions()
+        if self._held_until:
+            self._reconciler.trigger_at(min(self._held_until.values()))
 
     def list_dnat_targets(self) -> list[tuple[IPAddress, PortMapping]]:
         """Return the ports that the host must DNAT, each with the container's address."""
@@ -263,6 +295,7 @@ class Ipv6Controller:
         if (targets := self.list_dnat_targets()) != self._loaded_targets:
             await self._load_dnat()
             self._loaded_targets = targets
+        self._release_ports(polled)
         await self._records.save()
 
 
