@@ -26,6 +26,8 @@ FIRST_BACKOFF_S = 0.25
 """The initial retry backoff. It is short, because most failures are races with another kernel change."""
 MAX_BACKOFF_S = 10.0
 """The maximum retry backoff, which bounds the delay until an operator's fix takes effect."""
+MAX_DEFERRAL_S = 2.0
+"""The longest time for which `defer_reconcilers` delays a pass."""
 
 _running: trio.lowlevel.RunVar[tuple["Reconciler", ...]] = trio.lowlevel.RunVar("reconcilers", default=())
 
@@ -33,6 +35,20 @@ _running: trio.lowlevel.RunVar[tuple["Reconciler", ...]] = trio.lowlevel.RunVar(
 def running_reconcilers() -> tuple["Reconciler", ...]:
     """Return the reconcilers whose `run` is active in this event loop, in the order in which they started."""
     return _running.get()
+
+
+async def defer_reconcilers() -> Callable[[], None]:
+    """Free the event loop for a job that races with another program; return the function that ends the deferral.
+
+    The running passes get half of `MAX_DEFERRAL_S` to finish. `reconcile_now` is never deferred.
+    """
+    resumed, deadline = trio.Event(), trio.current_time() + MAX_DEFERRAL_S
+    for reconciler in running_reconcilers():
+        reconciler.defer(resumed, deadline)
+    with trio.move_on_after(MAX_DEFERRAL_S / 2):
+        for reconciler in running_reconcilers():
+            await reconciler.wait_until_idle()
+    return resumed.set
 
 
 class Reconciler:
@@ -77,6 +93,7 @@ class Reconciler:
         self._next_resync_at = inf
         self._wakeup_scope = trio.CancelScope()
         self._lock = trio.Lock()
+        self._deferral: tuple[trio.Event, float] | None = None
 
     def trigger(self) -> None:
         """Request a call of `reconcile`, because the desired or the actual state has changed. This ends any backoff."""
@@ -90,6 +107,16 @@ class Reconciler:
         if deadline < self._next_reconcile_at:
             self._next_reconcile_at = deadline
             self._wakeup_scope.deadline = min(deadline, self._next_resync_at)
+
+    def defer(self, resumed: trio.Event, deadline: float) -> None:
+        """Start no pass of `run` before the event or the deadline. A pass that already waits is not delayed again."""
+        self._deferral = resumed, deadline
+
+    async def wait_until_idle(self) -> None:
+        """Wait for the end of a running pass."""
+        if self._lock.locked():
+            async with self._lock:
+                pass
 
     async def reconcile_now(self) -> None:
         """Reconcile in the caller's task and propagate any error, for requests that must wait for the result."""
@@ -116,6 +143,7 @@ class Reconciler:
             task_status.started()
             while True:
                 await self._wait_until_due()
+                await self._wait_while_deferred()
                 await self._reconcile_once()
         finally:
             _running.set(tuple(other for other in _running.get() if other is not self))
@@ -130,6 +158,12 @@ class Reconciler:
             self._schedule_resync()
             if self._on_resync is not None:
                 self._on_resync()
+
+    async def _wait_while_deferred(self) -> None:
+        if self._deferral is not None:
+            (resumed, deadline), self._deferral = self._deferral, None
+            with trio.move_on_at(deadline):
+                await resumed.wait()
 
     def _schedule_resync(self) -> None:
         """Schedule the next resync so that periodic tasks share one CPU wake-up (see `weave.clock`)."""

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from weave.errors import EnvironmentFailure
-from weave.system.reconciler import Reconciler, running_reconcilers
+from weave.system.reconciler import MAX_DEFERRAL_S, Reconciler, defer_reconcilers, running_reconcilers
 
 
 class Controller:
@@ -156,3 +156,17 @@ async def test_a_reconciler_is_listed_while_it_runs():
         assert running_reconcilers() == (controller.reconciler,)
         nursery.cancel_scope.cancel()
     assert running_reconcilers() == ()
+
+
+@pytest.mark.parametrize("job_s", [0.5, 60])
+async def test_a_deferral_waits_for_the_running_pass_and_delays_the_next(autojump_clock, nursery, job_s):
+    controller = await started(nursery, duration_s=0.5)
+    controller.reconciler.trigger()
+    await trio.sleep(0.25)
+    resume = await defer_reconcilers()
+    assert trio.current_time() == 1
+    controller.reconciler.trigger()
+    await trio.sleep(job_s)
+    resume()
+    await trio.sleep(1)
+    assert controller.times == [0, 0.5, min(1 + job_s, 0.75 + MAX_DEFERRAL_S)]

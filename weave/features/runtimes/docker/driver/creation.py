@@ -7,12 +7,13 @@ Compose can start a container 50 ms after it has created its last network, and D
 that start (decision 0038). So nothing slow may happen between the deletion and the recreation:
 
 * The driver writes nothing to disk, and does not poll Docker.
+* The router's reconcilers wait, because each step of the recreation would queue behind them in the event loop.
 * The recreation starts as soon as Docker has unlisted the old network, before the deletion is complete.
 * The driver delays the creation of Compose's next network, which would compete for Docker's database.
 """
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -95,6 +96,13 @@ class NetworkProvisioner:
         """Provision a network that has its final subnets, and so can wait."""
         await self.wait_for_network_recreations()
         await self.provision(network_id)
+
+    async def provision_and_resume(self, network_id: str, resume_reconcilers: Callable[[], None]) -> None:
+        """Provision a network for which the reconcilers are deferred."""
+        try:
+            await self.provision(network_id)
+        finally:
+            resume_reconcilers()
 
     async def check_default_ipam_subnets(self, subnets: Sequence[IPNetwork]) -> None:
         """Raise `LocalError` for an invalid subnet, so that `docker network create` fails with the reason.

@@ -50,7 +50,7 @@ from weave.model.names import PeerName
 from weave.model.withheld_labels import public_labels
 from weave.net import Datapath
 from weave.net.naming import container_mac, validate_interface_name
-from weave.system.reconciler import Reconciler
+from weave.system.reconciler import Reconciler, defer_reconcilers
 
 log = logging.getLogger("weave.docker")
 
@@ -264,9 +264,11 @@ class DockerDriver:
             self._network_controller.registry.publish_without_persisting(
                 identity, reserved or NetworkEntry("", dedicated)
             )
-        is_final = any(pool.prefixlen for pool in managed)
-        if not is_final:
+        if any(pool.prefixlen for pool in managed):
+            self._run_in_background(self._provisioner.provision_after_pending_recreations, identity)
+        else:
             await self._provisioner.wait_for_network_recreations()
+            self._run_in_background(self._provisioner.provision_and_resume, identity, await defer_reconcilers())
         self._connectivity.add_network(
             identity,
             chosen,
@@ -274,8 +276,6 @@ class DockerDriver:
             has_ipv6=any(pool.version == 6 for _, pool in pools),
         )
         self._provisioner.provisioning_network_ids.add(identity)
-        provision = self._provisioner.provision_after_pending_recreations if is_final else self._provisioner.provision
-        self._run_in_background(provision, identity)
         return {}
 
     async def _delete_network(self, request: Request) -> Mapping[str, object]:
