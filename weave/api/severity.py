@@ -197,6 +197,7 @@ FAILURES: Final = {
     "neighbour-unresolved",
     "neighbour-wrong",
     "network-covers-address",
+    "network-default-not-enforced",
     "network-option-needs-restart",
     "network-option-not-enforced",
     "network-subnets-overlap",

@@ -14,6 +14,18 @@ NETWORK_OPTION_NEEDS_RESTART = FindingType(
     "the options of the network {network} do not restrict {container}, which started before weave enforced them",
     remedy="restart the container",
 )
+NETWORK_DEFAULT_NOT_ENFORCED = FindingType(
+    "network-default-not-enforced",
+    "router",
+    "the network {network} is more open than a bridge network, because it lacks dockerd's default {options}",
+    remedy="recreate the network; if this error remains, override that option in the network's `driver_opts`",
+)
+NETWORK_DEFAULTS_UNKNOWN = FindingType(
+    "network-defaults-unknown",
+    "router",
+    "weave networks may lack the restrictions of dockerd's `default-network-opts`: {error}",
+    remedy="correct that file, or set the restrictions in each network's `driver_opts`",
+)
 NETWORK_OPTION_IGNORED = FindingType(
     "network-option-ignored",
     "router",

@@ -36,7 +36,7 @@ POOL = str(RANGE)
 class FakeEngine:
     """Docker while it starts the container `web`."""
 
-    daemon_pid = 1
+    daemon_pid = 0
 
     def __init__(self, *, is_internal: bool = False) -> None:
         self.address = ""

@@ -20,7 +20,9 @@ from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.restrictions import Restrictions
+from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.connectivity import findings
+from weave.features.runtimes.docker.connectivity.daemon_defaults import read_bridge_defaults
 from weave.features.runtimes.docker.connectivity.forwarding import list_ipv6_interfaces, list_uplinks
 from weave.features.runtimes.docker.connectivity.ipv6 import Ipv6Controller, endpoint_of
 from weave.features.runtimes.docker.connectivity.listing import (
@@ -80,6 +82,8 @@ class ConnectivityController:
         """The networks that Docker may not list yet."""
         self._host_ips = frozenset[IPAddress]()
         self._listing = DockerListing()
+        self._bridge_defaults: Mapping[str, str] = {}
+        self._bridge_defaults_error = ""
         self._poll_until = -inf
         self._reconciler = Reconciler(
             "docker-options",
@@ -111,7 +115,10 @@ class ConnectivityController:
 
     def add_network(self, network_id: str, options: Mapping[str, object], *, is_internal: bool, has_ipv6: bool) -> None:
         """Record a network that Docker is creating, without waiting for the disk."""
-        settings = NetworkSettings(parse_bridge_options(options), is_internal, has_ipv6, allows_ipv6_dnat=True)
+        self._refresh_bridge_defaults()
+        settings = NetworkSettings(
+            parse_bridge_options({**self._bridge_defaults, **options}), is_internal, has_ipv6, allows_ipv6_dnat=True
+        )
         if settings.needs_rules:
             self._records.networks[network_id] = settings
             self._new_networks.add(network_id)
@@ -121,6 +128,8 @@ class ConnectivityController:
         """Forget a network that Docker has deleted."""
         self._records.networks.pop(network_id, None)
         self._new_networks.discard(network_id)
+        remaining = [network for network in self._listing.networks if network.network_id != network_id]
+        self._listing = replace(self._listing, networks=remaining)
         self._reconciler.trigger()
 
     def find_settings(self, network_id: str, joining: JoiningContainer | None) -> NetworkSettings:
@@ -177,7 +186,17 @@ class ConnectivityController:
 
     def _adopt_network(self, network_id: str, settings: NetworkSettings) -> NetworkSettings:
         """Return a network's record. A network without one is from an earlier release, or needs no rules."""
-        return self._records.networks.setdefault(network_id, settings) if settings.needs_rules else settings
+        if settings.needs_rules:
+            self._records.networks.setdefault(network_id, settings)
+        return self._records.networks.get(network_id, settings)
+
+    def _refresh_bridge_defaults(self) -> None:
+        try:
+            self._bridge_defaults = read_bridge_defaults(self._daemon.engine.daemon_pid)
+        except EnvironmentFailure as exc:
+            self._bridge_defaults_error = str(exc)
+        else:
+            self._bridge_defaults_error = ""
 
     def _attachments_by_endpoint(self) -> dict[str, ContainerAttachment]:
         return {endpoint_of(attachment): attachment for attachment in self._list_attachments()}
@@ -207,6 +226,7 @@ class ConnectivityController:
         if self._daemon.is_serving_api():
             settled = self._records.networks.keys() - self._new_networks
             self._listing = await read_listing(self._daemon.engine)
+            self._refresh_bridge_defaults()
             self._update_records(settled)
         endpoints = self._records.endpoints
         for endpoint in endpoints.keys() - self._attachments_by_endpoint().keys() - self._joining_endpoints:
@@ -247,6 +267,10 @@ class ConnectivityController:
         yield from self.ipv6.forwarding.list_warnings()
         for network in self._listing.networks:
             yield from findings.network_findings(network, self._host_ips)
+            enforced = self.find_settings(network.network_id, None).options
+            yield from findings.daemon_default_findings(network, self._bridge_defaults, enforced)
+        if self._bridge_defaults_error and self._listing.networks:
+            yield codes.NETWORK_DEFAULTS_UNKNOWN.finding(error=self._bridge_defaults_error)
         unrecorded = self._attachments_by_endpoint().keys() - self._records.endpoints.keys()
         proxies = self._inventory.reverse_proxy_sources.first_result() or ()
         hidden: list[Finding] = []

@@ -9,6 +9,7 @@ from weave.features.runtimes.docker.connectivity.options import (
     BridgeOptions,
     OptionEffect,
     effect_of,
+    is_applicable,
     parse_bridge_options,
 )
 from weave.features.runtimes.docker.connectivity.state import (
@@ -60,6 +61,21 @@ def network_findings(network: DockerNetworkInfo, host_ips: Collection[IPAddress]
         yield codes.NETWORK_OPTION_NOT_ENFORCED.finding(network=network.name, options=_quote_options(unenforced))
     if ignored:
         yield codes.NETWORK_OPTION_IGNORED.finding(network=network.name, options=_quote_options(ignored))
+
+
+def daemon_default_findings(
+    network: DockerNetworkInfo, defaults: Mapping[str, str], enforced: BridgeOptions
+) -> Iterator[Finding]:
+    """Yield a finding if the daemon's defaults for bridge networks have restrictions that a weave network lacks."""
+    missing = [
+        f"{key}={value}"
+        for key, value in sorted(defaults.items())
+        if key not in network.options
+        if is_applicable(key, value, network.ip_versions, is_internal=network.is_internal)
+        if effect_of(key, value) is OptionEffect.UNENFORCED or not enforced.includes(parse_bridge_options({key: value}))
+    ]
+    if missing:
+        yield codes.NETWORK_DEFAULT_NOT_ENFORCED.finding(network=network.name, options=_quote_options(missing))
 
 
 def container_findings(container: ListedContainer, unrecorded_endpoints: Collection[str]) -> Iterator[Finding]:

@@ -1,6 +1,6 @@
 """Interpret the options of Docker's bridge driver on a weave network. No I/O."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -44,6 +44,14 @@ class BridgeOptions:
     allows_icc: bool = True
     masquerades: bool = True
 
+    def includes(self, other: "BridgeOptions") -> bool:
+        """Return whether these options have every restriction of the other options."""
+        return (
+            other.host_binding in (None, self.host_binding)
+            and (other.allows_icc or not self.allows_icc)
+            and (other.masquerades or not self.masquerades)
+        )
+
 
 def parse_bridge_options(options: Mapping[str, object]) -> BridgeOptions:
     """Return the restrictions among a network's driver options, skipping invalid values."""
@@ -61,6 +69,13 @@ def refuse_invalid_options(options: Mapping[str, object]) -> None:
         if effect_of(key, value) is OptionEffect.INVALID:
             expected = "an IP address" if key == HOST_BINDING else "true or false"
             raise LocalError(f"the option {key} should be {expected}")
+
+
+def is_applicable(key: str, value: str, ip_versions: Collection[int], *, is_internal: bool) -> bool:
+    """Return whether an option would have an effect on a bridge network of this kind."""
+    if key in _GATEWAY_MODES:
+        return int(key[-1]) in ip_versions and is_internal == (value == "isolated")
+    return not is_internal or key == ICC
 
 
 def effect_of(key: str, value: object) -> OptionEffect:
