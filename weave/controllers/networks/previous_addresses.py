@@ -7,8 +7,8 @@ A Docker container that starts together with others may get a *temporary* IP as 
 IP, so clients cache it. The container keeps its reserved IP and its last temporary IP as secondary addresses.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from itertools import permutations
 
 import trio
@@ -50,6 +50,7 @@ class PreviousAddressStore:
         """The latest container comes last."""
         self.quarantined_ips: tuple[IPAddress, ...] = ()
         """The IPs of removed containers of any host, to which a proxy may still send requests."""
+        self.joining_ips = frozenset[IPAddress]()
         self._store = store
         self._address_manager = address_manager
         self._registry = registry
@@ -99,9 +100,37 @@ class PreviousAddressStore:
             for name in sorted(self.temporary_ips_by_name):
                 await self.update_temporary_ips(name, remove=in_pool.difference(used))
 
+    def occupancy(self, pool: IPNetwork, local_ips: Iterable[IPAddress]) -> float:
+        """Return the share of a pool that is in use on any host, or reserved on this host."""
+        taken = self._list_reserved_ips().union(local_ips, self._subnet_allocator.list_used_ips())
+        return sum(address in pool for address in taken) / pool.num_addresses
+
+    def list_unused_ips(self, pool: IPNetwork, used: Collection[IPAddress]) -> list[IPAddress]:
+        """Return the previous IPs in a pool that are neither in use nor static."""
+        unused = self._list_reserved_ips().difference(used, self._registry.static_ips())
+        return sorted((address for address in unused if address in pool), key=int)
+
+    async def forget_ips(self, addresses: Collection[IPAddress]) -> None:
+        """End the reservations of these IPs, so that IPAM may allocate them to other containers."""
+        for name in sorted({*self.reserved_ips_by_name, *self.temporary_ips_by_name}):
+            await self.update_temporary_ips(name, remove=addresses)
+            reserved = self.reserved_ips_by_name.get(name, ())
+            await self.reserve_ips(name, tuple(address for address in reserved if address not in addresses))
+
+    @contextmanager
+    def reserve_while_joining(self, addresses: Collection[IPAddress]) -> Iterator[None]:
+        """Keep a waiting request from getting these IPs while they change their owner."""
+        self.joining_ips = self.joining_ips.union(addresses)
+        self._update_ipam_exclusions()
+        try:
+            yield
+        finally:
+            self.joining_ips = self.joining_ips.difference(addresses)
+            self._update_ipam_exclusions()
+
     def list_previous_ips(self, name: str) -> list[IPAddress]:
         """Return the IPs that are kept for a container. Its last primary IP comes first in each subnet."""
-        return [*self.temporary_ips_by_name.get(name, ()), *self.reserved_ips_by_name.get(name, ())]
+        return [*dict.fromkeys(self.temporary_ips_by_name.get(name, ()) + self.reserved_ips_by_name.get(name, ()))]
 
     async def release_reserved_ips(self, name: str) -> None:
         """Turn the reserved IPs of a removed container into preferred IPs."""
@@ -139,8 +168,8 @@ class PreviousAddressStore:
 
         Older releases record no temporary IPs. So an IP that is not recorded also precedes a reserved IP.
         """
-        ranks = {address: 1 for addresses in self.temporary_ips_by_name.values() for address in addresses}
-        ranks |= {address: -1 for addresses in self.reserved_ips_by_name.values() for address in addresses}
+        ranks = {address: -1 for addresses in self.reserved_ips_by_name.values() for address in addresses}
+        ranks |= {address: 1 for addresses in self.temporary_ips_by_name.values() for address in addresses}
         return {
             second.ip
             for addresses in interfaces
@@ -156,7 +185,7 @@ class PreviousAddressStore:
         return None
 
     def _list_reserved_ips(self) -> set[IPAddress]:
-        return {*self._registry.static_ips()}.union(
+        return {*self._registry.static_ips(), *self.joining_ips}.union(
             *self.reserved_ips_by_name.values(), *self.temporary_ips_by_name.values()
         )
 

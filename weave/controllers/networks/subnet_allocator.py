@@ -138,6 +138,10 @@ class SubnetAllocator:
             subnet for subnet in subnets if not any(is_subnet_of(default, subnet) for default in self.default_subnets)
         )
 
+    def list_used_ips(self) -> set[IPAddress]:
+        """Return the IPs that are in use on any host."""
+        return {address.ip for address in self._list_addresses_in_use()}
+
     def find_subnet(self, address: IPAddress) -> IPNetwork | None:
         """Return the subnet of the network to which an address belongs."""
         return most_specific_subnet(address, (*self._registry.isolated_subnets(), *self.default_subnets))

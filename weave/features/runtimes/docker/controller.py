@@ -196,10 +196,7 @@ def build_docker_integration(
     daemon = DockerDaemon(engine, lambda: watcher.is_connected)
     names = DockerDnsController(engine, containers, name_registrar, networks.dns_interceptor)
     addresses = DockerIpamDriver(
-        address_manager=address_manager,
-        networks=networks,
-        daemon=daemon,
-        in_use=lambda: [address.ip for attachment in containers.attachments() for address in attachment.addresses],
+        address_manager=address_manager, networks=networks, daemon=daemon, containers=containers
     )
     policy = ForwardPolicyManager(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
     watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.ensure_rules_loaded)

@@ -110,7 +110,9 @@ def made(
     """Return the driver of a host."""
     daemon = DockerDaemon(engine)  # type: ignore[arg-type]
     networks = networks or build_networks(home, ranges)
-    addresses = DockerIpamDriver(address_manager=home.address_manager, networks=networks, daemon=daemon)
+    addresses = DockerIpamDriver(
+        address_manager=home.address_manager, networks=networks, daemon=daemon, containers=home.containers
+    )
     return DockerDriver(
         local_peer=ME,
         daemon=daemon,

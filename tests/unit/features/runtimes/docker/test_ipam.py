@@ -4,6 +4,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
@@ -19,6 +20,7 @@ from weave.features.runtimes.docker.driver.network import DockerDriver
 from weave.features.runtimes.docker.driver.sandboxes import PROVISIONAL
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
+from weave.system.concurrency import gather
 from weave.system.reconciler import running_reconcilers
 
 OTHER = "f" * 64
@@ -281,3 +283,34 @@ async def test_containers_that_start_at_boot_are_deferred_and_then_get_their_pre
         await trio.sleep(5)
         addresses.set_starting_container_name("db")
         assert (await join(driver))[0] == "10.32.0.6/24"
+
+
+async def test_all_containers_of_a_full_pool_restart_together(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        engine.containers = [listed(name) for name in "abcd"]
+        for last, name in enumerate("abcd", 65):
+            await driver._ipam_driver.save_addresses_for_restart(name, [[parse_ip_interface(f"10.32.0.{last}/24")]])
+        request = partial(call, driver, "IpamDriver.RequestAddress", PoolID="10.32.0.64/29")
+        responses = await gather(lambda _: request(), range(6))
+        assert len({response["Address"] for response in responses}) == 6
+
+
+async def test_a_full_pool_reclaims_a_secondary_address_but_no_static_ip(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async def answer(*_args: object, **_options: object) -> dict[str, object]:
+        await trio.lowlevel.checkpoint()
+        return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": os.getpid()}, "NetworkSettings": {}}
+
+    async with running_driver() as (home, engine, driver):
+        engine.containers, engine.networks[""] = [listed("web"), listed("db", fixed="10.32.0.70")], {}
+        monkeypatch.setattr(sandboxes, "_run_in_netns", answer)
+        monkeypatch.setattr(engine, "inspect", answer)
+        await driver._ipam_driver.save_addresses_for_restart("web", [[parse_ip_interface("10.32.0.65/24")]])
+        pool = f"{POOL} 10.32.0.64/29"
+        primary, _ = await join(driver, pool=pool)
+        await trio.sleep(3)
+        assert len(home.containers.attachments()[0].addresses) == 2
+        responses = [await call(driver, "IpamDriver.RequestAddress", PoolID=pool) for _ in range(5)]
+        assert [response.get("Address") for response in responses[3:]] == ["10.32.0.65/24", None]
+        assert [*map(str, home.containers.attachments()[0].addresses)] == [primary]

@@ -8,7 +8,7 @@
 A restarted container gets its previous address. Docker does not identify the container in `RequestAddress`, so the
 driver detects which container is starting (`Daemon.find_starting_containers`). The previous address and the static IPs
 of a container stay reserved for it on this host. After its removal, a new container of the same name gets the address
-if it is free.
+if it is free. Previous addresses never keep a container from starting: a full pool reclaims them.
 
 At boot, Docker starts its containers concurrently and serves no API, so the driver cannot identify them. If several
 containers have a previous address in a subnet, the driver refuses their requests, and `late_start` starts them.
@@ -16,13 +16,18 @@ containers have a previous address in a subnet, the driver refuses their request
 
 import logging
 import secrets
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+import trio
+
 from weave.api.address_request import DynamicIpRequest, StaticIpRequest
+from weave.api.control import DetachSpec
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.rollback import shield_from_cancellation
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
@@ -39,6 +44,7 @@ from weave.model.addresses import (
     parse_ip_interface,
     parse_network,
 )
+from weave.system.concurrency import run_concurrently
 
 log = logging.getLogger("weave.docker")
 
@@ -52,6 +58,10 @@ Docker rejects any other subnet that overlaps a route of the host.
 GATEWAY = "com.docker.network.gateway"
 UNUSED_S = 120.0
 """The time after which the address of a container that never joined is released."""
+CROWDED_OCCUPANCY = 0.5
+"""The share of a pool above which a container gets no secondary address. Other hosts could not reclaim that address."""
+RECLAIM_AFTER_S = 1.0
+"""How long a request in a crowded pool waits for a free IP of any host, before a previous IP is reclaimed."""
 DEFERRED = "Docker is still starting; weave starts this container with its previous address in a few seconds"
 
 
@@ -78,16 +88,16 @@ class DockerIpamDriver:
         address_manager: AddressManager,
         networks: NetworkController,
         daemon: DockerDaemon,
-        in_use: Callable[[], Collection[IPAddress]] = tuple,
+        containers: AttachmentManager,
     ) -> None:
-        """`in_use` returns the addresses of attached containers."""
-        self._get_container_ips = in_use
+        self._attachment_manager = containers
         self._address_manager = address_manager
         self._network_registry = networks.registry
         self._subnet_allocator = networks.subnet_allocator
         self._previous_address_store = networks.previous_addresses
         self._allocation_timeouts = networks.allocation_timeouts
         self._daemon = daemon
+        self._reclaim_lock = trio.Lock()
         self._awaiting_join_since: dict[str, float] = {}
         self._containers_with_static_ip: frozenset[str] = frozenset()
         """The names of the containers that have a static IP."""
@@ -95,6 +105,8 @@ class DockerIpamDriver:
         """The name of the container that the router itself is starting."""
         self._pools_being_created: set[str] = set()
         """The pools of networks that Docker is creating."""
+        self._used_pools: dict[str, IPNetwork] = {}
+        """The allocation range of each pool from which Docker has requested a container's address."""
         self.auxiliary_addresses: frozenset[IPAddress] = frozenset()
         """The gateway and auxiliary addresses of all networks, which are never allocated."""
 
@@ -124,6 +136,7 @@ class DockerIpamDriver:
     async def release_pool(self, request: Request) -> Mapping[str, object]:
         """Release the pool of a network that was removed or could not be created."""
         self._pools_being_created.discard(str(request.get("PoolID") or ""))
+        self._used_pools.pop(str(request.get("PoolID") or ""), None)
         return {}
 
     @property
@@ -151,16 +164,17 @@ class DockerIpamDriver:
             return {
                 "Address": f"{self._reserve_auxiliary_address(parse_address(requested), subnet)}/{subnet.prefixlen}"
             }
+        self._used_pools[pool] = part
         start = await self._infer_container_ip_config(subnet, is_static=bool(requested))
         if start.previous_address is None:
-            await self._previous_address_store.release_temporary_ips_if_crowded(part, self._get_container_ips())
+            await self._previous_address_store.release_temporary_ips_if_crowded(part, self._list_local_ips())
         static_ip = parse_address(requested) if requested else None
         with self._allocation_timeouts.explain(subnet, [part if static_ip is None else ip_network(static_ip)]):
             allocated = (
                 await self._allocate_static(static_ip, subnet)
                 if static_ip is not None
                 else await self._claim_previous_address(start.previous_address, subnet)
-                or await self._address_manager.allocate(_new_provisional_owner_id(), DynamicIpRequest(part))
+                or await self._allocate_dynamic(part)
             )
         prefix_length = allocated.max_prefixlen if start.uses_full_length_prefix else subnet.prefixlen
         return {"Address": f"{allocated.ip}/{prefix_length}"}
@@ -178,6 +192,65 @@ class DockerIpamDriver:
             _new_provisional_owner_id(), StaticIpRequest(parse_ip_interface(f"{address}/{subnet.prefixlen}"))
         )
 
+    async def _allocate_dynamic(self, pool: IPNetwork) -> IPInterface:
+        owner_id = _new_provisional_owner_id()
+        reclaiming = trio.CancelScope()
+        allocated: list[IPInterface] = []
+
+        async def allocate() -> None:
+            try:
+                allocated.append(await self._address_manager.allocate(owner_id, DynamicIpRequest(pool)))
+            finally:
+                reclaiming.cancel()
+
+        async def reclaim() -> None:
+            with reclaiming:
+                while True:
+                    await trio.sleep(RECLAIM_AFTER_S)
+                    with shield_from_cancellation("reclaiming a previous IP"):
+                        await self._reclaim_previous_ip(pool)
+
+        await run_concurrently(allocate, reclaim)
+        return allocated[0]
+
+    async def _reclaim_previous_ip(self, pool: IPNetwork) -> None:
+        """Free the IP of a stopped container, or else a secondary address of a running container."""
+        store = self._previous_address_store
+        async with self._reclaim_lock:
+            used = self._list_local_ips()
+            if store.occupancy(pool, used) < CROWDED_OCCUPANCY:
+                return
+            if freed := store.list_unused_ips(pool, used)[:1] or await self._detach_secondary_ips(pool):
+                log.info(
+                    "reclaiming a previous IP, because its pool is full", extra=fields(address=freed[0], pool=pool)
+                )
+                await store.forget_ips(freed)
+
+    async def _detach_secondary_ips(self, pool: IPNetwork) -> list[IPAddress]:
+        """Remove the reserved IP from one interface whose primary IP is known to be temporary."""
+        store = self._previous_address_store
+        temporary = {ip for ips in store.temporary_ips_by_name.values() for ip in ips if ip in pool}
+        reserved = {ip for ips in store.reserved_ips_by_name.values() for ip in ips if ip in pool} - temporary
+        for attachment in self._attachment_manager.attachments():
+            addresses = [own for own in attachment.addresses if own.ip in reserved]
+            if addresses and any(own.ip in temporary for own in attachment.addresses):
+                requests = tuple(map(StaticIpRequest, addresses))
+                await self._attachment_manager.detach(
+                    DetachSpec(
+                        container=attachment.container, interface=attachment.interface, address_requests=requests
+                    )
+                )
+                return [address.ip for address in addresses]
+        return []
+
+    def _list_local_ips(self) -> set[IPAddress]:
+        """Return the IPs of this host's running and starting containers."""
+        return {
+            *(address.ip for attachment in self._attachment_manager.attachments() for address in attachment.addresses),
+            *(address.ip for _, address in self.provisional_allocations()),
+            *self._previous_address_store.joining_ips,
+        }
+
     async def _claim_previous_address(
         self, previous_address: IPAddress | None, subnet: IPNetwork
     ) -> IPInterface | None:
@@ -190,7 +263,7 @@ class DockerIpamDriver:
 
     async def _infer_container_ip_config(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
         """Identify the container for which Docker requests an address."""
-        used = {*self._get_container_ips(), *(held.ip for _, held in self.provisional_allocations())}
+        used = self._list_local_ips()
         last = {
             name: address
             for name in self._previous_address_store.reserved_ips_by_name
@@ -267,9 +340,13 @@ class DockerIpamDriver:
 
         If many containers start concurrently, the driver cannot tell which container an address request is for, and
         allocates a new IP. The previous IP is then added as a second address, because clients may still use it. A
-        container with a static IP gets only that IP.
+        container with a static IP, or in a crowded pool, gets only one IP.
         """
-        used = self._get_container_ips()
+        used = self._list_local_ips()
+        pools = (
+            pool for pool in self._used_pools.values() if any(is_subnet_of(pool, own.network) for own in interface)
+        )
+        crowded = [pool for pool in pools if self._previous_address_store.occupancy(pool, used) > CROWDED_OCCUPANCY]
         prefixes = {self._subnet_allocator.find_subnet(address.ip): address.network.prefixlen for address in interface}
         return [
             parse_ip_interface(f"{address}/{prefixes[self._subnet_allocator.find_subnet(address)]}")
@@ -277,6 +354,7 @@ class DockerIpamDriver:
             if name not in self._containers_with_static_ip
             and self._subnet_allocator.find_subnet(address) in prefixes
             and address not in used
+            and not any(address in pool for pool in crowded)
         ]
 
     async def record_temporary_ips(

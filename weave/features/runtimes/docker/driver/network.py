@@ -344,7 +344,6 @@ class DockerDriver:
         )
         if created.interface:
             await self._sandboxes.reserve_interface_name(sandbox, endpoint, name)
-        await self._ipam_driver.release_provisional_addresses([address.ip for address in created.addresses])
         spec = AttachSpec(
             container=sandbox.container_id,
             netns=sandbox.netns,
@@ -363,7 +362,10 @@ class DockerDriver:
             await self._hairpin_rule.ensure()
         settings = self._connectivity.find_settings(_read_string(request, "NetworkID"), joining)
         async with self._connectivity.join(endpoint, settings, created.mac, options.get(PORTS)):
-            attachment = await self._sandboxes.join(sandbox, endpoint, spec, temporary_ifname)
+            ips = [address.ip for address in created.addresses]
+            with self._network_controller.previous_addresses.reserve_while_joining(ips):
+                await self._ipam_driver.release_provisional_addresses(ips)
+                attachment = await self._sandboxes.join(sandbox, endpoint, spec, temporary_ifname)
         self._run_in_background(
             self._dns_controller.intercept_dns, DOCKER_PREFIX + endpoint, attachment.mac, spec.netns
         )
