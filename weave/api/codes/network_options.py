@@ -68,6 +68,15 @@ CONTAINER_FIREWALL_BLOCKS_NETWORK = FindingType(
     remedy="if {container} needs the other containers, allow {subnet} on {interface} in its firewall",
     basis=Basis.INFERRED,
 )
+HOST_RULE_MISSES_NETWORK = FindingType(
+    "host-rule-misses-network",
+    "firewall",
+    "the network {network} is more open than a bridge network: `{rule}` in {chain} misses its outbound connections and "
+    "published ports, which have IPs of docker_gwbridge",
+    remedy="replace the rule with the label weave.egress or weave.allow; if the rule is only for weave's bridge, match "
+    "that interface",
+    basis=Basis.INFERRED,
+)
 ROUTE_VIA_CONTAINER = FindingType(
     "route-via-container",
     "container",

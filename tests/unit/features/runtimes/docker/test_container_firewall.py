@@ -1,4 +1,4 @@
-"""A container's own firewall rules and routes that assume a bridge network."""
+"""The firewall rules and routes that assume a bridge network."""
 
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
@@ -11,6 +11,7 @@ from tests.unit.features.runtimes.docker.test_primary_ip import GATEWAY, attachm
 from weave.api.findings import Finding
 from weave.api.severity import WARNING
 from weave.features.runtimes.docker.primary_ip.findings import firewall_findings, route_findings
+from weave.features.runtimes.docker.primary_ip.host_rules import host_rule_findings
 from weave.features.runtimes.docker.primary_ip.state import plan_nat
 from weave.netlink.replies import KernelRoute
 from weave.nft.foreign.ruleset import parse_iptables_save
@@ -72,3 +73,20 @@ def test_a_route_through_a_guarded_container_is_reported() -> None:
     routes = [KernelRoute(254, ip_network("192.0.2.0/24"), gateway, 2, 0)]
     assert_replayed("route-via-container", WARNING, route_findings(container(), routes, [WEB], [gateway]))
     assert [*route_findings(container(), routes, [WEB], [])] == []
+
+
+def find_on_host(rule: str) -> list[Finding]:
+    rules = parse_iptables_save(f"*filter\n:DOCKER-USER - [0:0]\n-A DOCKER-USER {rule}", 4)
+    return host_rule_findings(rules, {WEB.addresses[0].network: "shop"})
+
+
+@pytest.mark.parametrize("rule", ["-s 10.42.7.0/24 -d 10.0.0.0/8 -j REJECT", "-i eth0 -d 10.42.7.2/32 -j DROP"])
+def test_a_rule_of_the_host_for_a_weave_subnet_is_reported(rule: str) -> None:
+    assert_replayed("host-rule-misses-network", WARNING, find_on_host(rule))
+
+
+@pytest.mark.parametrize(
+    "match", ["-d 10.0.0.0/8", "! -s 10.42.7.0/24", "-i weave -s 10.42.7.0/24", "-s 10.42.7.2/32 -d 10.42.7.3/32"]
+)
+def test_other_rules_of_the_host_are_not_reported(match: str) -> None:
+    assert find_on_host(f"{match} -j DROP") == []

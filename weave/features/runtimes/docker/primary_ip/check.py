@@ -1,8 +1,10 @@
-"""Read the servers, the firewall and the routes of each Docker container for `weave check`."""
+"""Read the servers, the firewall and the routes of each Docker container, and the host's rules, for `weave check`."""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
+
+import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
@@ -11,14 +13,21 @@ from weave.controllers.component import CheckInputs, Component
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.runtimes.docker.connectivity.listing import ListedContainer
 from weave.features.runtimes.docker.connectivity.state import PROTOCOL_NUMBERS
+from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.features.runtimes.docker.primary_ip import findings
+from weave.features.runtimes.docker.primary_ip.host_rules import host_rule_findings
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat
 from weave.features.traffic.services.publish.listeners import read_listeners
 from weave.model.addresses import IPAddress
+from weave.model.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.host import inspection
 from weave.net.host.namespace import belongs_to_initial_user_namespace, namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
 from weave.nft.foreign.reader import has_filter_tables, read_ruleset
+from weave.system.readings import CommandTimeout
+
+DEADLINE_S = 10.0
+"""The time after which a check enters no further container. Only a container with a firewall is slow to read."""
 
 
 class ContainerInspector:
@@ -44,7 +53,32 @@ class ContainerInspector:
 
     async def _inspect_all(self) -> list[Finding]:
         guarded_ips = self._list_guarded_ips()
-        return [finding for row in self._list_containers() for finding in await self._inspect(row, guarded_ips)]
+        results = await self._inspect_host_rules()
+        deadline = trio.current_time() + DEADLINE_S
+        for container in self._list_containers():
+            if trio.current_time() > deadline:
+                error = f"reading the containers took more than {DEADLINE_S:g} s"
+                return [*results, codes.HOST_CHECK_TIMED_OUT.finding(error=error)]
+            results += await self._inspect(container, guarded_ips)
+        return results
+
+    async def _inspect_host_rules(self) -> list[Finding]:
+        names_by_subnet = {
+            subnet: network.name
+            for container in self._list_containers()
+            if (nat := self._find_nat(container.container_id))
+            if any(gateway.bridge == DOCKER_GATEWAY for gateway in nat.gateways)
+            for network in container.external_networks(*NAMES)
+            for subnet in network.subnets
+        }
+        if not names_by_subnet:
+            return []
+        try:
+            return await trio.to_thread.run_sync(lambda: host_rule_findings(read_ruleset(), names_by_subnet))
+        except CommandTimeout as exc:
+            return [codes.HOST_CHECK_TIMED_OUT.finding(error=exc)]
+        except EnvironmentFailure as exc:
+            return [codes.HOST_NOT_CHECKED.finding(error=exc)]
 
     async def _inspect(self, container: ListedContainer, guarded_ips: Collection[IPAddress]) -> list[Finding]:
         nat = self._find_nat(container.container_id)

@@ -103,12 +103,16 @@ def firewall_findings(
         comparisons += [(FIRST_INTERFACE, [row.name], 4) for row in nat.gateways if row.bridge == DOCKER_GATEWAY]
     for assumed, actual, version in comparisons:
         if rule := find_bypassed_rule(rules, assumed, actual, version):
-            text = (rule if rule.isprintable() else ascii(rule))[:MAX_RULE_CHARACTERS]
             yield codes.CONTAINER_FIREWALL_BYPASSED.finding(
-                container=container.name, rule=text, assumed=assumed, interface=actual[0]
+                container=container.name, rule=quote_rule_text(rule), assumed=assumed, interface=actual[0]
             )
             return
     yield from _blocked_network_findings(container, nat, interfaces, rules)
+
+
+def quote_rule_text(rule: str) -> str:
+    """Return a firewall rule in a form that is safe for a message."""
+    return (rule if rule.isprintable() else ascii(rule))[:MAX_RULE_CHARACTERS]
 
 
 def _blocked_network_findings(
