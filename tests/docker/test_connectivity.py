@@ -111,11 +111,12 @@ def test_ipv6_works_in_both_directions(hosts: DockerHosts) -> None:
     wait(hosts, lambda: [client_seen(hosts, HOST6, port) for port in (3010, 3012)], [LAN6, ""])
 
     netns = docker.run("inspect", "-f", "--net=/proc/{{.State.Pid}}/ns/net", "web")
-    kill_switch = "table inet own { chain out { type filter hook output priority 0; oifname eth0 reject; }; }"
+    kill_switch = "table ip6 own { chain out { type filter hook output priority 0; oifname eth0 reject; }; }"
     net.inside("h1", "nsenter", netns, "nft", kill_switch)
     wait(hosts, lambda: "default" in docker.run("exec", "web", "ip", "-6", "route"), False)
     wait_for_finding(hosts, "container-firewall-bypassed")
-    net.inside("h1", "nsenter", netns, "nft", "delete table inet own")
+    assert not client_seen(hosts, HOST6, 3010)
+    net.inside("h1", "nsenter", netns, "nft", "delete table ip6 own")
     wait(hosts, lambda: client_seen(hosts, HOST6, 3010), LAN6)
     docker.run("rm", "-f", "web")
     docker.run("network", "rm", "dual")

@@ -57,8 +57,8 @@ CONTAINER_FIREWALL_BYPASSED = FindingType(
     "container-firewall-bypassed",
     "container",
     "{container} is more open than on a bridge network: its rule `{rule}` restricts {assumed}, but not {interface}",
-    remedy="match `eth+` (nftables: `eth*`) instead of {assumed}, or add a rule for {interface}; weave removes an IPv6 "
-    "default route that would bypass such a rule",
+    remedy="match `eth+` (nftables: `eth*`) instead of {assumed}, or add a rule for {interface}; weave blocks the "
+    "external IPv6 that would bypass such a rule",
     basis=Basis.INFERRED,
 )
 CONTAINER_FIREWALL_BLOCKS_NETWORK = FindingType(

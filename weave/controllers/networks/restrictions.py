@@ -46,7 +46,7 @@ class Restrictions:
     settled_ips: frozenset[IPAddress] | None = None
     """While the rules of a starting container are incomplete, the only IPs on `docker_gwbridge` that may connect."""
     held_ipv6_ports: tuple[PublishedPort, ...] = ()
-    """The ports of starting containers, which `docker-proxy` must not serve before weave has loaded their DNAT."""
+    """The ports that `docker-proxy` must not serve while they have no DNAT, as during the start of a container."""
     ipv6_unforwarded_interfaces: frozenset[str] = frozenset()
     """The interfaces between which the host did not forward IPv6 before weave enabled forwarding."""
 
@@ -114,7 +114,7 @@ def _blocked_port_rules(ports_by_client: Mapping[IPAddress, Sequence[PublishedPo
 
 def _held_port_rules(ports: Iterable[PublishedPort]) -> Iterator[str]:
     for match in _port_matches(ports, 6):
-        yield commented_rule(f"ip6 daddr != ::1 {match} ct state new drop", "the retransmission gets the DNAT")
+        yield commented_rule(f"ip6 daddr != ::1 {match} ct state new drop", "only with DNAT")
 
 
 def _port_matches(ports: Iterable[PublishedPort], version: int) -> list[str]:

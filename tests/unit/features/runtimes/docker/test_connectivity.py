@@ -174,7 +174,7 @@ def test_a_host_without_known_uplinks_restricts_every_port() -> None:
     assert is_restricted(FirewallRuleset(), [], port(443, "::"))
 
 
-@pytest.mark.parametrize("reason", ProxyReason)
+@pytest.mark.parametrize("reason", [reason for reason in ProxyReason if reason is not ProxyReason.OWN_FIREWALL])
 def test_ipv6_clients_of_docker_proxy_get_a_finding(reason: ProxyReason) -> None:
     web, record = container(port(443, "::"), EnableIPv6=True), EndpointRecord(DUAL_STACK, MAC, (port(443),))
     assert_replayed(
@@ -229,7 +229,7 @@ async def test_records_outlast_a_restart() -> None:
     before, after = ConnectivityRecords(store), ConnectivityRecords(store)
     before.networks["n"] = DUAL_STACK
     before.endpoints["e"] = EndpointRecord(
-        LOOPBACK, MAC, (port(1),), (port(1, "::"),), False, (port(2, "::"),), (port(3),)
+        LOOPBACK, MAC, (port(1),), (port(1, "::"),), False, (port(2, "::"),), (port(3),), (port(4),)
     )
     await before.save()
     await after.load()

@@ -10,6 +10,7 @@ from tests.unit.features.runtimes.docker.test_connectivity import container, por
 from tests.unit.features.runtimes.docker.test_primary_ip import GATEWAY, attachment
 from weave.api.findings import Finding
 from weave.api.severity import WARNING
+from weave.features.runtimes.docker.connectivity.container_firewall import find_ipv6_bypass
 from weave.features.runtimes.docker.primary_ip.findings import firewall_findings, route_findings
 from weave.features.runtimes.docker.primary_ip.host_rules import host_rule_findings
 from weave.features.runtimes.docker.primary_ip.state import plan_nat
@@ -66,6 +67,21 @@ def test_a_renamed_weave_interface_leaves_the_default_route_open() -> None:
 def test_a_kill_switch_that_allows_only_eth0_is_reported(rule: str) -> None:
     assert_replayed("container-firewall-blocks-network", WARNING, find("DROP", [rule]))
     assert find("DROP", [rule, "OUTPUT -d 10.42.7.0/24 -j ACCEPT", "INPUT -s 10.42.7.0/24 -j ACCEPT"]) == []
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected"),
+    [
+        ("OUTPUT -o eth0", (True, 1)),
+        ("INPUT -i eth0", (False, 1)),
+        ("INPUT -i eth0 -p udp", (False, 0)),
+        ("INPUT -i eth+", (False, 0)),
+    ],
+)
+def test_only_the_bypassed_ipv6_is_withheld(rule: str, expected: tuple[bool, int]) -> None:
+    rules = parse_iptables_save(f"*filter\n:INPUT ACCEPT [0:0]\n:OUTPUT ACCEPT [0:0]\n-A {rule} -j DROP", 6)
+    bypass = find_ipv6_bypass(rules, "ethwe0", [port(8080)])
+    assert (bypass.is_outbound, len(bypass.ports)) == expected
 
 
 def test_a_route_through_a_guarded_container_is_reported() -> None:

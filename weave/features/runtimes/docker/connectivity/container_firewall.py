@@ -1,9 +1,18 @@
 """Find the rules of a container's own firewall that assume the interface names of the bridge driver. No I/O."""
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 
-from weave.nft.foreign.evaluator import is_interface_match, list_verdicts_at_interface
+from weave.features.runtimes.docker.connectivity.state import ANY_IPV6
+from weave.model.runtime_containers import PublishedPort
+from weave.nft.foreign.evaluator import (
+    HookPoint,
+    TracedPacket,
+    is_interface_match,
+    list_verdicts_at_interface,
+    may_drop,
+)
 from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset, Json
 
 FIRST_INTERFACE = "eth0"
@@ -12,14 +21,39 @@ _DROPS = frozenset({"drop", "reject"})
 _PASSES = frozenset({"accept", "return"})
 
 
-def find_bypassed_rule(rules: FirewallRuleset, assumed: str, actual: Collection[str], version: int) -> str | None:
+@dataclass(frozen=True, slots=True)
+class Ipv6Bypass:
+    """The external IPv6 traffic that would bypass a container's firewall."""
+
+    is_outbound: bool = False
+    ports: frozenset[PublishedPort] = frozenset()
+
+
+def find_ipv6_bypass(rules: FirewallRuleset, interface: str, ports: Collection[PublishedPort]) -> Ipv6Bypass:
+    """Return what weave must withhold from an interface. Without the default route, no port can reply."""
+    if find_bypassed_rule(rules, FIRST_INTERFACE, [interface], 6, ["oif"]):
+        return Ipv6Bypass(is_outbound=True, ports=frozenset(ports))
+    if not find_bypassed_rule(rules, FIRST_INTERFACE, [interface], 6, ["iif"]):
+        return Ipv6Bypass()
+    hooks = [HookPoint(("ip6", "inet"), hook, FIRST_INTERFACE) for hook in ("prerouting", "input")]
+    packets = {port: TracedPacket(port.protocol, port.container_port, ANY_IPV6, ANY_IPV6) for port in ports}
+    return Ipv6Bypass(ports=frozenset(port for port in ports for hook in hooks if may_drop(rules, packets[port], hook)))
+
+
+def find_bypassed_rule(
+    rules: FirewallRuleset,
+    assumed: str,
+    actual: Collection[str],
+    version: int,
+    directions: Sequence[str] = ("oif", "iif"),
+) -> str | None:
     """Return a rule that restricts an IP version on the interface `assumed`, but on none of `actual`."""
     family = "ip" if version == 4 else "ip6"
     bypassed = (
         chain.quote_rule(rule)
         for chain in rules.chains.values()
         if chain.family in (family, "inet") and not chain.is_nat
-        for direction in ("oif", "iif")
+        for direction in directions
         for rule in _list_bypassed_rules(rules, chain, direction, assumed, actual)
         if not _names_other_family(rule, family)
     )

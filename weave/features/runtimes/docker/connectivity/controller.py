@@ -208,7 +208,10 @@ class ConnectivityController:
             for endpoint, record in sorted(self._records.endpoints.items())
             if endpoint in attached or endpoint in self._joining_endpoints
         }
-        held = (record for endpoint, record in records.items() if self.ipv6.is_held(endpoint))
+        held = (
+            list_ipv6_ports(record) if self.ipv6.is_held(endpoint) else record.closed_ports
+            for endpoint, record in records.items()
+        )
         restrictions = build_restrictions(
             [*records.values()],
             {attachment.mac: attachment.container for attachment in attached.values()},
@@ -217,7 +220,7 @@ class ConnectivityController:
         return replace(
             restrictions,
             host_ips=self._host_ips if restrictions.isolated_macs else frozenset(),
-            held_ipv6_ports=tuple(port for record in held for port in list_ipv6_ports(record)),
+            held_ipv6_ports=tuple(port for ports in held for port in ports),
             ipv6_unforwarded_interfaces=self.ipv6.forwarding.unforwarded_interfaces,
         )
 

@@ -39,7 +39,6 @@ _PROXY_TEXTS = {
         "weave cannot list its sockets",
         "use a kernel with CONFIG_INET_DIAG and CONFIG_INET_UDP_DIAG",
     ),
-    ProxyReason.OWN_FIREWALL: ("its own IPv6 firewall restricts only eth0", "match `eth+` in that firewall"),
     ProxyReason.INPUT_RESTRICTS: (
         "the host's INPUT rules may restrict the port, and DNAT would bypass them",
         "accept the port for all clients in INPUT",
@@ -111,7 +110,7 @@ def docker_proxy_findings(
     ports_by_reason: dict[ProxyReason, PublishedPort] = {}
     for port in list_ipv6_ports(endpoint):
         reason = reasons.get(port) if endpoint.network.routes_ipv6 else default
-        if reason is not None and (port.protocol, port.host_port) in proxied:
+        if reason in _PROXY_TEXTS and (port.protocol, port.host_port) in proxied:
             ports_by_reason.setdefault(reason, port)
     for reason, port in ports_by_reason.items():
         cause, fix = _PROXY_TEXTS[reason]

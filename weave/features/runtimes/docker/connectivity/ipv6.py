@@ -6,7 +6,7 @@
 `docker-proxy` still listens on each port, and serves the ports for which there is a `ProxyReason`. The kernel does not
 report new listening sockets, so the containers that publish IPv6 ports are polled.
 
-A container whose own IPv6 firewall restricts only `eth0` gets neither, because both would bypass that firewall.
+A container whose own IPv6 firewall restricts only `eth0` loses the route or the ports that would bypass it.
 """
 
 import errno
@@ -27,7 +27,7 @@ from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.controllers.networks.vip_gateways import ALLOCATION_TIMEOUT_S
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
-from weave.features.runtimes.docker.connectivity.container_firewall import FIRST_INTERFACE, find_bypassed_rule
+from weave.features.runtimes.docker.connectivity.container_firewall import Ipv6Bypass, find_ipv6_bypass
 from weave.features.runtimes.docker.connectivity.forwarding import Ipv6Forwarding
 from weave.features.runtimes.docker.connectivity.input_rules import InputRules
 from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
@@ -95,8 +95,8 @@ class Ipv6Controller:
         self._ports_by_endpoint: dict[str, dict[PublishedPort, ProxyReason | None]] = {}
         """The IPv6 ports as of the last poll, each with the container's reason against DNAT."""
         self._loaded_targets: Sequence[tuple[IPAddress, PortMapping]] = []
-        self._firewall_verdicts: dict[str, tuple[bool, float]] = {}
-        """By endpoint, whether the route would bypass the container's firewall, and when to read the rules again."""
+        self._firewall_verdicts: dict[str, tuple[Ipv6Bypass, float]] = {}
+        """By endpoint, what would bypass the container's firewall, and when to read the rules again."""
         self._held_until: dict[str, float] = {}
         self._changed_at = 0.0
         exposure.snat_gateway_users.subscribe(self._list_subnets)
@@ -140,8 +140,6 @@ class Ipv6Controller:
 
     def _release_ports(self, polled: Mapping[str, Mapping[PublishedPort, ProxyReason | None]]) -> None:
         """End the holds of the containers whose DNAT is loaded. A starting container may not have its IPv6 yet."""
-        if not self._held_until:
-            return
         containers = {endpoint_of(row): row.container for row in self._list_candidates()}
         decided = {
             container
@@ -248,26 +246,25 @@ class Ipv6Controller:
         if await netns.run(partial(_find_route_ifindex, gateway)) != link.index:
             self._ports_by_endpoint[endpoint_of(attachment)] = dict.fromkeys(ports, ProxyReason.NO_IPV6)
             raise LocalError("the container has disabled IPv6, or has no route to its IPv6 subnet yet")
-        if await self._bypasses_firewall(netns, endpoint_of(attachment), link.name):
-            self._ports_by_endpoint[endpoint_of(attachment)] = dict.fromkeys(ports, ProxyReason.OWN_FIREWALL)
-            return NamespaceState()
-        self._ports_by_endpoint[endpoint_of(attachment)] = (
-            await netns.run(partial(_inspect_ports, link.index, attachment, ports))
-            if ports and record.network.allows_ipv6_dnat
-            else dict.fromkeys(ports, ProxyReason.OLD_NETWORK)
-        )
-        route = NamespaceRoute(RT_TABLE_MAIN, EVERYWHERE[6], link.index, gateway)
-        return NamespaceState(routes=[route], cache_s=0.0 if ports else RESYNC_S / 2)
+        bypass = await self._find_bypass(netns, endpoint_of(attachment), link.name, ports)
+        reasons: Mapping[PublishedPort, ProxyReason | None] = dict.fromkeys(ports, ProxyReason.OLD_NETWORK)
+        if ports and record.network.allows_ipv6_dnat:
+            reasons = await netns.run(partial(_inspect_ports, link.index, attachment, ports))
+            reasons = {**reasons, **dict.fromkeys(bypass.ports, ProxyReason.OWN_FIREWALL)}
+        self._ports_by_endpoint[endpoint_of(attachment)] = dict(reasons)
+        routes = [] if bypass.is_outbound else [NamespaceRoute(RT_TABLE_MAIN, EVERYWHERE[6], link.index, gateway)]
+        return NamespaceState(routes=routes, cache_s=0.0 if ports else RESYNC_S / 2)
 
-    async def _bypasses_firewall(self, netns: ContainerNamespace, endpoint: str, interface: str) -> bool:
+    async def _find_bypass(
+        self, netns: ContainerNamespace, endpoint: str, interface: str, ports: Sequence[PublishedPort]
+    ) -> Ipv6Bypass:
         if not await netns.run(partial(has_filter_tables, [6])):
-            return False
-        is_bypassed, expires_at = self._firewall_verdicts.get(endpoint, (False, -inf))
+            return Ipv6Bypass()
+        bypass, expires_at = self._firewall_verdicts.get(endpoint, (Ipv6Bypass(), -inf))
         if trio.current_time() >= expires_at:
-            rule = await netns.run(lambda: find_bypassed_rule(read_ruleset(), FIRST_INTERFACE, [interface], 6))
-            is_bypassed = rule is not None
-            self._firewall_verdicts[endpoint] = is_bypassed, trio.current_time() + RESYNC_S / 2
-        return is_bypassed
+            bypass = await netns.run(lambda: find_ipv6_bypass(read_ruleset(), interface, ports))
+            self._firewall_verdicts[endpoint] = bypass, trio.current_time() + RESYNC_S / 2
+        return bypass
 
     async def _sync_dnat(self) -> None:
         routed = set(map(endpoint_of, self._list_routed_attachments()))
@@ -289,9 +286,15 @@ class Ipv6Controller:
     ) -> None:
         reasons = {port: reason for ports in polled.values() for port, reason in ports.items() if reason is not None}
         self.proxy_reasons = reasons | dict.fromkeys(restricted, ProxyReason.INPUT_RESTRICTS)
+        is_closing = False
         for endpoint in polled.keys() & self._records.endpoints.keys():
             dnat_ports = tuple(port for port in polled[endpoint] if port not in self.proxy_reasons)
-            self._records.endpoints[endpoint] = replace(self._records.endpoints[endpoint], dnat_ports=dnat_ports)
+            closed = tuple(port for port, reason in polled[endpoint].items() if reason is ProxyReason.OWN_FIREWALL)
+            record = self._records.endpoints[endpoint]
+            self._records.endpoints[endpoint] = replace(record, dnat_ports=dnat_ports, closed_ports=closed)
+            is_closing |= not set(closed) <= set(record.closed_ports)
+        if is_closing:  # before the DNAT ends
+            await self._isolation.ensure_rules_loaded()
         if (targets := self.list_dnat_targets()) != self._loaded_targets:
             await self._load_dnat()
             self._loaded_targets = targets

@@ -112,6 +112,7 @@ def _encode_endpoint(record: EndpointRecord) -> Plain:
         "gateway": record.is_gateway,
         "dnat": _encode_ports(record.dnat_ports),
         "blocked": _encode_ports(record.blocked_ports),
+        "closed": _encode_ports(record.closed_ports),
     }
 
 
@@ -125,6 +126,7 @@ def _decode_endpoint(value: object) -> EndpointRecord:
         expect_bool(row.get("gateway"), "gateway"),
         _decode_ports(row.get("dnat")),
         _decode_ports(row.get("blocked", [])),
+        _decode_ports(row.get("closed", [])),
     )
 
 

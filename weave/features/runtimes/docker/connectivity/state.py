@@ -57,6 +57,8 @@ class EndpointRecord:
     """The IPv6 ports that weave DNATs to this interface."""
     blocked_ports: tuple[PublishedPort, ...] = ()
     """Without masquerading, the published ports of this host's other networks."""
+    closed_ports: tuple[PublishedPort, ...] = ()
+    """The IPv6 ports that would bypass the container's own firewall."""
 
 
 class ProxyReason(Enum):
@@ -69,6 +71,7 @@ class ProxyReason(Enum):
     UNKNOWN_SERVER = auto()
     INPUT_RESTRICTS = auto()
     OWN_FIREWALL = auto()
+    """`docker-proxy` would bypass the container's IPv6 rules too, so weave closes the port."""
 
 
 def build_restrictions(
