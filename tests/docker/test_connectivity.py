@@ -106,6 +106,11 @@ def test_ipv6_works_in_both_directions(hosts: DockerHosts) -> None:
     wait(hosts, lambda: bool(client_seen(hosts, HOST6, 3010, "h1")))
     hairpin = f"timeout 3 wget -qO- http://[{HOST6}]:3010/cgi-bin/ip; exit"
     wait(hosts, lambda: "fd00:32::2:" in docker.call("exec", "web", "sh", "-c", hairpin).stdout)
+    docker.run("network", "create", "--ipv6", "--subnet=fd00:99::/64", "old")
+    serve(hosts, "neighbour", "old")
+    wait(hosts, lambda: "fd00:32::2:" in docker.call("exec", "neighbour", "sh", "-c", hairpin).stdout)
+    docker.run("rm", "-f", "neighbour")
+    docker.run("network", "rm", "old")
 
     net.inside("h1", "ip6tables", "-A", "INPUT", "-p", "tcp", "--dport", "3012", "-s", LAN6, "-j", "REJECT")
     wait(hosts, lambda: [client_seen(hosts, HOST6, port) for port in (3010, 3012)], [LAN6, ""])

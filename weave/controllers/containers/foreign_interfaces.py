@@ -65,7 +65,7 @@ class ForeignInterfaceTracker:
         self.on_interfaces_changed.subscribe(on_interfaces_changed)
         self.on_runtime_bridges_changed = Hook[[frozenset[str]]]()
         """Called with the bridges whose containers have IPs that are valid only on this host."""
-        self._runtime_bridges: frozenset[str] = frozenset()
+        self.runtime_bridges: frozenset[str] = frozenset()
         self._weave_bridge = bridge
         self._list_attachments = attachments
         self._listener: socket.socket | None = None
@@ -192,8 +192,8 @@ class ForeignInterfaceTracker:
         return _TrackedPort(interface, identified_at, None if age_s > SETTLE_S else now + age_s + MIN_POLL_INTERVAL_S)
 
     def _publish_bridges(self, bridges: frozenset[str]) -> None:
-        if bridges != self._runtime_bridges:
-            self._runtime_bridges = bridges
+        if bridges != self.runtime_bridges:
+            self.runtime_bridges = bridges
             self.on_runtime_bridges_changed(bridges)
 
     def _publish(self, tracked: dict[int, _TrackedPort], unrelated: frozenset[int]) -> None:

@@ -6,7 +6,7 @@ attached. The nftables table exists only while a port is published.
 
 import json
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from store import Store
 from store.changes import Change, Delete, Put
@@ -46,8 +46,10 @@ class PublishedPortController:
         datapath: Datapath,
         settings: Settings,
         docker_targets: Callable[[], Sequence[DnatTarget]] = tuple,
+        runtime_bridges: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._list_docker_targets = docker_targets
+        self._list_runtime_bridges = runtime_bridges
         self._store = store
         self._endpoint_publisher = endpoint_publisher
         self._datapath = datapath
@@ -124,7 +126,11 @@ class PublishedPortController:
         if published:
             return [
                 published_ports_table(
-                    published, self._container_ranges, self._bridge, self._datapath.bridge_addresses()
+                    published,
+                    self._container_ranges,
+                    self._bridge,
+                    self._datapath.bridge_addresses(),
+                    self._list_runtime_bridges(),
                 )
             ]
         if self._is_route_localnet_set:  # before the table, which guards the loopback addresses, is deleted

@@ -36,13 +36,16 @@ def build(core: RouterCore) -> Feature[PublishedPorts]:
     def build_controller() -> "PublishedPortController":
         from weave.features.runtimes.published_ports.controller import PublishedPortController
 
-        return PublishedPortController(
+        controller = PublishedPortController(
             core.state_store,
             core.endpoint_publisher,
             core.datapath,
             core.settings,
             lambda: sources.first_result() or (),
+            lambda: core.foreign_interfaces.runtime_bridges,
         )
+        core.foreign_interfaces.on_runtime_bridges_changed.subscribe(lambda _bridges: controller.containers_changed())
+        return controller
 
     async def has_state() -> bool:
         return bool(await core.state_store.read(PORTS_TABLE)) or may_have_any_table((PUBLISHED,))

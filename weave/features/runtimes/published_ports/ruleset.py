@@ -36,8 +36,12 @@ def published_ports_table(
     ranges: Sequence[IPNetwork],
     bridge: str,
     bridge_addresses: Collection[IPInterface] = (),
+    runtime_bridges: Collection[str] = (),
 ) -> Table:
-    """Return the nftables table that publishes these ports. If a host port is listed twice, the later entry wins."""
+    """Return the nftables table that publishes these ports. If a host port is listed twice, the later entry wins.
+
+    The IPv6 clients on `runtime_bridges` are masqueraded: Docker 28 drops the packets to them from other interfaces.
+    """
     snat = host_snat(bridge_addresses)
     to_host = ["fib daddr type local jump published"]
     return Table(
@@ -62,6 +66,7 @@ def published_ports_table(
                         commented_rule(f"{IP[range_.version]} saddr {range_} {snat.statement}", "hairpin")
                         for range_ in ranges
                     ),
+                    *(f'meta nfproto ipv6 iifname "{name}" {snat.statement}' for name in sorted(runtime_bridges)),
                     *(commented_rule(f"snat {ip} to {ip} saddr", "keep the client IP") for ip in IP.values()),
                 ),
             ),
