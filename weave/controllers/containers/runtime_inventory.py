@@ -30,6 +30,8 @@ class RuntimeInventory:
         """A source returns the ids of the containers that are proxies of sites."""
         self.weave_dnat_sources = QueryHook[[PublishedPort], bool]()
         """A source returns whether weave DNATs a port of Docker to the container's weave IP."""
+        self.host_binding_sources = QueryHook[[list[RuntimeContainer]], list[RuntimeContainer]]()
+        """A source returns the containers with the host IPs to which weave restricts their published ports."""
         self.on_changed = Hook[[]]()
         """A runtime calls this hook when a container has started or stopped, or its name or health has changed."""
         self.on_health_reported = Hook[[]]()
@@ -40,6 +42,7 @@ class RuntimeInventory:
     async def list_containers(self, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
         """Return the containers, on the weave network or not, with the labels that policies can select on."""
         containers = await _collect(self.container_sources)
+        containers = self.host_binding_sources.first_result(containers) or containers
         return [container for container in containers if container.is_running or includes_stopped]
 
     async def list_details(self) -> list[ContainerDetails]:

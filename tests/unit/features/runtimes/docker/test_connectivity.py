@@ -43,6 +43,7 @@ from weave.features.runtimes.docker.connectivity.state import (
     EndpointRecord,
     NetworkSettings,
     ProxyReason,
+    apply_host_bindings,
     build_restrictions,
     find_ipv4_only_ports,
     list_ipv6_ports,
@@ -50,7 +51,7 @@ from weave.features.runtimes.docker.connectivity.state import (
 from weave.features.runtimes.docker.daemon import DockerDaemon, parse_network_info
 from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS, EXPOSED_PORTS
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
-from weave.model.runtime_containers import PublishedPort
+from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 from weave.netlink.sock_diag import Listener
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
@@ -123,6 +124,14 @@ def test_the_host_binding_applies_to_the_ports_that_name_no_ip() -> None:
     assert {bound.version: bound.ports for bound in restrict(record).bound_ports} == {4: {80, 32768}, 6: {80, 32769}}
     assert list_ipv6_ports(record) == []
     assert restrict(replace(record, is_gateway=False)) == Restrictions()
+
+
+def test_the_check_sees_the_ports_at_their_host_binding() -> None:
+    listed = (port(80, "0.0.0.0"), port(80, "::"), port(81, "0.0.0.0"))
+    record = EndpointRecord(LOOPBACK, MAC, (port(80), port(81, "0.0.0.0")), listed)
+    web = RuntimeContainer("c1", "web", {}, ContainerNetworking(published_ports=listed))
+    bound = apply_host_bindings(web, restrict(record).bound_ports)
+    assert bound.networking.published_ports == (port(80, "127.0.0.1"), port(81, "0.0.0.0"))
 
 
 def test_a_container_is_held_until_its_dynamic_ports_are_known() -> None:

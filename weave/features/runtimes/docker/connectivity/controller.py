@@ -36,6 +36,7 @@ from weave.features.runtimes.docker.connectivity.records import ConnectivityReco
 from weave.features.runtimes.docker.connectivity.state import (
     EndpointRecord,
     NetworkSettings,
+    apply_host_bindings,
     build_restrictions,
     list_ipv6_ports,
 )
@@ -44,7 +45,7 @@ from weave.features.runtimes.docker.engine import JoiningContainer
 from weave.features.runtimes.docker.events import HEALTH_STATUS, ContainerEvent
 from weave.model.addresses import IPAddress, ip_interface, mac_bytes
 from weave.model.foreign_interfaces import ForeignInterface
-from weave.model.runtime_containers import PublishedPort
+from weave.model.runtime_containers import PublishedPort, RuntimeContainer
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 1.0
@@ -94,6 +95,7 @@ class ConnectivityController:
         )
         isolation.restriction_sources.subscribe(self._build_restrictions)
         inventory.weave_dnat_sources.subscribe(self._is_dnated)
+        inventory.host_binding_sources.subscribe(self._apply_host_bindings)
 
     @property
     def component(self) -> Component:
@@ -262,6 +264,10 @@ class ConnectivityController:
                     is_gateway=endpoint == container.gateway_endpoint,
                     blocked_ports=() if masquerades else self._listing.list_ports_outside(network_id),
                 )
+
+    def _apply_host_bindings(self, containers: list[RuntimeContainer]) -> list[RuntimeContainer]:
+        bound_ports = self._build_restrictions().bound_ports
+        return [apply_host_bindings(container, bound_ports) for container in containers]
 
     def _is_dnated(self, port: PublishedPort) -> bool:
         return any(port in record.dnat_ports for record in self._records.endpoints.values())

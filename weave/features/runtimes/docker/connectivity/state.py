@@ -13,7 +13,7 @@ from weave.controllers.networks.restrictions import BoundPorts, Restrictions
 from weave.features.runtimes.docker.connectivity.options import BridgeOptions
 from weave.model.addresses import EVERYWHERE, IPAddress
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
-from weave.model.runtime_containers import PublishedPort
+from weave.model.runtime_containers import PublishedPort, RuntimeContainer
 from weave.netlink.sock_diag import Listener
 
 PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
@@ -120,6 +120,23 @@ def _list_bound_ports(record: EndpointRecord, bridges: Collection[str]) -> Itera
         for protocol in sorted({port.protocol for port in ports}):
             numbers = frozenset(port.host_port for port in ports if port.protocol == protocol)
             yield BoundPorts(version, protocol, numbers, binding, frozenset(bridges))
+
+
+def apply_host_bindings(container: RuntimeContainer, bound_ports: Sequence[BoundPorts]) -> RuntimeContainer:
+    """Return a container with its ports as the bridge driver would list them. Docker lists them at all host IPs."""
+    ports: list[PublishedPort] = []
+    for port in container.networking.published_ports:
+        bindings = (
+            bound
+            for bound in bound_ports
+            if (port.protocol, port.host_ip) == (bound.protocol, EVERYWHERE[bound.version].network_address)
+            and port.host_port in bound.ports
+        )
+        if (bound := next(bindings, None)) is None:
+            ports.append(port)
+        elif bound.host_ip.version == bound.version:
+            ports.append(replace(port, host_ip=bound.host_ip))
+    return replace(container, networking=replace(container.networking, published_ports=tuple(ports)))
 
 
 def list_ipv6_ports(record: EndpointRecord) -> list[PublishedPort]:
