@@ -1,8 +1,11 @@
 """The value types of `weave sites`: label names, host names, and the JSON of `GET /sites`. No I/O."""
 
 import re
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING, NotRequired, TypedDict
+
+from weave.model.go_booleans import FALSE
 
 if TYPE_CHECKING:
     from weave.api.check import FindingReport
@@ -112,6 +115,11 @@ class SitesReport(TypedDict):
 
 
 NO_SITES: SitesReport = {"Sites": [], "Proxies": [], "Allowed": [], "Domains": [], "Findings": []}
+
+
+def is_traefik_enabled(labels: Mapping[str, str]) -> bool:
+    """Return whether a container's Traefik labels count. They do for an invalid value, which then gets a finding."""
+    return labels.get(ENABLE_LABEL, "false") not in FALSE
 
 
 def normalise_host_name(text: str) -> str:

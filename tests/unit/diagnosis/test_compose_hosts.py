@@ -128,3 +128,12 @@ def test_a_container_that_is_not_on_the_network_is_explained(
     containers = [parse_container(entry, ["shop_default"], has_userland_proxy=True)]
     assert [finding.code for finding in absent_container_findings("h2", name, containers, attached)] == expected
     assert not [*absent_container_findings("h2", "blog/db", containers, attached)]
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_site"),
+    [({"traefik.enable": "false"}, False), ({"traefik.enable": "true"}, True), ({"weave.site": "a.example"}, True)],
+)
+def test_a_stopped_container_is_a_site_only_if_its_labels_are_enabled(labels, is_site):
+    entry = {"Id": "id", "Names": ["/migrate"], "State": "exited", "Labels": labels}
+    assert parse_container(entry, has_userland_proxy=True).has_site_labels == is_site

@@ -53,7 +53,7 @@ def test_an_archive_has_the_files_of_each_host(router: FakeControl, run: Run, tm
 def test_an_archive_about_a_site_that_is_down_has_the_files_of_each_host(
     router: FakeControl, run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backend = {"Container": "shop-1", "NickName": "h1", "State": "unhealthy"}
+    backend = {"Container": "shop-1", "NickName": "h1", "State": "unhealthy", "ProxyAddresses": []}
     sites = {**NO_SITES, "Sites": [{"Name": "a.example.com", "Backends": [backend]}]}
     monkeypatch.setattr(site_check, "fetch_sites", lambda: sites)
     path = tmp_path / "report.tar.gz"

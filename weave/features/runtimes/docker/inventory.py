@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
-from weave.api.sites import ENABLE_LABEL, SITE_LABEL
+from weave.api.sites import SITE_LABEL, is_traefik_enabled
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.defaults import MAX_PORT
@@ -199,14 +199,14 @@ def parse_container(
         has_userland_proxy=has_userland_proxy,
         uses_weave_driver=not networks.keys().isdisjoint(weave_networks),
     )
-    labels = labels_for_policy_selectors(entry.get("Labels") or {})
+    labels = entry.get("Labels") or {}
     is_running = entry.get("State", "running") in ("running", "paused")
     return RuntimeContainer(
         str(entry["Id"]),
         container_name_in_list(entry),
-        labels,
+        labels_for_policy_selectors(labels),
         networking,
         is_running,
         str(entry.get("Status", "")),
-        has_site_labels=not {SITE_LABEL, ENABLE_LABEL}.isdisjoint(entry.get("Labels") or ()),
+        has_site_labels=SITE_LABEL in labels or is_traefik_enabled(labels),
     )

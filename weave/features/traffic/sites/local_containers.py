@@ -4,11 +4,10 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from weave.api.services import ONE_OFF_LABEL
-from weave.api.sites import ENABLE_LABEL, SITE_LABEL, BackendState
+from weave.api.sites import SITE_LABEL, BackendState, is_traefik_enabled
 from weave.api.workloads import identify_workload
 from weave.features.traffic.sites.gossip import MAX_ADDRESSES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME, SiteContainer
 from weave.features.traffic.sites.state import SiteSettings
-from weave.features.traffic.sites.traefik.labels import FALSE
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.labels import compose_service_of, is_label_value
 from weave.model.runtime_containers import ContainerDetails, Health
@@ -73,7 +72,7 @@ def _build_entry(details: ContainerDetails, addresses: tuple[tuple[IPInterface, 
 
 
 def _select_site_labels(labels: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    is_enabled = labels.get(ENABLE_LABEL, "false") not in FALSE  # an invalid value gets a finding
+    is_enabled = is_traefik_enabled(labels)
     return tuple(
         (key, value)
         for key, value in sorted(labels.items())

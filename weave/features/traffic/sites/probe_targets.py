@@ -7,8 +7,8 @@ from weave.api.sites import ProxyType
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import Definition, SiteTable
-from weave.features.traffic.sites.traefik.labels import FALSE
 from weave.features.traffic.sites.traefik.rules import RuleError, matches_all_requests, may_match_host_name, parse_rule
+from weave.model.go_booleans import FALSE
 
 
 def describe_proxy(table: SiteTable, settings: SiteSettings, proxy: Member, *, is_outdated: bool) -> LocalProxy:

@@ -7,6 +7,7 @@ from enum import Enum, auto
 from weave.controllers.networks.spec import SCOPE_OPTION, SUBNET_OPTION
 from weave.errors import LocalError
 from weave.model.addresses import EVERYWHERE, IPAddress, parse_address
+from weave.model.go_booleans import FALSE, TRUE
 
 _BRIDGE = "com.docker.network.bridge."
 HOST_BINDING = _BRIDGE + "host_binding_ipv4"
@@ -21,8 +22,6 @@ _OTHER_EFFECTIVE_OPTIONS = (
     "com.docker.network.enable_ipv6",
     "works.weave.multicast",
 )
-_TRUE = ("1", "t", "T", "true", "True", "TRUE")
-_FALSE = ("0", "f", "F", "false", "False", "FALSE")
 
 
 class OptionEffect(Enum):
@@ -58,8 +57,8 @@ def parse_bridge_options(options: Mapping[str, object]) -> BridgeOptions:
     binding = _parse_binding(options.get(HOST_BINDING))
     return BridgeOptions(
         None if binding == EVERYWHERE[4].network_address else binding,
-        options.get(ICC) not in _FALSE,
-        options.get(MASQUERADE) not in _FALSE,
+        options.get(ICC) not in FALSE,
+        options.get(MASQUERADE) not in FALSE,
     )
 
 
@@ -83,9 +82,9 @@ def effect_of(key: str, value: object) -> OptionEffect:
     if key == HOST_BINDING:
         return OptionEffect.INVALID if _parse_binding(value) is None else OptionEffect.HONOURED
     if key in (ICC, MASQUERADE):
-        return OptionEffect.HONOURED if value in _TRUE + _FALSE else OptionEffect.INVALID
+        return OptionEffect.HONOURED if value in TRUE | FALSE else OptionEffect.INVALID
     if key == _INHIBIT_IPV4:
-        return OptionEffect.HONOURED if value in _FALSE else OptionEffect.UNENFORCED
+        return OptionEffect.HONOURED if value in FALSE else OptionEffect.UNENFORCED
     if key in _GATEWAY_MODES and value != "nat-unprotected":
         return OptionEffect.HONOURED if value == "nat" else OptionEffect.UNENFORCED
     return OptionEffect.HONOURED if key in _OTHER_EFFECTIVE_OPTIONS else OptionEffect.IGNORED

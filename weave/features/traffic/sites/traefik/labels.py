@@ -20,13 +20,12 @@ from importlib.resources import files
 from typing import Any, TypeAlias
 
 from weave.errors import LocalError
+from weave.model.go_booleans import FALSE, TRUE
 from weave.model.labels import TRAEFIK_CONFIG_PREFIXES
 
 Options: TypeAlias = dict[str, Any]
 Schema: TypeAlias = "str | list[Schema] | Mapping[str, Schema]"
 
-TRUE = frozenset({"1", "t", "T", "true", "True", "TRUE"})
-FALSE = frozenset({"0", "f", "F", "false", "False", "FALSE"})
 MAX_KEY_CHARACTERS = 255
 MAX_SEGMENTS = 16
 """Traefik's own options have at most 8 segments. Those of plugins may have more."""

@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from weave.api.sites import ENABLE_LABEL, SITE_LABEL, normalise_host_name
+from weave.api.sites import ENABLE_LABEL, SITE_LABEL, is_traefik_enabled, normalise_host_name
 from weave.features.traffic.sites.gossip import SiteContainer
-from weave.features.traffic.sites.traefik.labels import FALSE, TRUE, LabelError, Options, parse_labels
+from weave.features.traffic.sites.traefik.labels import LabelError, Options, parse_labels
 from weave.features.traffic.sites.traefik.rules import Rule, RuleError, guess_host_names, parse_rule
+from weave.model.go_booleans import FALSE, TRUE
 
 ROUTERS = "routers"
 SERVICES = "services"
@@ -160,7 +161,7 @@ def guess_router_host_names(container: SiteContainer) -> frozenset[str]:
 def guess_http_routers(container: SiteContainer) -> Iterator[ProxyObject]:
     """Yield the rules and priorities in a container's invalid labels. An invalid rule matches all paths."""
     labels = {key.lower(): value for key, value in container.labels}
-    for key, text in () if labels.get(ENABLE_LABEL, "false") in FALSE else container.labels:
+    for key, text in container.labels if is_traefik_enabled(labels) else ():
         if match := _HTTP_RULE_LABEL.fullmatch(key):
             name = ObjectName("http", ROUTERS, match[1])
             priority = labels.get(f"{name.label.lower()}.priority", "")
