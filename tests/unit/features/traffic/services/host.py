@@ -123,7 +123,7 @@ class Host:
             store, SimpleNamespace(has_ipam_range=False), SimpleNamespace(on_changed=Hook()), SimpleNamespace()
         )
         self.presence = ScriptedPresence(ME)
-        self.networks = SimpleNamespace(network_map=NetworkMap(), on_changed=Hook())
+        self.networks = SimpleNamespace(network_map=NetworkMap(), on_changed=Hook(), internal_network_names=set)
         self.directory = HostDirectory({})
         self.on_protected_addresses = Hook()
         self.set_hosts({ME: HostRecord("h1", frozenset()), PEER: HostRecord("vps", frozenset())})
