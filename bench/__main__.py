@@ -1,13 +1,15 @@
-"""`python -m bench list`, `python -m bench all` and `python -m bench NAME [options]`."""
+"""`python -m bench list`, `all`, `tables` and `NAME [options]`."""
 
 import json
+import os
 import sys
 from collections.abc import Sequence
 
-from bench import against, suite
+from bench import against, results, suite, tables
 from bench.registry import benches
+from tests.programs import UNPACKED
 
-USAGE = "usage: python -m bench list [--json] | all [NAME ...] [--runs N] | NAME [--help] [--against COMMIT] [options]"
+USAGE = "usage: python -m bench list [--json] | all [NAME ...] [--again] | tables | NAME [--against COMMIT] [options]"
 
 
 def main(argv: Sequence[str]) -> int:
@@ -21,6 +23,9 @@ def main(argv: Sequence[str]) -> int:
         return _list(rest)
     if name == "all":
         return suite.main(rest)
+    if name == "tables":
+        tables.write_pages(results.load())
+        return 0
     if name not in known:
         print(f"there is no bench {name!r}; there are {', '.join(known)}\n{USAGE}", file=sys.stderr)
         return 2
@@ -47,4 +52,6 @@ def _list(rest: Sequence[str]) -> int:
 
 
 if __name__ == "__main__":
+    os.environ["PATH"] += f":{UNPACKED}/bin"
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package has bytecode
     sys.exit(main(sys.argv[1:]))

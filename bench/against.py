@@ -6,13 +6,14 @@ the other commit's programs, so that commit does not need to have the bench.
 """
 
 import argparse
-import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
-from bench.harness import REPOSITORY, CannotMeasure
+from bench.harness import REPOSITORY, CannotMeasure, command_output
 from bench.registry import benches
 from bench.report import AT_MOST, Row, table
 from bench.stats import interleaved
@@ -39,7 +40,7 @@ def main(name: str, argv: Sequence[str]) -> int:
             "baseline": partial(_run_baseline, name, options, checkout),
         }
         results = interleaved(sides, args.runs)
-        rows = compare(verdict_series(results["current"]), verdict_series(results["baseline"]))
+        rows = _compare_runs(results["current"], results["baseline"])
     except CannotMeasure as exc:
         print(f"{name}: cannot measure: {exc}", file=sys.stderr)
         return 1
@@ -54,39 +55,59 @@ def _run_baseline(name: str, options: Sequence[str], checkout: Path) -> Run:
     return run_once(name, options, python=python, checkout=checkout)
 
 
-def compare(current: Sequence[Series], baseline: Sequence[Series]) -> list[tuple[str, ...]]:
-    """Return a table row for each common measurement. Each run is divided by the baseline's run of the same round."""
-    by_label = {series.verdict.label: series for series in baseline}
-    rows = [_compare(series, by_label[series.verdict.label]) for series in current if series.verdict.label in by_label]
+def _compare_runs(current: Sequence[Run], baseline: Sequence[Run]) -> list[tuple[str, ...]]:
+    rows = [*compare_rows(current, baseline), *compare(verdict_series(current), verdict_series(baseline))]
     if not rows:
         raise CannotMeasure("the two commits have no measurement in common")
     return rows
 
 
+def compare(current: Sequence[Series], baseline: Sequence[Series]) -> list[tuple[str, ...]]:
+    """Return a table row for each common measurement. Each run is divided by the baseline's run of the same round."""
+    by_label = {series.verdict.label: series for series in baseline}
+    return [_compare(series, by_label[series.verdict.label]) for series in current if series.verdict.label in by_label]
+
+
+def compare_rows(current: Sequence[Run], baseline: Sequence[Run]) -> list[tuple[str, ...]]:
+    """Return a table row for each row that both commits print under one title."""
+    after, before = (_titled_rows(runs) for runs in (current, baseline))
+    return [
+        (title, *_quantities([row.value for row in rows], [row.value for row in before[title]], rows[0].unit), "")
+        for title, rows in after.items()
+        if title in before
+    ]
+
+
+def _titled_rows(runs: Sequence[Run]) -> dict[str, list[Row]]:
+    """Return the rows of all runs by title. Older commits have other keys in their rows."""
+    by_title = defaultdict(list)
+    for stored in chain.from_iterable(run["rows"] for run in runs):
+        row = Row(stored["what"], stored["value"], stored["unit"], side=stored.get("side", ""))
+        by_title[row.title].append(row)
+    return by_title
+
+
 def _compare(current: Series, baseline: Series) -> tuple[str, ...]:
-    ratios = [value / base for value, base in zip(current.values, baseline.values, strict=False) if base]
+    verdict = current.verdict
+    better = "lower" if verdict.sense == AT_MOST else "higher"
+    return verdict.label, *_quantities(current.values, baseline.values, verdict.unit), better
+
+
+def _quantities(current: Sequence[float], baseline: Sequence[float], unit: str) -> tuple[str, ...]:
+    ratios = [value / base for value, base in zip(current, baseline, strict=False) if base]
     return (
-        current.verdict.label,
-        *(Row.of("", series.values, series.verdict.unit).quantity() for series in (current, baseline)),
+        *(Row.of("", values, unit).quantity() for values in (current, baseline)),
         Row.of("", ratios).quantity() if ratios else "",
-        "lower" if current.verdict.sense == AT_MOST else "higher",
     )
 
 
 def _check_out(commit: str) -> Path:
     """Unpack a commit below `build/`, and install its dependencies there. A second call reuses the directory."""
-    revision = _run("git", "rev-parse", "--verify", "--end-of-options", f"{commit}^{{commit}}").strip()
+    revision = command_output("git", "rev-parse", "--verify", "--end-of-options", f"{commit}^{{commit}}").strip()
     checkout = CHECKOUTS / revision
     if not (checkout / ".git").exists():
-        _run("git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, checkout)
-    _run("git", "-C", checkout, "checkout", "--quiet", "--force", "--detach", revision)
+        command_output("git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, checkout)
+    command_output("git", "-C", checkout, "checkout", "--quiet", "--force", "--detach", revision)
     print(f"setting up {commit} in {checkout}", file=sys.stderr, flush=True)
-    _run(checkout / "scripts/setup.sh", "bench")
+    command_output(checkout / "scripts/setup.sh", "bench")
     return checkout
-
-
-def _run(*command: str | Path) -> str:
-    process = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
-    if process.returncode:
-        raise CannotMeasure(f"`{' '.join(map(str, command))}` failed: {process.stderr.strip()[-400:]}")
-    return process.stdout

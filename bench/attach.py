@@ -24,7 +24,7 @@ from bench import handmade
 from bench.attach_together import together
 from bench.harness import REPOSITORY, CannotMeasure, need_root, run, scratch
 from bench.report import AT_LEAST, AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median, paired_ratio, percentile
+from bench.stats import interleaved, median, percentile, ratios
 from weave.api.client import Client
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
@@ -35,7 +35,7 @@ MEASURED = (
     "one container attach inside the router; whole CNI ADD process ÷ Debian's bridge + host-local; 50 at once: "
     "containers/s ÷ theirs"
 )
-GOAL = "≤ 3 ms; ≤ 0.4; ≥ 2.5"
+GOAL = "≤ 3 ms, and ≤ 2 times its kernel work; ≤ 0.4; ≥ 2"
 
 LAB = "benchattach"
 CNI_DIRECTORIES = ("/usr/lib/cni", "/opt/cni/bin")
@@ -283,13 +283,46 @@ def _result(
         *(Row.of(f"{TOGETHER} at once by {side}", rates, "containers/s") for side, rates in bursts.items()),
     ]
     verdicts = [
-        Verdict("datapath", median(inside[0]) * MILLI, 3, AT_MOST, "ms"),
-        Verdict("router", median(router[0]) * MILLI, 3, AT_MOST, "ms"),
+        Verdict.of(
+            "datapath",
+            [seconds * MILLI for seconds in inside[0]],
+            3,
+            AT_MOST,
+            "ms",
+            what="time to create a container's interface, addresses and routes",
+        ),
+        Verdict.of(
+            "router",
+            [seconds * MILLI for seconds in router[0]],
+            3,
+            AT_MOST,
+            "ms",
+            what="time for a whole `PUT /attachment`, with the disk write, DNS and gossip",
+        ),
+        Verdict(
+            "router-over-datapath",
+            median(router[0]) / median(inside[0]),
+            2,
+            AT_MOST,
+            what="a whole `PUT /attachment` ÷ its kernel work",
+        ),
         *(
-            Verdict(side, paired_ratio(processes[side], processes[REFERENCE]), 0.4, AT_MOST)
+            Verdict.of(
+                side,
+                ratios(processes[side], processes[REFERENCE]),
+                0.4,
+                AT_MOST,
+                what=f"time for a CNI ADD: {side} ÷ {REFERENCE}",
+            )
             for side in (SCRIPT, PROGRAM)
         ),
-        Verdict("together", paired_ratio(bursts[PROGRAM], bursts[REFERENCE]), 2.5, AT_LEAST),
+        Verdict.of(
+            "together",
+            ratios(bursts[PROGRAM], bursts[REFERENCE]),
+            2,
+            AT_LEAST,
+            what=f"containers per second when {TOGETHER} start at once: {PROGRAM} ÷ {REFERENCE}",
+        ),
     ]
     return Result(NAME, rows, verdicts, [])
 

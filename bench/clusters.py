@@ -11,7 +11,7 @@ from bench.clusters_idle import idle_traffic
 from bench.harness import need_program, need_root, run
 from bench.iperf import Path, servers
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import paired_ratio
+from bench.stats import ratios
 from weave.lab import probes
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import namespace, underlay_address
@@ -69,9 +69,22 @@ def measure(args: argparse.Namespace) -> Result:
             Row("idle traffic of a named cluster ÷ an unnamed cluster", alone.total / unnamed.total),
         ],
         [
-            Verdict("relayed_over_direct", paired_ratio(relayed, direct), 0.4),
-            Verdict("outage", outage_s, 6, AT_MOST, "s"),
-            Verdict("idle_growth", joined.total / alone.total, 1.5, AT_MOST),
+            Verdict.of(
+                "relayed_over_direct",
+                ratios(relayed, direct),
+                0.4,
+                what="TCP throughput through a relay ÷ the direct encrypted path",
+            ),
+            Verdict(
+                "outage", outage_s, 6, AT_MOST, "s", what="outage after the direct path between two clusters is cut"
+            ),
+            Verdict(
+                "idle_growth",
+                joined.total / alone.total,
+                1.5,
+                AT_MOST,
+                what="idle traffic of a host with 10 joined clusters ÷ one named cluster",
+            ),
         ],
         ["idle bytes are IPv4 packets sent: mesh messages and the sleeve are simulated; TCP is calculated"],
     )

@@ -15,7 +15,7 @@ from bench.harness import CannotMeasure, need_program, need_root, run
 from bench.iperf import Path, servers
 from bench.processes import cpu_seconds
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, paired_ratio
+from bench.stats import interleaved, ratios
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import SWITCH, UNDERLAY, host_name, namespace
@@ -23,7 +23,6 @@ from weave.nft.hooks import DIRECT as TABLE
 
 NAME = "direct"
 GOAL = "≤ 0.8 of VXLAN's"
-IN_SUITE = ("--rounds", "3")
 LAB = "benchdirect"
 GIGA = 1e9
 PROC = FilePath("/proc")
@@ -73,8 +72,16 @@ def measure(args: argparse.Namespace) -> Result:
                     {name: partial(_processor_time, path, args.seconds) for name, path in pairs.items()}, args.rounds
                 )
                 rows += [Row.of(f"{name}, {card}", samples, "s/GB") for name, samples in costs.items()]
-                ratio = paired_ratio(costs[DIRECT], costs[VXLAN])
-                verdicts.append(Verdict("offloads" if not offloads else "none", ratio, 0.8, AT_MOST))
+                cost_ratios = ratios(costs[DIRECT], costs[VXLAN])
+                verdicts.append(
+                    Verdict.of(
+                        "offloads" if not offloads else "none",
+                        cost_ratios,
+                        0.8,
+                        AT_MOST,
+                        what=f"CPU time of a TCP stream, direct mode ÷ VXLAN, {card}",
+                    )
+                )
     return Result(NAME, rows, verdicts, [f"processor time of both ends; {args.rounds} rounds of {args.seconds} s"])
 
 

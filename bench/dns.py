@@ -32,10 +32,10 @@ from weave.lab import kernel
 NAME = "dns"
 MEASURED = "queries/s for the address of a service ÷ dnsmasq; ÷ unbound (one thread each)"
 GOAL = "≥ 1.5"
+PUBLISHES_ROWS = True
 IN_SUITE = ("--rounds", "2")
 
 HOST = "127.0.0.1"
-DNS_PORT = 53
 PORTS = {"weave": 15353, "dnsmasq": 15354, "unbound": 15355}
 DOMAIN = "cluster.local"
 NAMES = {f"s{number:03}.shop.svc.{DOMAIN}": f"10.96.{number // 250}.{number % 250 + 1}" for number in range(1000)}
@@ -151,10 +151,10 @@ def compare(samples: Mapping[str, Sequence[Sample]], note: str) -> Result:
     rows = []
     for name, rounds in samples.items():
         rows += [
-            Row.of(f"saturated, {name}", rates[name], "queries/s"),
-            Row.of(f"CPU usage while saturated, {name}", [sample.cpu_percent for sample in rounds], "%"),
-            Row.of(f"with dnsperf, {name}", dnsperf_rates[name], "queries/s"),
-            Row.of(f"latency of a single query, {name}", [sample.latency_us for sample in rounds], "µs"),
+            Row.of("saturated", rates[name], "queries/s", side=name),
+            Row.of("CPU usage while saturated", [sample.cpu_percent for sample in rounds], "%", side=name),
+            Row.of("with dnsperf", dnsperf_rates[name], "queries/s", side=name),
+            Row.of("latency of a single query", [sample.latency_us for sample in rounds], "µs", side=name),
         ]
     rows += [
         Row(f"with dnsperf, weave ÷ {name}", paired_ratio(dnsperf_rates["weave"], dnsperf_rates[name]))

@@ -1,7 +1,6 @@
 """Docker hosts with an overlay network of weave or of Swarm, behind one interface.
 
-Each cluster has its own underlay. Its hosts and Docker daemons are built once; the overlay can be started from nothing
-and reset any number of times.
+Each cluster has its own underlay. A cluster starts once, and is removed with its hosts.
 """
 
 import os
@@ -19,8 +18,9 @@ from bench import handmade
 from bench.harness import CannotMeasure, scratch
 from tests.lab.dockerd import IMAGE, Dockerd
 from weave.api.client import Client
+from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import WeaveError
-from weave.lab import kernel
+from weave.lab import kernel, probes
 from weave.lab.lab import temporary_lab
 from weave.lab.names import SWITCH, host_name, namespace, underlay_address
 
@@ -31,6 +31,10 @@ NETWORK = "mesh"
 READY_DEADLINE_S = 60.0
 READY_POLL_S = 0.01
 SWARM_PORT = 2377
+PASSWORD = "bench bench bench"
+IP_RANGE = "10.32.0.0/12"
+CHECK_DEADLINE_S = 120.0
+COMPILE = "import compileall, store, weave; [compileall.compile_dir(p.__path__[0], quiet=2) for p in (store, weave)]"
 
 
 def in_parallel(job: Callable[[T], object], arguments: Iterable[T]) -> None:
@@ -47,10 +51,10 @@ class DockerHost:
     address: str
     docker: Dockerd
 
-    def run_server(self, name: str) -> None:
+    def run_server(self, name: str, *labels: str) -> None:
         """Start a container with an HTTP server. Queries for unknown names stay inside the container."""
         options = (f"--name={name}", f"--network={NETWORK}", "--restart=always", "--dns=127.0.0.1")
-        self.docker.run("run", "--detach", *options, IMAGE, "httpd", "-f")
+        self.docker.run("run", "--detach", *options, *(f"--label={label}" for label in labels), IMAGE, "httpd", "-f")
 
     def container_pid(self, name: str) -> int:
         """Return the PID of a container; 0 if the container or the daemon is not running."""
@@ -60,6 +64,14 @@ class DockerHost:
         """Remove all containers."""
         if containers := self.docker.call("ps", "--all", "--quiet").stdout.split():
             self.docker.run("rm", "--force", *containers)
+
+    def close(self) -> None:
+        """Stop the daemon. Kill the daemon if it hangs, so that the measurements are not lost."""
+        try:
+            self.docker.stop()
+        except subprocess.TimeoutExpired:
+            self.docker.kill()
+        self.docker.close()
 
 
 @contextmanager
@@ -72,7 +84,7 @@ def docker_hosts(name: str, numbers: Sequence[int], version: str) -> Iterator[Ma
         host.docker.add_image()
 
     with scratch(name) as directory, temporary_lab(name) as lab, ExitStack() as stack:
-        stack.callback(in_parallel, lambda host: host.docker.close(), hosts.values())
+        stack.callback(in_parallel, DockerHost.close, hosts.values())
         kernel.add_underlay_switch(namespace(lab.name, SWITCH))
         for number in numbers:
             netns = handmade.bare_host(lab.name, number)
@@ -86,8 +98,10 @@ def docker_hosts(name: str, numbers: Sequence[int], version: str) -> Iterator[Ma
 class Cluster(ABC):
     """Three Docker hosts, and the daemons that connect their containers."""
 
-    def __init__(self, hosts: Mapping[int, DockerHost]) -> None:
+    def __init__(self, hosts: Mapping[int, DockerHost], *, is_encrypted: bool) -> None:
         self.hosts = hosts
+        self.is_encrypted = is_encrypted
+        self.server_labels: tuple[str, ...] = ()
 
     @abstractmethod
     def start_daemons(self) -> None:
@@ -107,15 +121,11 @@ class Cluster(ABC):
 
     @abstractmethod
     def daemon_pids(self, number: int) -> list[int]:
-        """Return the PIDs of a host's Docker daemon and of the overlay's own daemon, if there is one."""
-
-    @abstractmethod
-    def reset(self) -> None:
-        """Remove the containers, the network and the cluster."""
+        """Return the PIDs of a host's Docker daemon and of the overlay's own processes."""
 
 
 class SwarmCluster(Cluster):
-    """Swarm with one manager, and an attachable, unencrypted overlay network. Its daemon is dockerd."""
+    """Swarm with one manager, and an attachable overlay network. Its daemon is dockerd."""
 
     def start_daemons(self) -> None:
         manager = self.hosts[MANAGER]
@@ -125,7 +135,8 @@ class SwarmCluster(Cluster):
         in_parallel(lambda number: self.hosts[number].docker.run(*join), (CLIENT_HOST, SERVER_HOST))
 
     def create_network(self) -> None:
-        self.hosts[MANAGER].docker.run("network", "create", "--driver=overlay", "--attachable", NETWORK)
+        options = ["--opt=encrypted"] if self.is_encrypted else []
+        self.hosts[MANAGER].docker.run("network", "create", "--driver=overlay", "--attachable", *options, NETWORK)
 
     def kill_daemon(self, number: int) -> None:
         self.hosts[number].docker.kill()
@@ -136,23 +147,18 @@ class SwarmCluster(Cluster):
     def daemon_pids(self, number: int) -> list[int]:
         return [self.hosts[number].docker.pid]
 
-    def reset(self) -> None:
-        in_parallel(DockerHost.remove_containers, self.hosts.values())
-        for numbers in ((CLIENT_HOST, SERVER_HOST), (MANAGER,)):
-            in_parallel(lambda number: self.hosts[number].docker.run("swarm", "leave", "--force"), numbers)
-
 
 class WeaveCluster(Cluster):
-    """Routers without a password, each with the other hosts as its peers."""
+    """Routers with each other as peers. An encrypted cluster has a password, and a policy label on its servers."""
 
-    def __init__(self, hosts: Mapping[int, DockerHost], python: str) -> None:
+    def __init__(self, hosts: Mapping[int, DockerHost], python: str, *, is_encrypted: bool) -> None:
         """`python` is the interpreter whose installation of weave runs."""
-        super().__init__(hosts)
+        super().__init__(hosts, is_encrypted=is_encrypted)
+        self.server_labels = (f"weave.allow={IP_RANGE}",) if is_encrypted else ()
         self._python = python
         self._routers: dict[int, subprocess.Popen[bytes]] = {}
-        self._environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
         # An installed package has bytecode. In a checkout, the first start would compile the modules.
-        subprocess.run([python, "-P", "-c", "import weave.router.router"], env=self._environment, check=True)
+        subprocess.run([python, "-P", "-c", COMPILE], check=True)
 
     def start_daemons(self) -> None:
         for number in self.hosts:
@@ -174,24 +180,49 @@ class WeaveCluster(Cluster):
         self._wait_until_ready(number)
 
     def daemon_pids(self, number: int) -> list[int]:
-        return [self.hosts[number].docker.pid, self._routers[number].pid]
+        pids = [self.hosts[number].docker.pid]
+        interpreter = Path(f"/proc/{self._routers[number].pid}/exe")
+        for pid in kernel.pids_in(self.hosts[number].netns):
+            with suppress(FileNotFoundError):  # the process has exited
+                if interpreter.samefile(f"/proc/{pid}/exe"):
+                    pids.append(pid)
+        return pids
 
-    def reset(self) -> None:
-        in_parallel(DockerHost.remove_containers, self.hosts.values())
-        in_parallel(lambda number: self.hosts[number].docker.run("network", "rm", NETWORK), (CLIENT_HOST, SERVER_HOST))
-        self._kill_routers()
-        in_parallel(lambda number: kernel.run(*self._router_command(number), "--wipe"), self.hosts)
+    def run_check(self, number: int) -> None:
+        """Run `weave check`, which makes the routers import the diagnosis. Its findings do not matter here."""
+        process = subprocess.run(
+            kernel.inside(self.hosts[number].netns, self._python, "-P", "-m", "weave", "check"),
+            env=self._host_environment(number),
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=CHECK_DEADLINE_S,
+        )
+        if not process.stdout:
+            raise CannotMeasure(f"`weave check` failed: {process.stderr.strip()}")
+
+    def link_modes(self, number: int) -> list[str]:
+        """Return the modes of a host's links."""
+        report = Client(self._path(number, "run/weave.sock")).report()
+        return sorted({str(link["Mode"]) for link in probes.report_table_rows(report, "Links")})
 
     def close(self) -> None:
         """Remove the containers while the routers run, because Docker waits for a missing driver. End the routers."""
         try:
             in_parallel(DockerHost.remove_containers, self.hosts.values())
         finally:
-            self._kill_routers()
+            for number in list(self._routers):
+                self.kill_daemon(number)
 
-    def _kill_routers(self) -> None:
-        for number in list(self._routers):
-            self.kill_daemon(number)
+    def _host_environment(self, number: int) -> dict[str, str]:
+        return {
+            **{name: value for name, value in os.environ.items() if not name.startswith("WEAVE_")},
+            **({"WEAVE_PASSWORD": PASSWORD} if self.is_encrypted else {}),
+            "WEAVE_SOCKET": str(self._path(number, "run/weave.sock")),
+            "WEAVE_NPC_SOCKET": str(self._path(number, f"run/{NPC_SOCKET_NAME}")),
+            "WEAVE_STATE_DIR": str(self._path(number, "state")),
+            "DOCKER_HOST": f"unix://{self.hosts[number].docker.socket}",
+        }
 
     def _path(self, number: int, name: str) -> Path:
         return self.hosts[number].docker.place / name
@@ -202,6 +233,7 @@ class WeaveCluster(Cluster):
             f"--nickname={host_name(number)}",
             f"--state-dir={self._path(number, 'state')}",
             f"--socket={self._path(number, 'run/weave.sock')}",
+            f"--ipalloc-range={IP_RANGE}",
             f"--docker={host.docker.socket}",
         )
         peers = [other.address for other in self.hosts.values() if other is not host]
@@ -211,7 +243,7 @@ class WeaveCluster(Cluster):
         with self._path(number, "router.log").open("ab") as log:
             command = self._router_command(number)
             self._routers[number] = subprocess.Popen(
-                command, env=self._environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                command, env=self._host_environment(number), stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
     def _wait_until_ready(self, number: int) -> None:

@@ -21,7 +21,7 @@ from bench.iperf import Path as TcpPath
 from bench.iperf import servers
 from bench.processes import cpu_seconds, usage
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median, paired_ratio
+from bench.stats import interleaved, ratios
 from weave.api.client import Client
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.lab import kernel
@@ -35,7 +35,6 @@ from weave.nft.table import table_replacement_script
 NAME = "flows"
 MEASURED = "processor at 1,000 connections/s; memory for 20,000 pairs; speed ÷ without; until a denial is shown"
 GOAL = "≤ 0.5%; ≤ 20 MiB; ≥ 0.95; ≤ 2 s"
-IN_SUITE = ("--rounds", "7", "--seconds", "10")
 
 RATE = 1000
 PAIRS = 20_000
@@ -156,11 +155,28 @@ def measure(args: argparse.Namespace) -> Result:
             Row.of("conntrack -E at the same", [conntrack], "% of a core"),
         ],
         [
-            Verdict("processor", measured, 0.5, AT_MOST, "%"),
-            Verdict("memory", grown, 20, AT_MOST, "MiB"),
-            Verdict("rate", paired_ratio(rates[COUNTED], rates[NOT_COUNTED]), 0.95),
-            Verdict("throughput", paired_ratio(speeds[COUNTED], speeds[NOT_COUNTED]), 0.95),
-            Verdict("denial", median(shown), 2, AT_MOST, "s"),
+            Verdict(
+                "processor",
+                measured,
+                0.5,
+                AT_MOST,
+                "%",
+                what=f"additional CPU usage of the router at {RATE:,} connections per second",
+            ),
+            Verdict("memory", grown, 20, AT_MOST, "MiB", what="memory for 20,000 pairs of client and port"),
+            Verdict.of(
+                "rate",
+                ratios(rates[COUNTED], rates[NOT_COUNTED]),
+                0.95,
+                what="connections per second with recording ÷ without",
+            ),
+            Verdict.of(
+                "throughput",
+                ratios(speeds[COUNTED], speeds[NOT_COUNTED]),
+                0.95,
+                what="TCP throughput with recording ÷ without",
+            ),
+            Verdict.of("denial", shown, 2, AT_MOST, "s", what="time until a denied connection is shown"),
         ],
         [f"{PAIRS} pairs of client and port; the router's idle time is deducted"],
     )

@@ -21,7 +21,6 @@ from weave.lab.names import namespace
 NAME = "growth"
 MEASURED = "with 800 containers on a host ÷ with 80: attach; register a name; restart"
 GOAL = "≤ 1.5; ≤ 1.5; ≤ 10"
-IN_SUITE = ("--rounds", "15")
 
 FACTOR = 10
 MILLI = 1000
@@ -29,6 +28,7 @@ SETTLE_S = 10.0
 """New containers look for duplicates of their IPv6 addresses, and tell their multicast groups."""
 PROBE = "probe"
 ATTACH, NAME_ADDED, RESTART = "attach", "name", "restart"
+ACTIONS = {ATTACH: "attach a container", NAME_ADDED: "register a DNS name", RESTART: "restart the router"}
 BOUNDS = {ATTACH: 1.5, NAME_ADDED: 1.5, RESTART: FACTOR}
 
 
@@ -69,7 +69,13 @@ def measure(args: argparse.Namespace) -> Result:
         NAME,
         rows,
         [
-            Verdict(what, median(taken[many][what]) / median(taken[few][what]), bound, AT_MOST)
+            Verdict(
+                what,
+                median(taken[many][what]) / median(taken[few][what]),
+                bound,
+                AT_MOST,
+                what=f"time to {ACTIONS[what]} with {many} local containers ÷ with {few}",
+            )
             for what, bound in BOUNDS.items()
         ],
         [],

@@ -22,9 +22,14 @@ WINDOW = "1024"
 """Of the replay protection, as ours."""
 
 
+def wireguard_address(number: int) -> str:
+    """Return the IP of a host's WireGuard device."""
+    return f"fd00:99::{number}"
+
+
 def wireguard(host: str, number: int, other: int) -> tuple[str, str]:
     """Have VXLAN travel in WireGuard."""
-    inner = [f"fd00:99::{host_number}" for host_number in (number, other)]
+    inner = [wireguard_address(host_number) for host_number in (number, other)]
     for words in (
         f"link add {DEVICE} type wireguard",
         f"address add {inner[0]}/64 dev {DEVICE} nodad",

@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import signal
+import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -82,6 +83,14 @@ def scratch(name: str, parent: str | os.PathLike[str] = "/var/tmp") -> Iterator[
         yield place
     finally:
         shutil.rmtree(place, ignore_errors=True)
+
+
+def command_output(*command: str | Path) -> str:
+    """Run a command in the repository, and return its output; raise `CannotMeasure` if it fails."""
+    process = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
+    if process.returncode:
+        raise CannotMeasure(f"`{' '.join(map(str, command))}` failed: {process.stderr.strip()[-400:]}")
+    return process.stdout
 
 
 def need_root() -> None:

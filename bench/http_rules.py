@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from bench.harness import need_program, need_root, run, scratch
 from bench.processes import answering, cpu_seconds
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median, paired_ratio
+from bench.stats import interleaved, ratios
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary_lab
 from weave.npc.http.config import haproxy_thread_count
@@ -26,7 +26,6 @@ from weave.npc.http.namespace import PID
 NAME = "http"
 MEASURED = "a request through the proxy for HTTP rules: added latency; its processor time; 1,000 rules against 10"
 GOAL = "≤ 0.15 ms; ≤ 60 µs; ≤ 1.2 times"
-IN_SUITE = ("--rounds", "7")
 
 LAB = "benchhttp"
 RULES = {"open": 0, "few": 10, "many": 1000, "hosts": 1000}
@@ -154,10 +153,22 @@ def measure(args: argparse.Namespace) -> Result:
             Row.of("10 rules ÷ plain haproxy", [a / b for a, b in zip(costs["few"], costs["plain"], strict=True)]),
         ],
         [
-            Verdict("added", median(added), 0.15, AT_MOST, "ms"),
-            Verdict("cost", median(costs["few"]), 60, AT_MOST, "µs"),
-            Verdict("many rules", paired_ratio(costs["many"], costs["few"]), 1.2, AT_MOST),
-            Verdict("many hosts", paired_ratio(costs["hosts"], costs["few"]), 1.2, AT_MOST),
+            Verdict.of("added", added, 0.15, AT_MOST, "ms", what="latency that HTTP rules add to a request"),
+            Verdict.of("cost", costs["few"], 60, AT_MOST, "µs", what="CPU time of haproxy per request, with 10 rules"),
+            Verdict.of(
+                "many rules",
+                ratios(costs["many"], costs["few"]),
+                1.2,
+                AT_MOST,
+                what="CPU time per request with 1,000 path rules ÷ with 10",
+            ),
+            Verdict.of(
+                "many hosts",
+                ratios(costs["hosts"], costs["few"]),
+                1.2,
+                AT_MOST,
+                what="CPU time per request with 1,000 host rules ÷ with 10",
+            ),
         ],
         [f"kept connections; processor time with {CONNECTIONS} connections"],
     )

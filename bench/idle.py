@@ -32,6 +32,7 @@ MEASURED = (
     "bytes written to disk per idle hour and per attach"
 )
 GOAL = "an idle host writes nothing"
+PUBLISHES_ROWS = True
 
 LAB = "benchidle"
 HOST = "h1"
@@ -132,7 +133,10 @@ def _measure_idle(lab_pids: Mapping[str, int], state_dirs: Sequence[Path], idle_
         Row("state files modified on the idle lab hosts", len(modified), note=" ".join(modified)),
         Row("written by the node per attach", _bytes_per_attach(node), "B"),
     ]
-    verdicts = [Verdict("written", per_hour, 0, AT_MOST, "B/h"), Verdict("modified", len(modified), 0, AT_MOST)]
+    verdicts = [
+        Verdict("written", per_hour, 0, AT_MOST, "B/h", what="written by the idle node"),
+        Verdict("modified", len(modified), 0, AT_MOST, what="state files modified on the idle lab hosts"),
+    ]
     return Result(NAME, rows, verdicts, ["written bytes are whole pages, without the file system's journal"])
 
 

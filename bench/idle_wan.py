@@ -71,7 +71,17 @@ def measure(args: argparse.Namespace) -> Result:
     return Result(
         NAME,
         [Row(f"a VPS and {label.replace('_', ' ')}", rate, "B/s") for label, rate in rates.items()],
-        [Verdict(f"{label}_per_month", rate * GB_A_MONTH, GOAL_GB, AT_MOST, "GB") for label, rate in rates.items()],
+        [
+            Verdict(
+                f"{label}_per_month",
+                rate * GB_A_MONTH,
+                GOAL_GB,
+                AT_MOST,
+                "GB",
+                what=f"monthly uplink traffic of an idle host behind NAT, with a VPS and {label.replace('_', ' ')}",
+            )
+            for label, rate in rates.items()
+        ],
         [f"{args.seconds:g} s, both directions, with Ethernet headers"],
     )
 

@@ -8,14 +8,16 @@ import argparse
 import json
 import platform
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from tempfile import TemporaryFile
 
 from bench import handmade, handmade_sealed
 from bench.harness import CannotMeasure, need_program, need_root, run
 from bench.iperf import Path, servers
 from bench.report import Result, Row, Verdict
-from bench.stats import interleaved, median
+from bench.stats import interleaved, ratios
+from bench.summary import parse_verdict
 from bench.vxlan import attach_pods, wait_for_mode
 from weave.lab import kernel
 from weave.lab.lab import temporary_lab
@@ -24,11 +26,17 @@ from weave.net.crypt.capability import probe_kernel
 
 NAME = "kernel-modes"
 MEASURED = "TCP pod to pod by vxlan+wireguard, vxlan+ipsec ÷ the same by a hand-made VXLAN over WireGuard, in ESP"
-GOAL = "≥ 0.95 each"
+GOAL = "≥ 0.95 each; ÷ plain WireGuard, host to host: ≥ 0.9"
 
 LAB = "benchmodes"
 PASSWORD = ("--password", "bench bench bench")
-BOUND = 0.95
+PLAIN = "plain-wireguard"
+BASELINES = {
+    "wireguard": ("hand-made VXLAN over WireGuard", 0.95),
+    PLAIN: ("plain WireGuard, host to host", 0.9),
+    "ipsec": ("hand-made VXLAN in ESP", 0.95),
+}
+"""The description and the goal of each comparison, by its label."""
 SETTLE_DEADLINE_S = 120.0
 BLOCK = (
     "add table inet block; add chain inet block in { type filter hook input priority -300; }; "
@@ -59,7 +67,7 @@ def measure(args: argparse.Namespace) -> Result:
 
 
 def _compare(args: argparse.Namespace) -> Result:
-    """Build all networks, let the two of each mode take turns, compare."""
+    """Build all networks, let the paths of each mode take turns, compare."""
     how = f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns"
     result = Result(NAME, notes=[how, f"kernel {platform.release()}"])
     with temporary_lab(LAB) as lab:
@@ -72,27 +80,31 @@ def _compare(args: argparse.Namespace) -> Result:
             mtu = wait_for_mode(lab, measured, f"vxlan+{label}", SETTLE_DEADLINE_S)
             a, b = handmade.build(lab.name, mtu, first=first, below=below)
             handmade.wait_for_ping(a.namespace, b.address)
-            with servers([namespace(lab.name, "h2", "p2"), b.namespace]):
-                _take_turns(result, label, measured, Path(a.namespace, b.address, args.congestion), args)
+            baselines = {label: Path(a.namespace, b.address, args.congestion)}
+            if label == "wireguard":
+                baselines[PLAIN] = Path(a.host, handmade_sealed.wireguard_address(first + 1), args.congestion)
+            with servers([namespace(lab.name, "h2", "p2"), b.namespace, b.host]):
+                _take_turns(result, f"vxlan+{label}", measured, baselines, args)
     return result
 
 
-def _take_turns(result: Result, label: str, ours: Path, theirs: Path, args: argparse.Namespace) -> None:
-    """Measure one mode and add what was found."""
-    sides = {f"router, vxlan+{label}": ours, f"hand-made, {label}": theirs}
+def _take_turns(
+    result: Result, mode: str, measured: Path, baselines: Mapping[str, Path], args: argparse.Namespace
+) -> None:
+    """Measure one link mode and its baselines, and add the rows and verdicts to `result`."""
+    sides = {mode: measured, **baselines}
     for path in sides.values():
         path.bits_per_second(1)
     rates = interleaved(
-        {
-            name: (lambda path=path: path.bits_per_second(args.seconds))  # type: ignore[misc]
-            for name, path in sides.items()
-        },
-        args.rounds,
+        {name: partial(path.bits_per_second, args.seconds) for name, path in sides.items()}, args.rounds
     )
-    quotients = [a / b for a, b in zip(*rates.values(), strict=True)]
-    result.rows += [Row.of(name, [rate / MEGA for rate in samples], "Mb/s") for name, samples in rates.items()]
-    result.rows.append(Row.of(f"{label}: router ÷ hand-made, round by round", quotients))
-    result.verdicts.append(Verdict(label, median(quotients), BOUND))
+    result.rows.append(Row.of(f"router, {mode}", [rate / MEGA for rate in rates[mode]], "Mb/s"))
+    for label in baselines:
+        baseline, goal = BASELINES[label]
+        result.rows.append(Row.of(baseline, [rate / MEGA for rate in rates[label]], "Mb/s"))
+        result.verdicts.append(
+            Verdict.of(label, ratios(rates[mode], rates[label]), goal, what=f"TCP throughput, `{mode}` ÷ {baseline}")
+        )
 
 
 def _compare_inside(args: argparse.Namespace, lack: str) -> Result:
@@ -110,6 +122,6 @@ def _compare_inside(args: argparse.Namespace, lack: str) -> Result:
     return Result(
         NAME,
         [Row(**row) for row in guest_result["rows"]],
-        [Verdict(verdict["label"], verdict["value"], BOUND) for verdict in guest_result["verdicts"]],
+        [parse_verdict(verdict) for verdict in guest_result["verdicts"]],
         [*guest_result["notes"], f"under user-mode Linux, because {lack}"],
     )

@@ -83,7 +83,20 @@ def measure(args: argparse.Namespace) -> Result:
     need_root()
     usages = observe_node(LAB, args.python, read_idle_usage)
     rows = [Row(name, used.rss_mib, "MiB", note=f"PSS {used.own_mib:.3g} MiB") for name, used in usages.items()]
-    return Result(NAME, rows, [Verdict("memory", sum(row.value for row in rows), GOAL_MIB, AT_MOST, "MiB")])
+    return Result(
+        NAME,
+        rows,
+        [
+            Verdict(
+                "memory",
+                sum(row.value for row in rows),
+                GOAL_MIB,
+                AT_MOST,
+                "MiB",
+                what="resident memory of a Kubernetes node: router, agent and `weave-npc`",
+            )
+        ],
+    )
 
 
 def observe_node(lab_name: str, python: str, observe: Callable[[Node], T]) -> T:

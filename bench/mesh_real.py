@@ -200,11 +200,25 @@ def _result(peers: int, imports: list[float], start: Start, rest: Rest, noticed:
         Row("silently cut host noticed by all", cut, "s"),
     ]
     verdicts = [
-        Verdict("converged", start.converged_s, CONVERGED_GOAL_S[peers <= FEW], AT_MOST, "s"),
-        Verdict("cpu", cpu, 1.5, AT_MOST),
-        Verdict("idle", sum(rest.cpu_percent) / len(rest.cpu_percent), 0.2, AT_MOST, "%"),
-        Verdict("memory", max(rest.rss_mib), 62, AT_MOST, "MiB"),
-        Verdict("killed", killed, 1, AT_MOST, "s"),
-        Verdict("cut", cut, 10, AT_MOST, "s"),
+        Verdict(
+            "converged",
+            start.converged_s,
+            CONVERGED_GOAL_S[peers <= FEW],
+            AT_MOST,
+            "s",
+            what=f"{peers} routers: time from the last router's readiness to convergence",
+        ),
+        Verdict("cpu", cpu, 1.5, AT_MOST, what="CPU time until convergence ÷ only importing the same modules"),
+        Verdict(
+            "idle",
+            sum(rest.cpu_percent) / len(rest.cpu_percent),
+            0.2,
+            AT_MOST,
+            "%",
+            what="idle CPU usage of a router without containers",
+        ),
+        Verdict("memory", max(rest.rss_mib), 62, AT_MOST, "MiB", what="resident memory of the largest router"),
+        Verdict("killed", killed, 1, AT_MOST, "s", what="time until all peers detect a killed router"),
+        Verdict("cut", cut, 10, AT_MOST, "s", what="time until all peers detect an unresponsive host"),
     ]
     return Result(NAME, rows, verdicts, ["all routers share this machine"])

@@ -103,6 +103,9 @@ class Listener:
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
         """Take no mail."""
 
+    def on_local_event(self, event: object) -> None:
+        """Ignore the event, which only IPAM needs."""
+
     def peers_changed(self, effect: PeersChanged) -> None:
         """Leave it to the core."""
 
@@ -223,9 +226,16 @@ def _result(
     if args.form:
         rows.append(Row("sent while forming, per peer", making.sent_bytes / args.peers / 1000, "kB"))
     verdicts = [
-        Verdict("everywhere", everywhere, 2, AT_MOST, "s"),
-        Verdict("idle", idle, 2, AT_MOST, "kB/s"),
-        Verdict("degree", max(degrees), 30, AT_MOST),
+        Verdict(
+            "everywhere",
+            everywhere,
+            2,
+            AT_MOST,
+            "s",
+            what=f"{args.peers:,} simulated peers: time until a change reaches all peers (99th percentile)",
+        ),
+        Verdict("idle", idle, 2, AT_MOST, "kB/s", what="idle traffic per peer, without TCP and IP headers"),
+        Verdict("degree", max(degrees), 30, AT_MOST, what="most connections of any peer"),
     ]
     missing = sum(map(isinf, [*settled, *unsettled]))
     notes = [f"everywhere: the p99 of {len(settled) + len(unsettled)} changes, a half of them while links change"]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench.harness import REPOSITORY, CannotMeasure, need_root, run, scratch
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median
+from bench.stats import interleaved
 from weave.lab import kernel
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary_lab
@@ -80,9 +80,17 @@ def _result(
             Row.of(f"load {args.names} names with 10 addresses each", seconds, "s"),
         ],
         [
-            Verdict("later", median(later), 1, AT_MOST, "ms"),
-            Verdict("refused", refused, 0, AT_MOST),
-            Verdict("load", median(seconds), 1, AT_MOST, "s"),
+            Verdict.of(
+                "later", later, 1, AT_MOST, "ms", what="latency that a rule by domain name adds to the first connection"
+            ),
+            Verdict(
+                "refused",
+                refused,
+                0,
+                AT_MOST,
+                what=f"allowed connections to new domain names that are refused, out of {args.connections:,}",
+            ),
+            Verdict.of("load", seconds, 1, AT_MOST, "s", what=f"time to load rules for {args.names:,} domain names"),
         ],
         [f"{args.connections} connections, each to a new name; samples are medians of {BATCH}"],
     )

@@ -20,7 +20,7 @@ from bench.attach import MILLI, Host, cni_environment, compiled, plugin_director
 from bench.harness import CannotMeasure, need_root, run, scratch
 from bench.processes import usage
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median
+from bench.stats import interleaved
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import namespace
@@ -66,9 +66,30 @@ def measure(args: argparse.Namespace) -> Result:
         NAME,
         rows,
         [
-            Verdict("without", median(plain), 1, AT_MOST, "ms"),
-            Verdict("macvlan", median(added), 50, AT_MOST, "ms"),
-            Verdict("memory", peak - before, 100, AT_MOST, "MiB"),
+            Verdict.of(
+                "without",
+                plain,
+                1,
+                AT_MOST,
+                "ms",
+                what="additional time for a CNI ADD of a pod, compared with a plain container",
+            ),
+            Verdict.of(
+                "macvlan",
+                added,
+                50,
+                AT_MOST,
+                "ms",
+                what="additional time for a secondary `macvlan` interface, compared with that plugin alone",
+            ),
+            Verdict(
+                "memory",
+                peak - before,
+                100,
+                AT_MOST,
+                "MiB",
+                what=f"additional memory while {PODS} pods with a `macvlan` interface start at once",
+            ),
         ],
         [],
     )

@@ -18,7 +18,7 @@ from pathlib import Path as FilePath
 from bench.harness import CannotMeasure, need_program, need_root, run
 from bench.iperf import CPU_TIME_HELP, Path, servers
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median
+from bench.stats import interleaved
 from weave.lab import kernel
 from weave.lab.lab import temporary_lab
 from weave.lab.names import namespace
@@ -26,7 +26,6 @@ from weave.lab.names import namespace
 NAME = "npc"
 MEASURED = "1,000 policies and 10,000 pods: full load; one pod's change; throughput ÷ no policy"
 GOAL = "≤ 2 s; ≤ 5 ms; ≥ 0.98"
-IN_SUITE = ("--rounds", "5", "--loads", "3", "--changes", "20")
 
 LAB = "benchnpc"
 ROOT = FilePath(__file__).resolve().parents[1]
@@ -104,10 +103,14 @@ def _result(
         NAME,
         rows,
         [
-            Verdict("full", median(full), 2, AT_MOST, "s"),
-            Verdict("pod", median(kernel_ms), 5, AT_MOST, "ms"),
-            Verdict("memory", memory["peak"] / MEBI, 300, AT_MOST, "MiB"),
-            Verdict("throughput", median(quotients), 0.98),
+            Verdict.of(
+                "full", full, 2, AT_MOST, "s", what=f"time to load {args.policies:,} policies for {args.pods:,} pods"
+            ),
+            Verdict.of("pod", kernel_ms, 5, AT_MOST, "ms", what="time to apply a change of one pod to the kernel"),
+            Verdict("memory", memory["peak"] / MEBI, 300, AT_MOST, "MiB", what="peak memory of the policy controller"),
+            Verdict.of(
+                "throughput", quotients, 0.98, what="TCP throughput within a host with all policies ÷ with no policy"
+            ),
         ],
         [f"{args.policies} policies, each over a pod of this host; {args.pods} pods; one TCP stream of 1 s"],
     )

@@ -29,7 +29,6 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace
 NAME = "outside"
 MEASURED = "time without an answer at an outside address after a power cut and after a stop of its holder; keepalived"
 GOAL = "≤ 1.5 s after a power cut, ≤ 0.3 s after `weave stop`; sooner than keepalived; a drain loses no connection"
-IN_SUITE = ("--rounds", "2")
 
 LAB = "benchoutside"
 OURS, THEIRS = (str(UNDERLAY.network_address + number) for number in (201, 202))
@@ -186,13 +185,25 @@ def measure(args: argparse.Namespace) -> Result:
     result = Result(
         NAME,
         [Row.of("power cut of the holder", cut, "s"), Row.of("weave stop", stopped, "s")],
-        [Verdict("power cut", median(cut), 1.5, AT_MOST, "s"), Verdict("stop", median(stopped), 0.3, AT_MOST, "s")],
+        [
+            Verdict.of("power cut", cut, 1.5, AT_MOST, "s", what="downtime of a VIP after its owner loses power"),
+            Verdict.of("stop", stopped, 0.3, AT_MOST, "s", what="downtime of a VIP after `weave stop` on its owner"),
+        ],
     )
     result.rows += drain_rows
-    result.verdicts.append(Verdict("connections lost in a drain", lost, 0, AT_MOST))
+    result.verdicts.append(
+        Verdict("connections lost in a drain", lost, 0, AT_MOST, what="open connections lost in `weave drain`")
+    )
     if rival:
         result.rows.append(Row.of("power cut, keepalived", rival, "s"))
-        result.verdicts.append(Verdict("keepalived's power cut to ours", median(rival) / median(cut), 1))
+        result.verdicts.append(
+            Verdict(
+                "keepalived's power cut to ours",
+                median(rival) / median(cut),
+                1,
+                what="downtime after a power cut, keepalived ÷ weave",
+            )
+        )
     else:
         result.notes.append("not compared with keepalived, which is not installed (Debian package keepalived)")
     return result

@@ -67,7 +67,16 @@ def measure(args: argparse.Namespace) -> Result:
     return Result(
         NAME,
         [Row.of(view, samples, "ms") for view, samples in taken.items()],
-        [Verdict("slowest view", slowest, GOAL_MS, AT_MOST, "ms")],
+        [
+            Verdict(
+                "slowest view",
+                slowest,
+                GOAL_MS,
+                AT_MOST,
+                "ms",
+                what="browser CPU time for one update of the web UI's slowest view, with 3,000 containers",
+            )
+        ],
     )
 
 

@@ -58,7 +58,16 @@ def measure(args: argparse.Namespace) -> Result:
     return Result(
         NAME,
         [Row.of(f"a change is in force on {args.hosts} hosts", seconds, "s")],
-        [Verdict("slowest change", max(seconds), 2, AT_MOST, "s")],
+        [
+            Verdict(
+                "slowest change",
+                max(seconds),
+                2,
+                AT_MOST,
+                "s",
+                what=f"longest time until a change of the policy set is in force on {args.hosts} hosts",
+            )
+        ],
         [f"{args.policies} policies; all hosts share this machine's CPUs"],
     )
 

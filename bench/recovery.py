@@ -17,7 +17,6 @@ from pathlib import Path
 
 from bench.harness import CannotMeasure, need_program, need_root, run
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import median
 from tests.lab.pings import pinging
 from tests.scripts import read_script
 from weave.lab import kernel, probes
@@ -30,7 +29,6 @@ MEASURED = (
     "sleeve, a killed router, a flood, a new host address; time to detect a silent host"
 )
 GOAL = "≤ 1 s, ≤ 5 s, ≤ 5 s; ≤ 2.5 s; ≤ 2 s, ≤ 0.2 s, ≤ 1 s, ≤ 3 s; ≤ 10 s"
-IN_SUITE = ("--rounds", "2")
 
 LAB = "benchrecovery"
 HOSTS = ("h1", "h2", "h3")
@@ -58,23 +56,23 @@ def measure(args: argparse.Namespace) -> Result:
     result = Result(NAME)
     with temporary_lab(LAB) as lab:
         faults = Faults(lab)
-        for label, inject, goal_s in (
-            ("ruleset flushed", faults.flush_ruleset, 1.0),
-            ("bridge port down", faults.disable_bridge_port, 5.0),
-            ("forwarding disabled", faults.disable_forwarding, 5.0),
-            ("backend exits", faults.stop_backend, 2.5),
-            ("sleeve killed", faults.kill_sleeve, 2.0),
-            ("router killed", faults.kill_router, 0.2),
-            ("sleeve flooded", faults.flood_sleeve, 1.0),
-            ("host address changed", faults.change_host_address, 3.0),
-            ("host silent", faults.partition, 10.0),
+        for label, inject, goal_s, what in (
+            ("ruleset flushed", faults.flush_ruleset, 1.0, "`nft flush ruleset` until all tables are restored"),
+            ("bridge port down", faults.disable_bridge_port, 5.0, "a disabled bridge port until it is up"),
+            ("forwarding disabled", faults.disable_forwarding, 5.0, "disabled IP forwarding until it is on"),
+            ("backend exits", faults.stop_backend, 2.5, "a server's exit until another host marks the backend down"),
+            ("sleeve killed", faults.kill_sleeve, 2.0, "outage after the sleeve is killed"),
+            ("router killed", faults.kill_router, 0.2, "outage while the router is killed and started again"),
+            ("sleeve flooded", faults.flood_sleeve, 1.0, "outage while 20,000 invalid datagrams reach the sleeve"),
+            ("host address changed", faults.change_host_address, 3.0, "outage after a host's underlay IP changes"),
+            ("host silent", faults.partition, 10.0, "detection of an unresponsive host with unacknowledged gossip"),
         ):
             samples = []
             for _ in range(args.rounds):
                 faults.await_mesh()
                 samples.append(inject())
             result.rows.append(Row.of(label, samples, "s"))
-            result.verdicts.append(Verdict(label, median(samples), goal_s, AT_MOST, "s"))
+            result.verdicts.append(Verdict.of(label, samples, goal_s, AT_MOST, "s", what=what))
     return result
 
 

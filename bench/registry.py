@@ -26,6 +26,8 @@ class Bench:
     """Options of one of several runs, which need fewer rounds each."""
     has_python_option: bool
     """The bench measures the installation of weave that its option `--python` names."""
+    publishes_rows: bool
+    """The documentation shows all rows, and not only the measurements that have a goal."""
 
 
 def benches() -> dict[str, Bench]:
@@ -45,6 +47,7 @@ def benches() -> dict[str, Bench]:
                 module.main,
                 getattr(module, "IN_SUITE", ()),
                 getattr(module, "HAS_PYTHON_OPTION", False),
+                getattr(module, "PUBLISHES_ROWS", False),
             )
     return {name: by_name[name] for name in sorted(by_name)}
 

@@ -8,7 +8,7 @@ with what fell short at its end, so that the last word speaks for the whole line
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from math import floor, log10
 
 from bench.stats import median
@@ -35,11 +35,23 @@ class Row:
     range: Sequence[float] | None = None
     """The lowest and the highest sample, if there are several."""
     note: str = ""
+    side: str = ""
+    """The measured system, if the bench compares several. A published table has one column for each side."""
 
     @staticmethod
-    def of(what: str, samples: Sequence[float], unit: str = "", note: str = "") -> "Row":
+    def of(what: str, samples: Sequence[float], unit: str = "", note: str = "", *, side: str = "") -> "Row":
         """Return the row of some samples: their median and their range."""
-        return Row(what, median(samples), unit, (min(samples), max(samples)) if len(samples) > 1 else None, note)
+        return Row(what, median(samples), unit, _range(samples), note, side)
+
+    @property
+    def title(self) -> str:
+        """Return the description with the side."""
+        return f"{self.what}, {self.side}" if self.side else self.what
+
+    @property
+    def is_detail(self) -> bool:
+        """Return whether the row is indented, because it breaks down the row above it."""
+        return self.what.startswith(" ")
 
     def quantity(self) -> str:
         """Return the value, the unit and the range, such as "36 kB (35 to 41)"."""
@@ -68,6 +80,14 @@ class Verdict:
     unit: str = ""
     what: str = ""
     """The description in a published table. The label stays the same, because `--against` matches commits by it."""
+    range: Sequence[float] | None = None
+
+    @staticmethod
+    def of(
+        label: str, samples: Sequence[float], bound: float, sense: str = AT_LEAST, unit: str = "", *, what: str
+    ) -> "Verdict":
+        """Return the verdict on the median of some samples, with their range."""
+        return Verdict(label, median(samples), bound, sense, unit, what, _range(samples))
 
     @property
     def goal(self) -> str:
@@ -103,16 +123,14 @@ class Result:
         """Return the result as a JSON object."""
         return {
             "name": self.name,
-            "rows": [
-                {"what": row.what, "value": row.value, "unit": row.unit, "range": row.range, "note": row.note}
-                for row in self.rows
-            ],
+            "rows": [asdict(row) for row in self.rows],
             "verdicts": [
                 {
                     "label": verdict.label,
                     "what": verdict.what,
                     "value": verdict.value,
                     "unit": verdict.unit,
+                    "range": verdict.range,
                     "goal": verdict.goal,
                     "met": verdict.is_met,
                 }
@@ -123,7 +141,7 @@ class Result:
 
     def as_text(self) -> str:
         """Return the table, the notes and the last line."""
-        cells = [(row.what, row.quantity(), row.note) for row in self.rows]
+        cells = [(row.title, row.quantity(), row.note) for row in self.rows]
         return "\n".join([*table(cells), *(f"note: {note}" for note in self.notes), self.last_line()])
 
 
@@ -146,6 +164,10 @@ def markdown_table(headings: Sequence[str], cells: Sequence[Sequence[str]]) -> l
     """Return the lines of a Markdown table."""
     rows = [headings, ["---"] * len(headings), *cells]
     return ["|" + "".join(f" {cell}".replace("|", r"\|").rstrip() + " |" for cell in row) for row in rows]
+
+
+def _range(samples: Sequence[float]) -> tuple[float, float] | None:
+    return (min(samples), max(samples)) if len(samples) > 1 else None
 
 
 def _round(value: float, digits: int) -> float:

@@ -36,6 +36,7 @@ PAGE_S = 10.0
 READINGS = 20
 CONTAINER = "p1"
 IDLE, PAGE, METRICS, WAIT = "idle", "page", "metrics", "longest wait for a name"
+LOADS = {IDLE: "idle", PAGE: "with the web UI open", METRICS: "while metrics are scraped"}
 ASK = """
 import socket, sys, time
 name, server, seconds = sys.argv[1], sys.argv[2], float(sys.argv[3])
@@ -85,8 +86,14 @@ def measure(args: argparse.Namespace) -> Result:
         for count in taken
     ]
     verdicts = [
-        Verdict(what, median(taken[many][what]) / max(median(taken[few][what]), 0.01), GOAL_RATIO, AT_MOST)
-        for what in (IDLE, PAGE, METRICS)
+        Verdict(
+            what,
+            median(taken[many][what]) / max(median(taken[few][what]), 0.01),
+            GOAL_RATIO,
+            AT_MOST,
+            what=f"CPU time of a router with {many:,} remote containers ÷ with {few:,}, {load}",
+        )
+        for what, load in LOADS.items()
     ]
     return Result(
         NAME,

@@ -19,7 +19,7 @@ import trio
 from bench.harness import CannotMeasure, need_program, need_root, run, scratch
 from bench.processes import answering, cpu_seconds
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median, paired_ratio
+from bench.stats import interleaved, median, ratios
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.traffic.balancing.slots import assign_hash_slots
 from weave.features.traffic.services.namespaces import ServiceClient
@@ -34,7 +34,6 @@ from weave.net.host.namespace import new_namespace
 NAME = "services"
 MEASURED = "a service beside its container and haproxy: connections, throughput; a change in the tables of 100 clients"
 GOAL = "≥ 0.95 and ≥ 0.85 of direct; ahead of haproxy; ≤ 100 ms, ≤ 50 ms of processor time; ≤ 2 times at 1,000"
-IN_SUITE = ("--rounds", "7")
 
 LAB = "benchservices"
 PORT, SERVICE_PORT, PROXY_PORT = 8080, 8082, 8081
@@ -150,13 +149,46 @@ def measure(args: argparse.Namespace) -> Result:
             Row.of(f"CPU time to change one of {args.services} services", many, "ms"),
         ],
         [
-            Verdict("connections", paired_ratio(connecting["direct"], connecting["service"]), 0.95),
-            Verdict("throughput", paired_ratio(rates["service"], rates["direct"]), 0.85),
-            Verdict("connections to haproxy's", paired_ratio(connecting["haproxy"], connecting["service"]), 1),
-            Verdict("throughput to haproxy's", paired_ratio(rates["service"], rates["haproxy"]), 1),
-            Verdict("change", median(elapsed), 100, AT_MOST, "ms"),
-            Verdict("its cost", median(used), 50, AT_MOST, "ms"),
-            Verdict(f"change among {args.services} to among {FEW_SERVICES}", median(many) / median(few), 2, AT_MOST),
+            Verdict.of(
+                "connections",
+                ratios(connecting["direct"], connecting["service"]),
+                0.95,
+                what="connections per second to a service IP ÷ to the backend's own IP",
+            ),
+            Verdict.of(
+                "throughput",
+                ratios(rates["service"], rates["direct"]),
+                0.85,
+                what="TCP throughput to a service IP ÷ to the backend's own IP",
+            ),
+            Verdict.of(
+                "connections to haproxy's",
+                ratios(connecting["haproxy"], connecting["service"]),
+                1,
+                what="connections per second to a service IP ÷ through haproxy",
+            ),
+            Verdict.of(
+                "throughput to haproxy's",
+                ratios(rates["service"], rates["haproxy"]),
+                1,
+                what="TCP throughput to a service IP ÷ through haproxy",
+            ),
+            Verdict.of(
+                "change",
+                elapsed,
+                100,
+                AT_MOST,
+                "ms",
+                what=f"time to remove a backend from the tables of {args.clients} clients",
+            ),
+            Verdict.of("its cost", used, 50, AT_MOST, "ms", what="CPU time for that removal"),
+            Verdict(
+                f"change among {args.services} to among {FEW_SERVICES}",
+                median(many) / median(few),
+                2,
+                AT_MOST,
+                what=f"CPU time to change one of {args.services:,} services ÷ one of {FEW_SERVICES}",
+            ),
         ],
         ["client and haproxy on one host, the server on another"],
     )

@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from bench import streams
 from bench.arena import NEBULA, RAW, RELAYED, SLEEVE, WIREGUARD
 from bench.harness import run
-from bench.report import Result, Row, Verdict
-from bench.stats import paired_ratio
+from bench.report import AT_MOST, Result, Row, Verdict
+from bench.stats import median, paired_ratio
 
 NAME = "sleeve"
-MEASURED = "TCP pod to pod, encrypted ÷ wireguard-go; ÷ nebula; ÷ raw veth"
-GOAL = "≥ 2; ≥ 7; ≥ 0.25"
+MEASURED = "TCP pod to pod, encrypted ÷ wireguard-go; ÷ nebula; ÷ raw veth; CPU time per GB ÷ the better tunnel"
+GOAL = "≥ 2; ≥ 7; ≥ 0.25; ≤ 0.5"
+PUBLISHES_ROWS = True
 IN_SUITE = ("--rounds", "2")
 
 LAB = "benchsleeve"
@@ -32,16 +33,17 @@ def measure(args: argparse.Namespace) -> Result:
     """Let all sides take turns; compare."""
     measured = streams.measure(args, LAB, (SLEEVE, WIREGUARD, NEBULA, RAW, *([RELAYED] if args.relayed else [])))
     rows = [
-        Row.of(name, [rate / streams.GIGA for rate in samples], "Gbit/s") for name, samples in measured.rates.items()
+        Row.of("TCP throughput", [rate / streams.GIGA for rate in samples], "Gbit/s", side=name)
+        for name, samples in measured.rates.items()
     ]
+    costs = {name: measured.costs[name] for name in (SLEEVE, WIREGUARD, NEBULA)}
+    rows += [Row.of("CPU time of both daemons", samples, "s/GB", side=name) for name, samples in costs.items()]
     if args.relayed:
         rows.append(Row(f"{RELAYED} ÷ direct", paired_ratio(measured.rates[RELAYED], measured.rates[SLEEVE])))
-    return Result(
-        NAME,
-        rows,
-        [
-            Verdict(label, paired_ratio(measured.rates[SLEEVE], measured.rates[name]), goal, what=f"{SLEEVE} ÷ {name}")
-            for label, name, goal in GOALS
-        ],
-        [measured.note],
-    )
+    verdicts = [
+        Verdict(label, paired_ratio(measured.rates[SLEEVE], measured.rates[name]), goal, what=f"{SLEEVE} ÷ {name}")
+        for label, name, goal in GOALS
+    ]
+    cost_ratio = paired_ratio(costs[SLEEVE], min(costs[WIREGUARD], costs[NEBULA], key=median))
+    verdicts.append(Verdict("cpu_over_better", cost_ratio, 0.5, AT_MOST, what="CPU time, sleeve ÷ the better tunnel"))
+    return Result(NAME, rows, verdicts, [measured.note])

@@ -28,6 +28,7 @@ from weave.lab.names import SWITCH, host_name, namespace, underlay_address
 NAME = "sleeve-fairness"
 MEASURED = "a neighbour's upload beside the sleeve ÷ its fair share; at 0.5% random loss, the sleeve ÷ the bare path"
 GOAL = "≥ 0.7; ≥ 1.5"
+PUBLISHES_ROWS = True
 IN_SUITE = ("--rounds", "1")
 
 LAB = "benchfair"
@@ -102,9 +103,17 @@ def measure(args: argparse.Namespace) -> Result:
             Row.of(f"{LOSS:.1%} random loss: sleeve ÷ bare path", speedups),
         ],
         [
-            Verdict("neighbour_over_fair_share", median(fairness), FAIRNESS_GOAL, what="neighbour ÷ its fair share"),
             Verdict(
-                "sleeve_over_bare_path", median(speedups), SPEEDUP_GOAL, what=f"{LOSS:.1%} loss: sleeve ÷ bare path"
+                "neighbour_over_fair_share",
+                median(fairness),
+                FAIRNESS_GOAL,
+                what="shared uplink: neighbour ÷ its fair share",
+            ),
+            Verdict(
+                "sleeve_over_bare_path",
+                median(speedups),
+                SPEEDUP_GOAL,
+                what=f"{LOSS:.1%} random loss: sleeve ÷ bare path",
             ),
         ],
         [

@@ -14,7 +14,7 @@ from bench.arena import RAW, SLEEVE, WIREGUARD, Arena, Side, arena
 from bench.harness import run
 from bench.iperf import Path
 from bench.report import Result, Row, Verdict
-from bench.stats import paired_ratio, turns
+from bench.stats import ratios, turns
 from weave.lab import kernel
 from weave.lab.names import SWITCH, namespace
 from weave.net.host.namespace import namespace as opened
@@ -23,7 +23,6 @@ from weave.net.host.namespace import run_in_netns
 NAME = "sleeve-loss"
 MEASURED = "TCP pod to pod, encrypted ÷ raw veth, each with 0.1% and 1% of packets lost"
 GOAL = "≥ 0.8; ≥ 0.5"
-IN_SUITE = ("--rounds", "2")
 
 LAB = "benchloss"
 GIGA = 1e9
@@ -63,11 +62,18 @@ def measure(args: argparse.Namespace) -> Result:
                 Row.of(f"{loss} lost: {name}", [rate / GIGA for rate in samples], "Gb/s")
                 for name, samples in rates.items()
             ]
-            ratio = paired_ratio(rates[SLEEVE], rates[RAW])
+            rate_ratios = ratios(rates[SLEEVE], rates[RAW])
             if goal is None:
-                rows.append(Row(f"{loss} lost: sleeve ÷ underlay", ratio))
+                rows.append(Row.of(f"{loss} lost: sleeve ÷ underlay", rate_ratios))
             else:
-                verdicts.append(Verdict(f"over_raw_at_{loss}", ratio, goal))
+                verdicts.append(
+                    Verdict.of(
+                        f"over_raw_at_{loss}",
+                        rate_ratios,
+                        goal,
+                        what=f"TCP throughput at {loss} packet loss, sleeve ÷ underlay",
+                    )
+                )
     return Result(
         NAME,
         rows,

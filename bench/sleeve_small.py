@@ -8,13 +8,12 @@ from collections.abc import Sequence
 from bench.arena import NEBULA, RAW, SLEEVE, WIREGUARD, Side, arena, round_trip_us
 from bench.harness import CannotMeasure, run
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import median, paired_ratio, turns
+from bench.stats import median, ratios, turns
 from weave.lab import kernel
 
 NAME = "sleeve-small"
 MEASURED = "64-byte packets/s that arrive, and ping, pod to pod, encrypted ÷ the better of wireguard-go and nebula"
 GOAL = "≥ 1.5; ≤ 1"
-IN_SUITE = ("--rounds", "2")
 
 LAB = "benchsmall"
 SIZE_BYTES = 64
@@ -46,8 +45,19 @@ def measure(args: argparse.Namespace) -> Result:
         NAME,
         rows,
         [
-            Verdict("packets_over_better", paired_ratio(rates[SLEEVE], rates[faster]), 1.5),
-            Verdict("ping_over_better", paired_ratio(pings[SLEEVE], pings[nearer]), 1, AT_MOST),
+            Verdict.of(
+                "packets_over_better",
+                ratios(rates[SLEEVE], rates[faster]),
+                1.5,
+                what="64-byte packets received per second, sleeve ÷ the better of wireguard-go and Nebula",
+            ),
+            Verdict.of(
+                "ping_over_better",
+                ratios(pings[SLEEVE], pings[nearer]),
+                1,
+                AT_MOST,
+                what="ping round-trip time, sleeve ÷ the better of wireguard-go and Nebula",
+            ),
         ],
         [
             f"{SIZE_BYTES}-byte datagrams for {args.seconds} s, {args.rounds} rounds in turns, all pod to pod; "

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bench import handmade
 from bench.harness import need_root, run, scratch
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, paired_ratio
+from bench.stats import interleaved, paired_ratio, ratios
 from weave.lab import kernel
 from weave.lab.lab import temporary_lab
 from weave.lab.names import SWITCH, namespace
@@ -20,7 +20,6 @@ from weave.lab.names import SWITCH, namespace
 NAME = "start"
 MEASURED = "`weave router` from exec to ready ÷ a Python process that only imports the same libraries"
 GOAL = "≤ 1.5"
-IN_SUITE = ("--rounds", "4")
 
 LAB = "benchstart"
 FIRST, AGAIN, IMPORTS = "router, first start", "router, started again", "process that only imports"
@@ -107,6 +106,14 @@ def _result(samples: dict[str, list[tuple[float, float]]], memory: list[Row], mo
     return Result(
         NAME,
         [*rows, *memory],
-        [Verdict("ratio", paired_ratio(seconds[FIRST], seconds[IMPORTS]), 1.5, AT_MOST)],
+        [
+            Verdict.of(
+                "ratio",
+                ratios(seconds[FIRST], seconds[IMPORTS]),
+                1.5,
+                AT_MOST,
+                what="time until a new router is ready ÷ a process that only imports the same modules",
+            )
+        ],
         [f"{modules} modules; ratio: the first start, which also makes key, database and devices"],
     )

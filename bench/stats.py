@@ -12,7 +12,7 @@ from weave.lab.progress import progress_display
 
 Sample = TypeVar("Sample")
 
-__all__ = ["interleaved", "median", "paired_ratio", "percentile", "turns"]
+__all__ = ["interleaved", "median", "paired_ratio", "percentile", "ratios", "turns"]
 
 
 def interleaved(sides: Mapping[str, Callable[[], Sample]], rounds: int) -> dict[str, list[Sample]]:
@@ -34,9 +34,14 @@ def turns(names: Sequence[str], rounds: int) -> Iterator[str]:
         yield from names if number % 2 == 0 else reversed(names)
 
 
-def paired_ratio(ours: Sequence[float], theirs: Sequence[float]) -> float:
-    """Return the median of the quotients of samples taken in the same round."""
-    return median(a / b for a, b in zip(ours, theirs, strict=True))
+def ratios(samples: Sequence[float], baseline: Sequence[float]) -> list[float]:
+    """Divide each sample by the baseline's sample of the same round."""
+    return [sample / base for sample, base in zip(samples, baseline, strict=True)]
+
+
+def paired_ratio(samples: Sequence[float], baseline: Sequence[float]) -> float:
+    """Return the median of `ratios`."""
+    return median(ratios(samples, baseline))
 
 
 def percentile(values: Sequence[float], percent: float) -> float:

@@ -23,7 +23,7 @@ class Streams:
 
 
 def options(parser: argparse.ArgumentParser) -> None:
-    """Add the options that both stream benches share."""
+    """Add the options of the streams."""
     parser.add_argument("--rounds", type=int, default=5, help="times that every side is measured")
     parser.add_argument("--seconds", type=int, default=2, help="length of one stream")
     parser.add_argument("--congestion", default="cubic", help="TCP congestion control of every side")

@@ -1,17 +1,15 @@
-"""Combine several runs of a bench into medians and ranges, as a Markdown table for the documentation.
+"""Combine several runs of a bench into medians and ranges.
 
 The input is the JSON of `Result`. `--against` also passes the JSON of older commits, whose verdicts have no `what`.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
-from bench.report import AT_LEAST, AT_MOST, Row, Verdict, markdown_table
+from bench.report import AT_LEAST, AT_MOST, Row, Verdict
 from bench.stats import median
-
-MIN_PUBLISHED_RUNS = 5
 
 Run = Mapping[str, Any]
 """The JSON of one run."""
@@ -36,51 +34,47 @@ def verdict_series(runs: Sequence[Run]) -> list[Series]:
 
 
 def _series(verdicts: Sequence[Mapping[str, Any]]) -> Series:
-    first = verdicts[0]
     values = [verdict["value"] for verdict in verdicts]
-    sense = AT_MOST if first["goal"].startswith(f"goal{AT_MOST}") else AT_LEAST
-    bound = float(first["goal"].removeprefix(f"goal{sense}").removesuffix(first["unit"]).replace(",", ""))
-    return Series(Verdict(first["label"], median(values), bound, sense, first["unit"], first.get("what", "")), values)
+    return Series(replace(parse_verdict(verdicts[0]), value=median(values)), values)
 
 
-def as_markdown(name: str, runs: Sequence[Run]) -> str:
-    """Return a table of all rows and verdicts, followed by the notes that all runs share."""
-    cells = [
-        (what.strip(), _quantity(values, unit, len(runs)), "") for (what, unit, _), values in _row_values(runs).items()
-    ]
-    for series in verdict_series(runs):
-        verdict = series.verdict
-        quantity = _quantity(series.values, verdict.unit, len(runs))
-        cells.append((verdict.what or verdict.label.replace("_", " "), quantity, _goal(verdict)))
-    lines = markdown_table((f"`{name}`", f"median (range) of {_count_runs(len(runs))}", "goal"), cells)
-    notes = [f"* Each run: {note}." for note in runs[0]["notes"] if all(note in run["notes"] for run in runs)]
-    if len(runs) < MIN_PUBLISHED_RUNS:
-        notes.append(f"* Do not publish these results: that takes at least {MIN_PUBLISHED_RUNS} runs.")
-    return "\n".join([*lines, "", *notes]).rstrip()
+def parse_verdict(verdict: Mapping[str, Any]) -> Verdict:
+    """Read the JSON of a verdict."""
+    goal, unit = verdict["goal"], verdict["unit"]
+    sense = AT_MOST if goal.startswith(f"goal{AT_MOST}") else AT_LEAST
+    bound = float(goal.removeprefix(f"goal{sense}").removesuffix(unit).replace(",", ""))
+    return Verdict(
+        verdict["label"], verdict["value"], bound, sense, unit, verdict.get("what", ""), verdict.get("range")
+    )
 
 
-def _row_values(runs: Sequence[Run]) -> dict[tuple[str, str, int], list[float]]:
-    """Return the values by description, unit and occurrence, because a bench may repeat a description."""
-    values: dict[tuple[str, str, int], list[float]] = defaultdict(list)
+def _row_series(runs: Sequence[Run], *, with_rows: bool) -> dict[str, list[Row]]:
+    """Return each run's verdicts as rows, by title. `with_rows` adds the measurements that have no goal."""
+    by_title: dict[str, list[Row]] = defaultdict(list)
     for run in runs:
-        occurrences: Counter[tuple[str, str]] = Counter()
-        for row in run["rows"]:
-            key = (row["what"], row["unit"])
-            occurrences[key] += 1
-            values[*key, occurrences[key]].append(row["value"])
-    return values
+        rows = [Row(**row) for row in run["rows"]] if with_rows else []
+        verdicts = map(parse_verdict, run["verdicts"])
+        rows += [Row(verdict.what or verdict.label, verdict.value, verdict.unit, verdict.range) for verdict in verdicts]
+        for title, row in {row.title: row for row in rows}.items():  # a verdict may repeat a row
+            by_title[title].append(row)
+    return by_title
 
 
-def _quantity(values: Sequence[float], unit: str, run_count: int) -> str:
-    quantity = Row.of("", values, unit).quantity()
-    return quantity if len(values) == run_count else f"{quantity}, in only {_count_runs(len(values))}"
+def combine_rows(runs: Sequence[Run], *, with_rows: bool) -> list[Row]:
+    """Return the median and the range of the runs for each measurement. A single run keeps the range of its rounds."""
+    combined = []
+    for rows in _row_series(runs, with_rows=with_rows).values():
+        first = rows[0]
+        row = first if len(runs) == 1 else Row.of(first.what, [row.value for row in rows], first.unit, side=first.side)
+        combined.append(replace(row, note=_describe_share(len(rows), len(runs))))
+    return combined
 
 
-def _goal(verdict: Verdict) -> str:
-    sign = "≤" if verdict.sense == AT_MOST else "≥"
-    bound = f"{verdict.bound:g} {verdict.unit}".rstrip()
-    return f"{sign} {bound}: {'met' if verdict.is_met else 'not met'}"
+def combine_notes(runs: Sequence[Run]) -> list[str]:
+    """Return each note once, and mark the notes that only some runs have."""
+    counts = Counter(note for run in runs for note in dict.fromkeys(run["notes"]))
+    return [f"{note} {_describe_share(count, len(runs))}".rstrip() for note, count in counts.items()]
 
 
-def _count_runs(count: int) -> str:
-    return "1 run" if count == 1 else f"{count} runs"
+def _describe_share(count: int, run_count: int) -> str:
+    return "" if count == run_count else f"in {count} of {run_count} runs"

@@ -62,7 +62,11 @@ def measure(args: argparse.Namespace) -> Result:
         Row("load average, lowest", min(loads)),
         Row("load average, highest", max(loads)),
     ]
-    return Result(NAME, rows, [Verdict("moves", moves, 0, AT_MOST)])
+    return Result(
+        NAME,
+        rows,
+        [Verdict("moves", moves, 0, AT_MOST, what=f"moves of a VIP without a failure in {args.duration:g} s")],
+    )
 
 
 def _set_up(lab: Lab) -> None:

@@ -14,7 +14,7 @@ from bench.harness import CannotMeasure, need_program, need_root, run
 from bench.iperf import CPU_TIME_HELP, Path, servers
 from bench.report import Result, Row, Verdict
 from bench.round_trips import echo_servers
-from bench.stats import interleaved, paired_ratio
+from bench.stats import interleaved, ratios
 from bench.without_decap_flag import without_decap_flag
 from weave.lab import probes
 from weave.lab.lab import Lab, temporary_lab
@@ -22,8 +22,7 @@ from weave.lab.names import namespace
 
 NAME = "vxlan"
 MEASURED = "TCP stream and round trips: two hosts ÷ a hand-made bridge + VXLAN; one host ÷ no flow cache"
-GOAL = "≥ 1.10, 1.20 (before Linux 7.3: ≥ 1.03, 1.20); ≥ 1.15, 1.25"
-IN_SUITE = ("--rounds", "7")
+GOAL = "≥ 1.10, 1.20 (before Linux 7.3: ≥ 1.03, 1.20; without the flow cache: ≥ 0.95, 0.90); ≥ 1.15, 1.25"
 
 LAB = "benchvxlan"
 CACHED, UNCACHED, HAND, UNDERLAY = "two hosts", "two hosts, no flow cache", "two hosts, hand-made", "underlay"
@@ -37,6 +36,8 @@ GOALS = (
     ("trips", TRIPS, CACHED, HAND, 1.20),
     ("no-flag-stream", STREAM, NO_FLAG, HAND, 1.03),
     ("no-flag-trips", TRIPS, NO_FLAG, HAND, 1.20),
+    ("uncached-stream", STREAM, UNCACHED, HAND, 0.95),
+    ("uncached-trips", TRIPS, UNCACHED, HAND, 0.90),
     ("local-stream", STREAM, LOCAL, LOCAL_UNCACHED, 1.15),
     ("local-trips", TRIPS, LOCAL, LOCAL_UNCACHED, 1.25),
 )
@@ -101,7 +102,7 @@ def measure(args: argparse.Namespace) -> Result:
             }
     rows = [row for what, samples in rates.items() for row in _rows(what, samples)]
     verdicts = [
-        Verdict(label, paired_ratio(rates[what][side], rates[what][base]), goal)
+        Verdict.of(label, ratios(rates[what][side], rates[what][base]), goal, what=f"{what}: {side} ÷ {base}")
         for label, what, side, base, goal in GOALS
     ]
     return Result(

@@ -12,7 +12,7 @@ case "$purpose" in
     build) purposes=(build); pins=(requirements/runtime.txt requirements/build.txt) ;;
     check) purposes=(check); pins=(requirements/dev.txt) ;;
     test) purposes=(check test); pins=(requirements/dev.txt) ;;
-    bench) purposes=(check test bench); pins=(requirements/dev.txt) ;;
+    bench) purposes=(check test bench docker-28); pins=(requirements/dev.txt) ;;
     *) echo "usage: $0 [demo|build|check|test|bench]" >&2; exit 2 ;;
 esac
 

@@ -93,7 +93,7 @@ def test_text_is_table_notes_and_last_line():
 
 def test_json_carries_everything():
     data = json.loads(json.dumps(Result("n", [Row.of("x", [1, 2], "ms")], [SHORT], ["a"]).as_json()))
-    assert data["rows"] == [{"what": "x", "value": 1.5, "unit": "ms", "range": [1, 2], "note": ""}]
+    assert data["rows"] == [{"what": "x", "value": 1.5, "unit": "ms", "range": [1, 2], "note": "", "side": ""}]
     assert data["verdicts"] == [
-        {"label": "attach", "what": "", "value": 4.125, "unit": "ms", "goal": "goal<=3ms", "met": False}
+        {"label": "attach", "what": "", "value": 4.125, "unit": "ms", "range": None, "goal": "goal<=3ms", "met": False}
     ]

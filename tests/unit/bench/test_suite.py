@@ -1,9 +1,19 @@
+from dataclasses import replace
+
 import pytest
 
-from bench import against, suite
+from bench import against, results, suite
 from bench.harness import CannotMeasure
-from bench.report import AT_MOST, Result, Verdict
+from bench.registry import Bench
+from bench.report import AT_MOST, Result, Row, Verdict
 from bench.summary import verdict_series
+
+PROVENANCE = results.Provenance("abc", "source", "2 cores", "2026-01-01")
+BENCHES = [
+    Bench(name, "", "", pytest.fail, (), has_python_option=False, publishes_rows=False)
+    for name in ("attach", "dns", "sleeve")
+]
+ALL_RUNS = [*["dns", "sleeve"] * 5, "attach"]
 
 
 def runs(*values):
@@ -13,23 +23,60 @@ def runs(*values):
     ]
 
 
-@pytest.mark.slow
-def test_benches_take_turns_for_five_runs(capsys, monkeypatch):
-    ran = []
-    monkeypatch.setattr(suite, "run_once", lambda name, _options: ran.append(name) or Result(name).as_json())
-    assert suite.main(["mesh-sim", "start"]) == 0
-    assert ran == ["mesh-sim", "start"] * 5
-    assert "| `mesh-sim` | median (range) of 5 runs | goal |" in capsys.readouterr().out
+@pytest.fixture
+def path(tmp_path):
+    results.save({}, tmp_path / "results.json")
+    return tmp_path / "results.json"
 
 
-@pytest.mark.slow
-def test_a_bench_that_cannot_run_is_named_with_its_reason(capsys, monkeypatch):
-    def run_once(_name, _options):
-        raise CannotMeasure("no iperf3")
+def measure(path, provenance=PROVENANCE, *, third_run_raises=None, again=False):
+    """Return the benches that ran, and those that failed."""
+    started = []
 
-    monkeypatch.setattr(suite, "run_once", run_once)
-    assert suite.main(["vxlan", "--runs", "1"]) == 1
-    assert "vxlan: run 1 not measured: no iperf3" in capsys.readouterr().out
+    def run_bench(name, _options):
+        started.append(name)
+        if third_run_raises and len(started) == 3:
+            raise third_run_raises
+        return runs(1.0)[0]
+
+    return started, suite.Suite(provenance, path, path.parent / "runs", run_bench, list).measure(BENCHES, again=again)
+
+
+def test_the_benches_of_the_readme_take_turns_for_five_runs_and_the_others_run_once(path):
+    assert measure(path) == (ALL_RUNS, [])
+    assert [(record.runs, record.provenance) for record in results.load(path).values()] == [
+        (count, PROVENANCE) for count in (1, 5, 5)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("change", "remaining"),
+    [
+        ({}, ALL_RUNS[2:]),
+        ({"commit": "def"}, ALL_RUNS[2:]),
+        ({"source_hash": "new"}, ALL_RUNS),
+        ({"machine": "4 cores"}, ALL_RUNS),
+    ],
+)
+def test_an_interrupted_suite_resumes_for_the_same_source_and_machine(path, change, remaining):
+    with pytest.raises(KeyboardInterrupt):
+        measure(path, third_run_raises=KeyboardInterrupt)
+    assert results.load(path) == {}
+    assert measure(path, replace(PROVENANCE, **change)) == (remaining, [])
+
+
+def test_a_failed_run_keeps_the_old_result_and_is_the_only_run_to_repeat(path, capsys):
+    measure(path, replace(PROVENANCE, source_hash="old"))
+    assert measure(path, third_run_raises=CannotMeasure("no dnsperf")) == (ALL_RUNS, ["dns"])
+    assert "dns failed: no dnsperf" in capsys.readouterr().err
+    assert results.load(path)["dns"].provenance.source_hash == "old"
+    assert measure(path) == (["dns"], [])
+
+
+def test_current_results_are_measured_again_only_on_request(path):
+    measure(path)
+    assert measure(path) == ([], [])
+    assert measure(path, again=True) == (ALL_RUNS, [])
 
 
 def test_an_unknown_bench_is_refused_before_anything_runs(capsys):
@@ -46,9 +93,10 @@ def test_each_run_is_divided_by_the_baseline_of_its_round():
     ]
 
 
-def test_commits_without_a_common_measurement_are_not_compared():
-    with pytest.raises(CannotMeasure, match="no measurement in common"):
-        against.compare(verdict_series(runs(1)), [])
+def test_only_the_rows_of_both_commits_are_compared():
+    current = Result("x", [Row("time", 1.0, "s", side="weave"), Row("new", 1.0)]).as_json()
+    baseline = Result("x", [Row("time, weave", 2.0, "s")]).as_json()
+    assert against.compare_rows([current], [baseline]) == [("time, weave", "1.0 s", "2.0 s", "0.50", "")]
 
 
 def test_an_unknown_commit_is_named(capsys):

@@ -1,0 +1,30 @@
+import pytest
+
+from bench import results, tables
+from bench.registry import benches
+from bench.report import Row
+
+
+@pytest.mark.parametrize("page", tables.PAGES, ids=lambda page: page.name)
+def test_the_published_tables_are_current(page):
+    text = page.read_text(encoding="utf-8")
+    assert tables.BLOCK.search(text)
+    assert tables.render(text, results.load()) == text, "run `python -m bench tables`"
+
+
+@pytest.mark.slow
+def test_every_bench_has_one_block_and_every_result_has_a_bench():
+    names = " ".join(tables.BLOCK.findall(tables.PERFORMANCE.read_text(encoding="utf-8"))).split()
+    assert sorted(names) == list(benches())
+    assert results.load().keys() <= set(names)
+
+
+def test_sides_become_columns_and_a_bench_without_a_result_is_only_named():
+    rows = [Row("time", 1.0, "s", side="a"), Row("time", 2.0, "s", side="b"), Row("size", 3.0, side="a")]
+    record = results.Record(results.Provenance("abc", "", "2 cores", "2026-01-01"), 1, rows, ["cubic"])
+    text = tables.render("<!-- bench: x y -->\nold\n<!-- end -->", {"x": record})
+    assert text.split("\n\n")[1:-1] == [
+        "| measurement | a | b |\n| --- | --- | --- |\n| time | 1.0 s | 2.0 s |\n| size | 3.0 | not measured |",
+        "* `bench x`: 1 run on 2026-01-01; commit: abc; 2 cores.\n* Cubic.",
+        "No published result: `bench y`.",
+    ]
