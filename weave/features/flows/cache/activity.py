@@ -10,6 +10,9 @@ IDLE_PORT_S = 60.0
 """A port loses the programs after it has not been busy for this long."""
 POLLED_PORTS_PER_S = 50
 """The polling interval grows by a second for every so many ports, so that the cost of polling stays constant."""
+EARLY_POLL_S = 0.1
+EARLY_PERIOD_S = 5.0
+"""For this long after a container is attached, the counters are also polled every `EARLY_POLL_S`."""
 
 
 class BusyPortDetector:
@@ -17,8 +20,11 @@ class BusyPortDetector:
 
     def __init__(self) -> None:
         self.next_poll_at = 0.0
-        """The time of the next `update`. It is a whole second, so that all periodic tasks share one CPU wake-up."""
-        self._last_polled_at = 0.0
+        """The time of the next `update`."""
+        self._next_ranking_at = 0.0
+        """A whole second, so that all periodic tasks share one CPU wake-up."""
+        self._early_polls_end_at = 0.0
+        self._last_ranked_at = 0.0
         self._packet_counts: Mapping[int, int] = {}
         self._last_busy_at_by_port: dict[int, float] = {}
 
@@ -27,12 +33,36 @@ class BusyPortDetector:
         """Return the container ports to which the eBPF programs should be attached."""
         return self._last_busy_at_by_port.keys()
 
+    def expect_traffic(self, ports: Collection[int], now: float) -> None:
+        """Start the early polls if one of the container ports is new, unless there are too many ports to poll often."""
+        if len(ports) < POLLED_PORTS_PER_S and any(port not in self._packet_counts for port in ports):
+            self._early_polls_end_at = now + EARLY_PERIOD_S
+            self.next_poll_at = min(self.next_poll_at, now + EARLY_POLL_S)
+
     def update(self, packets: Mapping[int, int], now: float) -> None:
-        """Record the packet counters of all container ports, and select the busy ports, which run the eBPF programs.
+        """Record the packet counters of all container ports, and select the busy ports, which run the eBPF programs."""
+        self.expect_traffic(packets, now)
+        if now >= self._next_ranking_at:
+            self._rank_ports(packets, now)
+        else:
+            self._add_busy_ports(packets, now)
+        self.next_poll_at = self._next_ranking_at
+        if now < self._early_polls_end_at:
+            self.next_poll_at = min(self.next_poll_at, now + EARLY_POLL_S)
+
+    def _add_busy_ports(self, packets: Mapping[int, int], now: float) -> None:
+        """Select the ports that already have a busy second's packets. Only a ranking replaces a selected port."""
+        self._packet_counts = {**packets, **self._packet_counts}
+        for port, count in sorted(packets.items()):
+            if count - self._packet_counts[port] >= BUSY_PACKETS and len(self._last_busy_at_by_port) < MAX_PORTS:
+                self._last_busy_at_by_port[port] = now
+
+    def _rank_ports(self, packets: Mapping[int, int], now: float) -> None:
+        """Select the ports with the highest packet rates since the last ranking.
 
         For hysteresis, the packet rate of a port that is already selected is doubled in the ranking.
         """
-        elapsed_s = max(now - self._last_polled_at, 1.0)
+        elapsed_s = max(now - self._last_ranked_at, 1.0)
         rates = {port: (count - self._packet_counts.get(port, count)) / elapsed_s for port, count in packets.items()}
         busy = sorted(
             (port for port, rate in rates.items() if rate >= BUSY_PACKETS),
@@ -49,8 +79,8 @@ class BusyPortDetector:
         selected = [*((port, now) for port in busy), *((port, self._last_busy_at_by_port[port]) for port in idle)]
         self._packet_counts = packets
         self._last_busy_at_by_port = dict(selected[:MAX_PORTS])
-        self._last_polled_at = now
-        self.next_poll_at = round(now) + 1 + len(packets) // POLLED_PORTS_PER_S
+        self._last_ranked_at = now
+        self._next_ranking_at = round(now) + 1 + len(packets) // POLLED_PORTS_PER_S
 
 
 def read_packet_counts(text: str) -> dict[str, int]:

@@ -69,11 +69,12 @@ class FlowCacheController:
             name="flow cache",
             tasks=() if self._disabled_reason else (self._run,),
             metrics=self._collect_metrics,
-            on_containers_changed=self.containers_changed,
+            on_containers_changed=None if self._disabled_reason else self.containers_changed,
         )
 
     def containers_changed(self) -> None:
         """Schedule a poll of the container ports' counters, because a container was attached or detached."""
+        self._busy_port_detector.expect_traffic(self._get_bridge_view().veths_by_ifindex, trio.current_time())
         self._reconciler.trigger_at(self._busy_port_detector.next_poll_at)
 
     def take_byte_counts(self) -> Mapping[FiveTuple, int]:

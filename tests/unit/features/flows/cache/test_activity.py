@@ -1,6 +1,13 @@
 """The selection of busy ports."""
 
-from weave.features.flows.cache.activity import IDLE_PORT_S, MAX_PORTS, BusyPortDetector, read_packet_counts
+from weave.features.flows.cache.activity import (
+    EARLY_PERIOD_S,
+    EARLY_POLL_S,
+    IDLE_PORT_S,
+    MAX_PORTS,
+    BusyPortDetector,
+    read_packet_counts,
+)
 
 WEB, DB = 11, 12
 
@@ -31,6 +38,31 @@ def test_many_ports_are_polled_less_often_and_need_the_same_rate() -> None:
     activity.update(idle, 100)
     assert activity.next_poll_at == 117
     assert busy_ports(activity, {**idle, WEB: 49 * 17, DB: 50 * 17}, 117) == {DB}
+
+
+def test_a_new_port_is_selected_before_the_next_whole_second() -> None:
+    activity = BusyPortDetector()
+    activity.update({}, 100)
+    activity.expect_traffic({WEB}, 100.1)
+    assert busy_ports(activity, {WEB: 0}, activity.next_poll_at) == set()
+    assert busy_ports(activity, {WEB: 30}, activity.next_poll_at) == set()
+    assert busy_ports(activity, {WEB: 60}, activity.next_poll_at) == {WEB}
+    assert activity.next_poll_at < 101
+
+
+def test_the_early_polls_end_and_a_detach_does_not_restart_them() -> None:
+    activity = BusyPortDetector()
+    activity.update({WEB: 0, DB: 0}, 0)
+    assert activity.next_poll_at == EARLY_POLL_S
+    activity.update({WEB: 0, DB: 0}, EARLY_PERIOD_S)
+    activity.expect_traffic({WEB}, EARLY_PERIOD_S)
+    assert activity.next_poll_at == EARLY_PERIOD_S + 1
+
+
+def test_an_early_poll_keeps_the_limit() -> None:
+    activity, ports = BusyPortDetector(), range(MAX_PORTS + 1)
+    activity.update(dict.fromkeys(ports, 0), 0)
+    assert len(busy_ports(activity, dict.fromkeys(ports, 100), EARLY_POLL_S)) == MAX_PORTS
 
 
 def test_packet_counts_are_the_sum_of_both_directions() -> None:
