@@ -31,7 +31,8 @@ spec: {{selector: {{app: chekced}}, ports: [{{port: 80}}]}}
 def cluster_ips(cluster: Cluster) -> Iterator[dict[str, str]]:
     cluster.apply(OBJECTS)
     Workload(cluster).ready_pods("scenario=check", 2)
-    yield {service["metadata"]["name"]: service["spec"]["clusterIP"] for service in cluster.objects("services")}
+    services = cluster.objects("services", "-l", "scenario=check")
+    yield {service["metadata"]["name"]: service["spec"]["clusterIP"] for service in services}
     cluster.kubectl("delete", "pods,services", "-l", "scenario=check", "--wait")
 
 
