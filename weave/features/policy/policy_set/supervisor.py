@@ -221,7 +221,10 @@ class NpcSupervisor:
             elif self._started_marker.text is not None:
                 log.info("this host has no policy any more; removing the rules of weave-npc")
                 await self._process.remove()
-                self._started_marker.set(None)
+                if self._has_policy():  # a policy arrived during the removal, so containers wait for weave-npc
+                    self._reconciler.trigger()
+                else:
+                    self._started_marker.set(None)
             self._wiped_marker.set(None)
 
     async def _start_npc(self) -> None:

@@ -31,6 +31,7 @@ class Host:
 
     def __init__(self, place: Path) -> None:
         self.has_npc, self.is_broken, self.attachments = False, False, []
+        self.npc_has_policies = self.policy_returns_during_removal = False
         mesh = make_service("h1")
         (me,) = mesh.core.reachable_peers()
         storage = ReplicaStorage(MemoryStore(), place / "weave.sock", is_outdated=False)
@@ -44,7 +45,7 @@ class Host:
             wiped_marker=MarkerFile(place / "wiped"),
             directory=None,
             attachments=lambda: self.attachments,
-            npc_has_policies=bool,
+            npc_has_policies=lambda: self.npc_has_policies,
         )
 
     def is_running(self) -> bool:
@@ -54,6 +55,7 @@ class Host:
         self.has_npc = not self.is_broken
 
     async def remove(self) -> None:
+        self.npc_has_policies = self.policy_returns_during_removal
         self.has_npc = False
 
     abort_start = remove
@@ -82,6 +84,15 @@ async def test_a_label_runs_the_controller_for_as_long_as_its_container(host: Ho
     host.attachments.remove(LABELLED)
     await trio.sleep(2 * LINGER_S)
     assert not host.has_npc
+
+
+async def test_a_policy_that_returns_during_the_removal_is_enforced(host: Host, autojump_clock: MockClock) -> None:
+    await host.attach(LABELLED)
+    host.attachments.remove(LABELLED)
+    host.policy_returns_during_removal = True
+    await trio.sleep(2 * LINGER_S)
+    assert host.npc_has_policies
+    assert host.has_npc
 
 
 async def test_a_broken_controller_refuses_containers_until_a_wipe(host: Host, autojump_clock: MockClock) -> None:
