@@ -1,5 +1,6 @@
 """Running Compose containers keep their traffic across an upgrade from the previous release, and the rollback."""
 
+import re
 import signal
 from collections.abc import Mapping
 from contextlib import ExitStack, chdir
@@ -24,6 +25,8 @@ pytestmark = [
 RELEASE = "da07c15"
 IPV6_DNAT = {"lan tcp published 8200 IPv6", "host tcp published 8200 IPv6"}
 """The older release has no DNAT for these clients of a newer network, so they must reconnect after the rollback."""
+FOREIGN_PTR = re.compile(r"shop/proxy reverse \S+@(?!front$)\S+")
+"""The older release names the containers of other isolated networks, which the bridge driver does not."""
 
 
 def wait_until_working(weave: Deployment, keys: set[str], step: str) -> None:
@@ -76,6 +79,7 @@ def test_containers_keep_their_traffic_across_an_upgrade_and_the_rollback(versio
         across_hosts = {"shop/proxy tcp api:7000", "shop/api tcp db:7000", "blog/web tcp db:7000"}
         wait_until_working(weave, across_hosts, "the start")
         working = across_hosts | select_working(Survey(weave).observe())
+        working = {key for key in working if not FOREIGN_PTR.fullmatch(key)}
         assert replace_routers(weave, Path.cwd(), working, "the upgrade") == set()
 
         weave.remove("blog")  # the older release must also serve the networks and containers of this release
