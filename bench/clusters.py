@@ -83,7 +83,7 @@ def measure(args: argparse.Namespace) -> Result:
                 joined.total / alone.total,
                 1.5,
                 AT_MOST,
-                what="idle traffic of a host with 10 joined clusters ÷ one named cluster",
+                what=f"idle traffic of a host with {CLUSTERS} joined clusters of {args.hosts} hosts ÷ with one",
             ),
         ],
         ["idle bytes are IPv4 packets sent: mesh messages and the sleeve are simulated; TCP is calculated"],

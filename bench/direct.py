@@ -23,10 +23,13 @@ from weave.nft.hooks import DIRECT as TABLE
 
 NAME = "direct"
 GOAL = "≤ 0.8 of VXLAN's"
+IN_SUITE = ("--rounds", "3")
 LAB = "benchdirect"
 GIGA = 1e9
 PROC = FilePath("/proc")
 SETTLE_DEADLINE_S = 30.0
+WARM_UP_S = 2
+"""The flow cache starts during the first stream."""
 VXLAN, DIRECT = "VXLAN", "direct"
 CARDS: Mapping[str, Mapping[int, int]] = {
     "all offloads": {},
@@ -63,6 +66,8 @@ def measure(args: argparse.Namespace) -> Result:
         lab.up(4)
         pairs = {DIRECT: _path(lab, 1, "direct"), VXLAN: _path(lab, 3, "vxlan")}
         with servers([namespace(lab.name, "h2", "p2"), namespace(lab.name, "h4", "p4")]):
+            for path in pairs.values():
+                path.bits_per_second(WARM_UP_S)
             for card, offloads in CARDS.items():
                 hosts = [host_name(number) for number in range(1, 5)]
                 for host in hosts:
@@ -82,7 +87,7 @@ def measure(args: argparse.Namespace) -> Result:
                         what=f"CPU time of a TCP stream, direct mode ÷ VXLAN, {card}",
                     )
                 )
-    return Result(NAME, rows, verdicts, [f"processor time of both ends; {args.rounds} rounds of {args.seconds} s"])
+    return Result(NAME, rows, verdicts, [f"CPU time of both ends per GB; {args.rounds} rounds of {args.seconds} s"])
 
 
 def _path(lab: Lab, number: int, mode: str) -> Path:

@@ -35,6 +35,7 @@ from weave.nft.table import table_replacement_script
 NAME = "flows"
 MEASURED = "processor at 1,000 connections/s; memory for 20,000 pairs; speed ÷ without; until a denial is shown"
 GOAL = "≤ 0.5%; ≤ 20 MiB; ≥ 0.95; ≤ 2 s"
+IN_SUITE = ("--rounds", "5")
 
 RATE = 1000
 PAIRS = 20_000
@@ -178,7 +179,7 @@ def measure(args: argparse.Namespace) -> Result:
             ),
             Verdict.of("denial", shown, 2, AT_MOST, "s", what="time until a denied connection is shown"),
         ],
-        [f"{PAIRS} pairs of client and port; the router's idle time is deducted"],
+        ["both containers are on one host; for the two ratios, the router is stopped and only the kernel counts"],
     )
 
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bench.attach import attach
 from bench.harness import need_root, run
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import median
+from bench.stats import ratios_to_median
 from weave.api.client import Client
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
@@ -21,6 +21,7 @@ from weave.lab.names import namespace
 NAME = "growth"
 MEASURED = "with 800 containers on a host ÷ with 80: attach; register a name; restart"
 GOAL = "≤ 1.5; ≤ 1.5; ≤ 10"
+PUBLISHES_ROWS = True
 
 FACTOR = 10
 MILLI = 1000
@@ -60,7 +61,7 @@ def measure(args: argparse.Namespace) -> Result:
             time.sleep(SETTLE_S)
             taken[size] = _one_more(lab, client, args.rounds)
     rows = [
-        Row.of(f"{what}, {size} containers", [value * MILLI for value in taken[size][what]], "ms")
+        Row.of(ACTIONS[what], [value * MILLI for value in taken[size][what]], "ms", side=f"{size} local containers")
         for what in BOUNDS
         for size in sizes
     ]
@@ -69,9 +70,9 @@ def measure(args: argparse.Namespace) -> Result:
         NAME,
         rows,
         [
-            Verdict(
+            Verdict.of(
                 what,
-                median(taken[many][what]) / median(taken[few][what]),
+                ratios_to_median(taken[many][what], taken[few][what]),
                 bound,
                 AT_MOST,
                 what=f"time to {ACTIONS[what]} with {many} local containers ÷ with {few}",

@@ -26,6 +26,7 @@ from weave.npc.http.namespace import PID
 NAME = "http"
 MEASURED = "a request through the proxy for HTTP rules: added latency; its processor time; 1,000 rules against 10"
 GOAL = "≤ 0.15 ms; ≤ 60 µs; ≤ 1.2 times"
+IN_SUITE = ("--rounds", "5")
 
 LAB = "benchhttp"
 RULES = {"open": 0, "few": 10, "many": 1000, "hosts": 1000}
@@ -170,7 +171,7 @@ def measure(args: argparse.Namespace) -> Result:
                 what="CPU time per request with 1,000 host rules ÷ with 10",
             ),
         ],
-        [f"kept connections; processor time with {CONNECTIONS} connections"],
+        [f"HTTP keep-alive; latency with one connection, CPU time with {CONNECTIONS} connections"],
     )
 
 

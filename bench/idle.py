@@ -42,6 +42,8 @@ SETTLE_S = 110.0
 access time, which the kernel can count as one written page."""
 ATTACHES = 10
 HOUR_S = 3600
+IDLE_WRITES = "disk writes of an idle Kubernetes node"
+MODIFIED_FILES = "state files modified on the other idle hosts"
 
 
 def main(argv: Sequence[str]) -> int:
@@ -129,15 +131,20 @@ def _measure_idle(lab_pids: Mapping[str, int], state_dirs: Sequence[Path], idle_
     per_hour = (_written_by(node) - written) / idle_s * HOUR_S
     modified = [str(path) for state in state_dirs for path in state.rglob("*") if path.stat().st_mtime > started_at]
     rows += [
-        Row("written by the idle node", per_hour, "B/h"),
-        Row("state files modified on the idle lab hosts", len(modified), note=" ".join(modified)),
-        Row("written by the node per attach", _bytes_per_attach(node), "B"),
+        Row(IDLE_WRITES, per_hour, "B/h"),
+        Row(MODIFIED_FILES, len(modified), note=" ".join(modified)),
+        Row("disk writes of a Kubernetes node per attached container", _bytes_per_attach(node), "B"),
     ]
     verdicts = [
-        Verdict("written", per_hour, 0, AT_MOST, "B/h", what="written by the idle node"),
-        Verdict("modified", len(modified), 0, AT_MOST, what="state files modified on the idle lab hosts"),
+        Verdict("written", per_hour, 0, AT_MOST, "B/h", what=IDLE_WRITES),
+        Verdict("modified", len(modified), 0, AT_MOST, what=MODIFIED_FILES),
     ]
-    return Result(NAME, rows, verdicts, ["written bytes are whole pages, without the file system's journal"])
+    return Result(
+        NAME,
+        rows,
+        verdicts,
+        [f"measured for {idle_s:g} s; disk writes are whole pages, without the file system's journal"],
+    )
 
 
 def _written_by(node: Node) -> int:

@@ -82,7 +82,7 @@ def measure(args: argparse.Namespace) -> Result:
             )
             for label, rate in rates.items()
         ],
-        [f"{args.seconds:g} s, both directions, with Ethernet headers"],
+        [f"extrapolated from {args.seconds:g} s; both directions, with Ethernet headers"],
     )
 
 
@@ -95,7 +95,12 @@ def _build_network(stack: ExitStack, sites: int, args: argparse.Namespace) -> st
     hosts = [handmade.bare_host(lab, 1), *(_add_site(lab, site, args.symmetric_nat) for site in range(sites))]
     for host in hosts:
         peers = () if host == hosts[0] else ("--ipalloc-init=observer", str(underlay_address(1)))
-        options = ("--docker=off", "--no-vxlan", f"--state-dir={directory / host}", f"--socket={directory / host}.sock")
+        options = (
+            "--docker=off",
+            "--no-vxlan",
+            f"--state-dir={directory / host}",
+            f"--socket={_control_socket(directory, host)}",
+        )
         routers.enter_context(
             subprocess.Popen(
                 kernel.inside(host, str(args.python), "-P", "-m", "weave.router", *options, *peers),
@@ -107,6 +112,11 @@ def _build_network(stack: ExitStack, sites: int, args: argparse.Namespace) -> st
     for address in [_attach_container(host, directory, args.python) for host in hosts]:
         handmade.wait_for_ping(f"{hosts[1]}.web", address)
     return namespace(lab, host_name(FIRST_GATEWAY_NUMBER))
+
+
+def _control_socket(directory: Path, host: str) -> Path:
+    """Return a path in the host's own directory, because a router keeps its runtime files beside its socket."""
+    return directory / host / "weave.sock"
 
 
 def _add_site(lab: str, site: int, is_symmetric: bool) -> str:
@@ -131,7 +141,7 @@ def _attach_container(host: str, directory: Path, python: Path) -> str:
     """Attach a new container once the host's router is ready, and return its IP."""
     container = f"{host}.web"
     kernel.add_namespace(container)
-    attach = ("env", f"WEAVE_SOCKET={directory / host}.sock", str(python), "-P", "-m", "weave", "attach")
+    attach = ("env", f"WEAVE_SOCKET={_control_socket(directory, host)}", str(python), "-P", "-m", "weave", "attach")
     done = probes.wait_for(
         lambda: subprocess.run(
             kernel.inside(host, *attach, "--fqdn", "web.weave.local", container),

@@ -35,6 +35,7 @@ from weave.net.host.namespace import run_in_netns
 NAME = "kube-node"
 MEASURED = "resident memory of the router, the agent and weave-npc on an idle Kubernetes node"
 GOAL = "≤ 140 MiB"
+PUBLISHES_ROWS = True
 HAS_PYTHON_OPTION = True
 
 LAB = "benchnode"
@@ -82,7 +83,10 @@ def measure(args: argparse.Namespace) -> Result:
 
     need_root()
     usages = observe_node(LAB, args.python, read_idle_usage)
-    rows = [Row(name, used.rss_mib, "MiB", note=f"PSS {used.own_mib:.3g} MiB") for name, used in usages.items()]
+    rows = [
+        Row(f"resident memory: {name}", used.rss_mib, "MiB", note=f"PSS {used.own_mib:.3g} MiB")
+        for name, used in usages.items()
+    ]
     return Result(
         NAME,
         rows,

@@ -15,7 +15,7 @@ from pathlib import Path
 from bench import handmade
 from bench.harness import need_root, run, scratch
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import median
+from bench.stats import ratios_to_median
 from bench.watching import converged_at, ready_at, unreachable_at, wait, watched
 from weave.errors import WeaveError
 from weave.lab import kernel, probes
@@ -186,7 +186,7 @@ def _cut_off(lab: Lab, number: int) -> None:
 
 def _result(peers: int, imports: list[float], start: Start, rest: Rest, noticed: tuple[float, float]) -> Result:
     killed, cut = noticed
-    cpu = median(start.cpu_s) / median(imports)
+    cpu = ratios_to_median(start.cpu_s, imports)
     rows = [
         Row("routers", peers),
         Row("first exec → last one ready", start.ready_s, "s"),
@@ -208,17 +208,18 @@ def _result(peers: int, imports: list[float], start: Start, rest: Rest, noticed:
             "s",
             what=f"{peers} routers: time from the last router's readiness to convergence",
         ),
-        Verdict("cpu", cpu, 1.5, AT_MOST, what="CPU time until convergence ÷ only importing the same modules"),
+        Verdict.of("cpu", cpu, 1.5, AT_MOST, what="CPU time until convergence ÷ only importing the same modules"),
         Verdict(
             "idle",
             sum(rest.cpu_percent) / len(rest.cpu_percent),
             0.2,
             AT_MOST,
             "%",
-            what="idle CPU usage of a router without containers",
+            what="idle CPU usage of a router without containers (mean)",
+            range=(min(rest.cpu_percent), max(rest.cpu_percent)),
         ),
         Verdict("memory", max(rest.rss_mib), 62, AT_MOST, "MiB", what="resident memory of the largest router"),
         Verdict("killed", killed, 1, AT_MOST, "s", what="time until all peers detect a killed router"),
         Verdict("cut", cut, 10, AT_MOST, "s", what="time until all peers detect an unresponsive host"),
     ]
-    return Result(NAME, rows, verdicts, ["all routers share this machine"])
+    return Result(NAME, rows, verdicts, [f"all {peers} routers share the machine; a range is that of the routers"])

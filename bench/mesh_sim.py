@@ -238,8 +238,8 @@ def _result(
         Verdict("degree", max(degrees), 30, AT_MOST, what="most connections of any peer"),
     ]
     missing = sum(map(isinf, [*settled, *unsettled]))
-    notes = [f"everywhere: the p99 of {len(settled) + len(unsettled)} changes, a half of them while links change"]
-    notes += [f"{missing} changes did not get everywhere"] if missing else []
+    notes = [f"{len(settled) + len(unsettled)} changes in simulated time, half of them while connections break"]
+    notes += [f"{missing} changes did not reach all peers"] if missing else []
     return Result(NAME, rows, verdicts, notes)
 
 

@@ -92,7 +92,7 @@ def _result(
             ),
             Verdict.of("load", seconds, 1, AT_MOST, "s", what=f"time to load rules for {args.names:,} domain names"),
         ],
-        [f"{args.connections} connections, each to a new name; samples are medians of {BATCH}"],
+        [f"each connection resolves a new name; the latency of a round is the median of {BATCH} connections"],
     )
 
 

@@ -26,6 +26,7 @@ from weave.lab.names import namespace
 NAME = "npc"
 MEASURED = "1,000 policies and 10,000 pods: full load; one pod's change; throughput ÷ no policy"
 GOAL = "≤ 2 s; ≤ 5 ms; ≥ 0.98"
+IN_SUITE = ("--rounds", "3", "--loads", "3")
 
 LAB = "benchnpc"
 ROOT = FilePath(__file__).resolve().parents[1]
@@ -112,7 +113,7 @@ def _result(
                 "throughput", quotients, 0.98, what="TCP throughput within a host with all policies ÷ with no policy"
             ),
         ],
-        [f"{args.policies} policies, each over a pod of this host; {args.pods} pods; one TCP stream of 1 s"],
+        ["each policy selects a pod of the measured host; one TCP stream of 1 s"],
     )
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from bench.harness import CannotMeasure, need_root, run, scratch
 from bench.processes import answering
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import median
+from bench.stats import ratios
 from weave.features.traffic.vip.lan import LEASE_ADDRESS
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
@@ -165,14 +165,14 @@ def measure(args: argparse.Namespace) -> Result:
         _plug_in_client()
         ask = running.enter_context(answering(lab, SWITCH, "outside", CALL))
         for host, priority in zip(HOSTS, (150, 100), strict=True):
-            lab.execute(host, "weave", "expose")
+            lab.weave(host, "expose")
             name = f"server-{host}"
             server = lab.run(host, name, arguments=("--default-route", "--label=app=web"))[0].partition("/")[0]
             running.enter_context(answering(lab, host, name, SERVE, str(PORT)))
             running.enter_context(answering(lab, host, name, ECHO, str(ECHO_PORT)))
             if keepalived:
                 running.enter_context(_keepalived(keepalived, directory, host, priority, server))
-        lab.execute("h1", "weave", "service", "add", "shop", f"80:{PORT}", "--of", "label:app=web", "--outside", OURS)
+        lab.weave("h1", "service", "add", "shop", f"80:{PORT}", "--of", "label:app=web", "--outside", OURS)
         for address in (OURS, THEIRS) if keepalived else (OURS,):
             _wait(lambda address=address: ask(f"{address} 0.3") < LONGEST_CALL_S, address)  # type: ignore[misc]
         cut, stopped, rival = [], [], []
@@ -192,16 +192,22 @@ def measure(args: argparse.Namespace) -> Result:
     )
     result.rows += drain_rows
     result.verdicts.append(
-        Verdict("connections lost in a drain", lost, 0, AT_MOST, what="open connections lost in `weave drain`")
+        Verdict(
+            "connections lost in a drain",
+            lost,
+            0,
+            AT_MOST,
+            what=f"TCP connections lost in `weave drain`, out of {args.connections:,}",
+        )
     )
     if rival:
         result.rows.append(Row.of("power cut, keepalived", rival, "s"))
         result.verdicts.append(
-            Verdict(
+            Verdict.of(
                 "keepalived's power cut to ours",
-                median(rival) / median(cut),
+                ratios(rival, cut),
                 1,
-                what="downtime after a power cut, keepalived ÷ weave",
+                what="downtime after a power cut, keepalived with its default timers ÷ weave",
             )
         )
     else:
@@ -215,7 +221,7 @@ def _drain_under_load(lab: Lab, entries: int, connections: int) -> tuple[list[Ro
     for source in sources:
         kernel.run("ip", "-n", namespace(LAB, SWITCH, "outside"), "address", "add", f"{source}/24", "dev", "eth0")
     ports = (str(ECHO_PORT), f"{ECHO_PORT}/udp")
-    lab.execute("h1", "weave", "service", "add", "echo", *ports, "--of", "label:app=web", "--outside", OURS)
+    lab.weave("h1", "service", "add", "echo", *ports, "--of", "label:app=web", "--outside", OURS)
     _wait(lambda: all(_has_all_backends(lab, host) for host in HOSTS), OURS)
     owner = _holder(lab)
     lab.execute(owner, "sysctl", "-qw", "net.netfilter.nf_conntrack_udp_timeout=600")  # a slow client keeps up too

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 NAME = "page"
 MEASURED = "browser CPU time for one update of the web UI with 100 hosts, 3,000 containers and 5,000 pairs"
 GOAL = "≤ 50 ms in each view"
+IN_SUITE = ("--rounds", "3")
 
 GOAL_MS = 50
 VIEWS = ("overview", "map", "containers", "services", "connections", "names")
@@ -63,12 +64,12 @@ def measure(args: argparse.Namespace) -> Result:
         for view in args.views:
             page.go(view=view)
             taken[view] = [_update_ms(page, net) for _ in range(WARM_UP_ROUNDS + args.rounds)][WARM_UP_ROUNDS:]
-    slowest = max(map(median, taken.values()))
+    slowest = max(taken.values(), key=median)
     return Result(
         NAME,
         [Row.of(view, samples, "ms") for view, samples in taken.items()],
         [
-            Verdict(
+            Verdict.of(
                 "slowest view",
                 slowest,
                 GOAL_MS,

@@ -19,6 +19,8 @@ from weave.lab.lab import Lab, temporary_lab
 NAME = "policy-set"
 MEASURED = "a change of the policy set, until it is in force on 30 hosts"
 GOAL = "≤ 2 s"
+PUBLISHES_ROWS = True
+IN_SUITE = ("--changes", "3")
 
 LAB = "benchset"
 START_DEADLINE_S = 240.0
@@ -57,7 +59,7 @@ def measure(args: argparse.Namespace) -> Result:
             seconds.append(time.monotonic() - started)
     return Result(
         NAME,
-        [Row.of(f"a change is in force on {args.hosts} hosts", seconds, "s")],
+        [Row.of(f"time until a change of the policy set is in force on {args.hosts} hosts", seconds, "s")],
         [
             Verdict(
                 "slowest change",

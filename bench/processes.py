@@ -108,6 +108,7 @@ def _router_options(state: Path) -> list[str]:
         "--nickname",
         "bench",
         "--ipalloc-init=consensus=1",
+        "--docker=off",
     ]
 
 

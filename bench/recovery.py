@@ -17,7 +17,7 @@ from pathlib import Path
 
 from bench.harness import CannotMeasure, need_program, need_root, run
 from bench.report import AT_MOST, Result, Row, Verdict
-from tests.lab.pings import pinging
+from tests.lab.pings import INTERVAL_S, pinging
 from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab, temporary_lab
@@ -53,7 +53,7 @@ def measure(args: argparse.Namespace) -> Result:
     """Inject each fault in turn, and compare the median recovery time with its goal."""
     need_root()
     need_program("ping", "iputils-ping")
-    result = Result(NAME)
+    result = Result(NAME, notes=[f"an outage is the longest gap between replies to pings sent every {INTERVAL_S:g} s"])
     with temporary_lab(LAB) as lab:
         faults = Faults(lab)
         for label, inject, goal_s, what in (

@@ -26,6 +26,8 @@ from weave.lab.state import load
 NAME = "scale"
 MEASURED = "with 6,000 containers elsewhere ÷ with 600: processor time idle, with a web page open, for metrics"
 GOAL = "≤ 1.5 each"
+PUBLISHES_ROWS = True
+IN_SUITE = ("--rounds", "3")
 
 FACTOR = 10
 GOAL_RATIO = 1.5
@@ -80,27 +82,28 @@ def measure(args: argparse.Namespace) -> Result:
             with _crowd(lab, count):
                 taken[count] = _measure(lab, args.seconds, args.rounds)
     few, many = taken
+    descriptions = {
+        IDLE: f"CPU time of an idle router in {args.seconds:g} s",
+        PAGE: f"CPU time in {PAGE_S:g} s with the web UI open",
+        METRICS: f"CPU time for {READINGS} scrapes of the metrics",
+        WAIT: "highest DNS latency during the scrapes",
+    }
     rows = [
-        Row.of(f"{what}, {count:,} endpoints", [value * MILLI for value in taken[count][what]], "ms")
-        for what in taken[few]
+        Row.of(description, [value * MILLI for value in taken[count][what]], "ms", side=f"{count:,} remote containers")
+        for what, description in descriptions.items()
         for count in taken
     ]
     verdicts = [
-        Verdict(
+        Verdict.of(
             what,
-            median(taken[many][what]) / max(median(taken[few][what]), 0.01),
+            [cpu_s / max(median(taken[few][what]), 0.01) for cpu_s in taken[many][what]],
             GOAL_RATIO,
             AT_MOST,
             what=f"CPU time of a router with {many:,} remote containers ÷ with {few:,}, {load}",
         )
         for what, load in LOADS.items()
     ]
-    return Result(
-        NAME,
-        rows,
-        verdicts,
-        [f"processor time: idle for {args.seconds:g} s, a page open for {PAGE_S:g} s, metrics read {READINGS} times"],
-    )
+    return Result(NAME, rows, verdicts)
 
 
 def _measure(lab: Lab, seconds: float, rounds: int) -> dict[str, list[float]]:

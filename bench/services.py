@@ -19,7 +19,7 @@ import trio
 from bench.harness import CannotMeasure, need_program, need_root, run, scratch
 from bench.processes import answering, cpu_seconds
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, median, ratios
+from bench.stats import interleaved, ratios, ratios_to_median
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.traffic.balancing.slots import assign_hash_slots
 from weave.features.traffic.services.namespaces import ServiceClient
@@ -34,6 +34,7 @@ from weave.net.host.namespace import new_namespace
 NAME = "services"
 MEASURED = "a service beside its container and haproxy: connections, throughput; a change in the tables of 100 clients"
 GOAL = "≥ 0.95 and ≥ 0.85 of direct; ahead of haproxy; ≤ 100 ms, ≤ 50 ms of processor time; ≤ 2 times at 1,000"
+IN_SUITE = ("--rounds", "5")
 
 LAB = "benchservices"
 PORT, SERVICE_PORT, PROXY_PORT = 8080, 8082, 8081
@@ -116,7 +117,7 @@ def measure(args: argparse.Namespace) -> Result:
             running.enter_context(answering(lab, "h2", "server", SERVE, str(port)))
         running.enter_context(_proxy(lab, haproxy, directory, f"{server}:{PORT}"))
         words = ("service", "add", "shop", f"80:{SERVICE_PORT}", "--of", "server")
-        service = lab.execute("h1", "weave", *words).stdout.strip()
+        service = lab.weave("h1", *words).strip()
         ask = running.enter_context(answering(lab, "h1", "client", ASK))
         paths = {"direct": f"{server} {PORT}", "service": f"{service} 80", "haproxy": f"{proxy} {PROXY_PORT}"}
         for path in paths.values():
@@ -182,9 +183,9 @@ def measure(args: argparse.Namespace) -> Result:
                 what=f"time to remove a backend from the tables of {args.clients} clients",
             ),
             Verdict.of("its cost", used, 50, AT_MOST, "ms", what="CPU time for that removal"),
-            Verdict(
+            Verdict.of(
                 f"change among {args.services} to among {FEW_SERVICES}",
-                median(many) / median(few),
+                ratios_to_median(many, few),
                 2,
                 AT_MOST,
                 what=f"CPU time to change one of {args.services:,} services ÷ one of {FEW_SERVICES}",

@@ -117,8 +117,8 @@ def measure(args: argparse.Namespace) -> Result:
             ),
         ],
         [
-            f"{args.rate} Mbit/s, RTT {args.rtt_ms} ms, a queue of {args.queue_ms} ms, {args.congestion}, "
-            f"{args.rounds} rounds; the fair share is {fair_share:.2g} Mbit/s"
+            f"{args.rate} Mbit/s, RTT {args.rtt_ms} ms, a queue of {args.queue_ms} ms, {args.congestion}; "
+            f"the fair share is {fair_share:.2g} Mbit/s"
         ],
     )
 

@@ -23,10 +23,12 @@ from weave.net.host.namespace import run_in_netns
 NAME = "sleeve-loss"
 MEASURED = "TCP pod to pod, encrypted ÷ raw veth, each with 0.1% and 1% of packets lost"
 GOAL = "≥ 0.8; ≥ 0.5"
+PUBLISHES_ROWS = True
+IN_SUITE = ("--rounds", "3", "--seconds", "2")
 
 LAB = "benchloss"
 GIGA = 1e9
-LOSSES = {"none": (0, None), "0.1%": (10, 0.8), "1%": (100, 0.5)}
+LOSSES = {"0%": (0, None), "0.1%": (10, 0.8), "1%": (100, 0.5)}
 """How many of 10,000 packets are lost, and the goal."""
 _SIOCETHTOOL = 0x8946
 _GET_STRINGS, _GET_COUNT, _SET_FEATURES, _FEATURES = 0x1B, 0x37, 0x3B, 4
@@ -58,27 +60,20 @@ def measure(args: argparse.Namespace) -> Result:
             rates: dict[str, list[float]] = {}
             for name in turns([SLEEVE, WIREGUARD, RAW], args.rounds):
                 rates.setdefault(name, []).append(_rate(there.sides[name], args))
+            what = f"TCP throughput at {loss} packet loss"
             rows += [
-                Row.of(f"{loss} lost: {name}", [rate / GIGA for rate in samples], "Gb/s")
-                for name, samples in rates.items()
+                Row.of(what, [rate / GIGA for rate in samples], "Gbit/s", side=name) for name, samples in rates.items()
             ]
             rate_ratios = ratios(rates[SLEEVE], rates[RAW])
             if goal is None:
-                rows.append(Row.of(f"{loss} lost: sleeve ÷ underlay", rate_ratios))
+                rows.append(Row.of(f"{what}, sleeve ÷ underlay", rate_ratios))
             else:
-                verdicts.append(
-                    Verdict.of(
-                        f"over_raw_at_{loss}",
-                        rate_ratios,
-                        goal,
-                        what=f"TCP throughput at {loss} packet loss, sleeve ÷ underlay",
-                    )
-                )
+                verdicts.append(Verdict.of(f"over_raw_at_{loss}", rate_ratios, goal, what=f"{what}, sleeve ÷ underlay"))
     return Result(
         NAME,
         rows,
         verdicts,
-        [f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns; no offload on the wire"],
+        [f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds; no TSO or GSO on the underlay"],
     )
 
 

@@ -5,7 +5,7 @@ import json
 import subprocess
 from collections.abc import Sequence
 
-from bench.arena import NEBULA, RAW, SLEEVE, WIREGUARD, Side, arena, round_trip_us
+from bench.arena import NEBULA, SLEEVE, WIREGUARD, Side, arena, round_trip_us
 from bench.harness import CannotMeasure, run
 from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import median, ratios, turns
@@ -14,6 +14,8 @@ from weave.lab import kernel
 NAME = "sleeve-small"
 MEASURED = "64-byte packets/s that arrive, and ping, pod to pod, encrypted ÷ the better of wireguard-go and nebula"
 GOAL = "≥ 1.5; ≤ 1"
+PUBLISHES_ROWS = True
+IN_SUITE = ("--rounds", "3")
 
 LAB = "benchsmall"
 SIZE_BYTES = 64
@@ -37,8 +39,11 @@ def measure(args: argparse.Namespace) -> Result:
         for name in turns(list(there.sides), args.rounds):
             rates.setdefault(name, []).append(_packets_per_second(there.sides[name], args.seconds))
             pings.setdefault(name, []).append(round_trip_us(there.sides[name]))
-    rows = [Row.of(f"{name}, arriving", [rate / 1000 for rate in samples], "kpps") for name, samples in rates.items()]
-    rows += [Row.of(f"{name}, round trip", samples, "µs") for name, samples in pings.items()]
+    rows = [
+        Row.of("64-byte packets received", [rate / 1000 for rate in samples], "kpps", side=name)
+        for name, samples in rates.items()
+    ]
+    rows += [Row.of("ping round-trip time", samples, "µs", side=name) for name, samples in pings.items()]
     faster = max((WIREGUARD, NEBULA), key=lambda name: median(rates[name]))
     nearer = min((WIREGUARD, NEBULA), key=lambda name: median(pings[name]))
     return Result(
@@ -59,10 +64,7 @@ def measure(args: argparse.Namespace) -> Result:
                 what="ping round-trip time, sleeve ÷ the better of wireguard-go and Nebula",
             ),
         ],
-        [
-            f"{SIZE_BYTES}-byte datagrams for {args.seconds} s, {args.rounds} rounds in turns, all pod to pod; "
-            f"{RAW} is shown for orientation"
-        ],
+        [f"UDP with {SIZE_BYTES} bytes of payload; {args.rounds} rounds of {args.seconds} s"],
     )
 
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bench import handmade
 from bench.harness import need_root, run, scratch
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.stats import interleaved, paired_ratio, ratios
+from bench.stats import interleaved, ratios
 from weave.lab import kernel
 from weave.lab.lab import temporary_lab
 from weave.lab.names import SWITCH, namespace
@@ -20,6 +20,8 @@ from weave.lab.names import SWITCH, namespace
 NAME = "start"
 MEASURED = "`weave router` from exec to ready ÷ a Python process that only imports the same libraries"
 GOAL = "≤ 1.5"
+PUBLISHES_ROWS = True
+IN_SUITE = ("--rounds", "3")
 
 LAB = "benchstart"
 FIRST, AGAIN, IMPORTS = "router, first start", "router, started again", "process that only imports"
@@ -95,14 +97,13 @@ def _result(samples: dict[str, list[tuple[float, float]]], memory: list[Row], mo
     seconds = {name: [took for took, _ in values] for name, values in samples.items()}
     cpu = {name: [used for _, used in values] for name, values in samples.items()}
     rows = [
-        Row.of(f"{name}, until ready", [value * MILLI for value in values], "ms") for name, values in seconds.items()
+        Row.of("time until ready", [value * MILLI for value in values], "ms", side=name)
+        for name, values in seconds.items()
     ]
     rows += [
-        Row.of(f"{name}, CPU until ready", [value * MILLI for value in values], "ms") for name, values in cpu.items()
+        Row.of("CPU time until ready", [value * MILLI for value in values], "ms", side=name)
+        for name, values in cpu.items()
     ]
-    rows.append(Row("first start ÷ imports", paired_ratio(seconds[FIRST], seconds[IMPORTS])))
-    again = paired_ratio(seconds[AGAIN], seconds[IMPORTS])
-    rows.append(Row("started again ÷ imports", again))
     return Result(
         NAME,
         [*rows, *memory],
@@ -115,5 +116,5 @@ def _result(samples: dict[str, list[tuple[float, float]]], memory: list[Row], mo
                 what="time until a new router is ready ÷ a process that only imports the same modules",
             )
         ],
-        [f"{modules} modules; ratio: the first start, which also makes key, database and devices"],
+        [f"a router imports {modules:,} modules; its first start also creates its key, state file and devices"],
     )

@@ -12,7 +12,7 @@ from weave.lab.progress import progress_display
 
 Sample = TypeVar("Sample")
 
-__all__ = ["interleaved", "median", "paired_ratio", "percentile", "ratios", "turns"]
+__all__ = ["interleaved", "median", "paired_ratio", "percentile", "ratios", "ratios_to_median", "turns"]
 
 
 def interleaved(sides: Mapping[str, Callable[[], Sample]], rounds: int) -> dict[str, list[Sample]]:
@@ -37,6 +37,11 @@ def turns(names: Sequence[str], rounds: int) -> Iterator[str]:
 def ratios(samples: Sequence[float], baseline: Sequence[float]) -> list[float]:
     """Divide each sample by the baseline's sample of the same round."""
     return [sample / base for sample, base in zip(samples, baseline, strict=True)]
+
+
+def ratios_to_median(samples: Sequence[float], baseline: Sequence[float]) -> list[float]:
+    """Divide each sample by the median of a baseline that could not be measured in turns with the samples."""
+    return [sample / median(baseline) for sample in samples]
 
 
 def paired_ratio(samples: Sequence[float], baseline: Sequence[float]) -> float:

@@ -31,10 +31,7 @@ def options(parser: argparse.ArgumentParser) -> None:
 
 def measure(args: argparse.Namespace, lab: str, names: Sequence[str]) -> Streams:
     """Let these sides take turns."""
-    samples = Streams(
-        note=f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns, pod to "
-        "pod, the bare underlay host to host"
-    )
+    samples = Streams(note=f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in each run")
     with arena(lab, with_relayed=RELAYED in names) as there:
         for name in names:
             Path(there.sides[name].client, there.sides[name].address, args.congestion).bits_per_second(1)

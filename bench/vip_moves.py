@@ -22,6 +22,7 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace
 NAME = "vip-moves"
 MEASURED = "moves of an IPv4 and an IPv6 VIP without a failure, under CPU load"
 GOAL = "no move"
+IN_SUITE = ("--load", "20")
 
 LAB = "benchvipmoves"
 HOSTS = ("h1", "h2")
@@ -62,11 +63,8 @@ def measure(args: argparse.Namespace) -> Result:
         Row("load average, lowest", min(loads)),
         Row("load average, highest", max(loads)),
     ]
-    return Result(
-        NAME,
-        rows,
-        [Verdict("moves", moves, 0, AT_MOST, what=f"moves of a VIP without a failure in {args.duration:g} s")],
-    )
+    what = f"spurious VIP failovers in {args.duration:g} s, beside {args.load} CPU-bound processes"
+    return Result(NAME, rows, [Verdict("moves", moves, 0, AT_MOST, what=what)])
 
 
 def _set_up(lab: Lab) -> None:
