@@ -1,6 +1,7 @@
 """Decide which container ports run the eBPF programs of the flow cache, and when to poll their counters. No I/O."""
 
 from collections.abc import Collection, Mapping
+from typing import NamedTuple
 
 MAX_PORTS = 32
 """The maximum number of container ports with programs. Detaching takes an RCU grace period, and delays the exit."""
@@ -15,6 +16,13 @@ EARLY_PERIOD_S = 5.0
 """For this long after a container is attached, the counters are also polled every `EARLY_POLL_S`."""
 
 
+class PacketCounts(NamedTuple):
+    """The packet counters of a container port."""
+
+    from_container: int = 0
+    to_container: int = 0
+
+
 class BusyPortDetector:
     """Selects the busy container ports, from the packet counters of their devices."""
 
@@ -26,6 +34,9 @@ class BusyPortDetector:
         self._early_polls_end_at = 0.0
         self._last_ranked_at = 0.0
         self._packet_counts: Mapping[int, int] = {}
+        """The packets of both directions at the last ranking."""
+        self._sent_counts: Mapping[int, int] = {}
+        """The packets from each container at the last ranking, or at the first poll of a newer port."""
         self._last_busy_at_by_port: dict[int, float] = {}
 
     @property
@@ -35,26 +46,32 @@ class BusyPortDetector:
 
     def expect_traffic(self, ports: Collection[int], now: float) -> None:
         """Start the early polls if one of the container ports is new, unless there are too many ports to poll often."""
-        if len(ports) < POLLED_PORTS_PER_S and any(port not in self._packet_counts for port in ports):
+        if len(ports) < POLLED_PORTS_PER_S and any(port not in self._sent_counts for port in ports):
             self._early_polls_end_at = now + EARLY_PERIOD_S
             self.next_poll_at = min(self.next_poll_at, now + EARLY_POLL_S)
 
-    def update(self, packets: Mapping[int, int], now: float) -> None:
+    def update(self, packets: Mapping[int, PacketCounts], now: float) -> None:
         """Record the packet counters of all container ports, and select the busy ports, which run the eBPF programs."""
         self.expect_traffic(packets, now)
+        sent = {port: counts.from_container for port, counts in packets.items()}
         if now >= self._next_ranking_at:
-            self._rank_ports(packets, now)
+            self._rank_ports({port: sum(counts) for port, counts in packets.items()}, now)
+            self._sent_counts = sent
         else:
-            self._add_busy_ports(packets, now)
+            self._add_busy_ports(sent, now)
         self.next_poll_at = self._next_ranking_at
         if now < self._early_polls_end_at:
             self.next_poll_at = min(self.next_poll_at, now + EARLY_POLL_S)
 
-    def _add_busy_ports(self, packets: Mapping[int, int], now: float) -> None:
-        """Select the ports that already have a busy second's packets. Only a ranking replaces a selected port."""
-        self._packet_counts = {**packets, **self._packet_counts}
-        for port, count in sorted(packets.items()):
-            if count - self._packet_counts[port] >= BUSY_PACKETS and len(self._last_busy_at_by_port) < MAX_PORTS:
+    def _add_busy_ports(self, sent: Mapping[int, int], now: float) -> None:
+        """Select the ports whose containers have already sent a busy second's packets. Only a ranking replaces a port.
+
+        Received packets do not count, because each new container floods ARP and MLD to all ports. Attaching programs to
+        these idle ports would hold the kernel's rtnl lock while more containers wait for their interfaces.
+        """
+        self._sent_counts = {**sent, **self._sent_counts}
+        for port, count in sorted(sent.items()):
+            if count - self._sent_counts[port] >= BUSY_PACKETS and len(self._last_busy_at_by_port) < MAX_PORTS:
                 self._last_busy_at_by_port[port] = now
 
     def _rank_ports(self, packets: Mapping[int, int], now: float) -> None:
@@ -83,7 +100,7 @@ class BusyPortDetector:
         self._next_ranking_at = round(now) + 1 + len(packets) // POLLED_PORTS_PER_S
 
 
-def read_packet_counts(text: str) -> dict[str, int]:
-    """Return the sum of received and sent packets for each device in the text of /proc/net/dev."""
+def read_packet_counts(text: str) -> dict[str, PacketCounts]:
+    """Return the packet counters of each device in the text of /proc/net/dev."""
     rows = (line.replace(":", " ").split() for line in text.splitlines()[2:])
-    return {row[0]: int(row[2]) + int(row[10]) for row in rows}
+    return {row[0]: PacketCounts(int(row[2]), int(row[10])) for row in rows}

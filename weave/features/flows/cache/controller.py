@@ -17,7 +17,7 @@ from weave.api.samples import Sample, SampleKind
 from weave.controllers.component import Component
 from weave.controllers.lazy import late_import
 from weave.errors import EnvironmentFailure
-from weave.features.flows.cache.activity import BusyPortDetector, read_packet_counts
+from weave.features.flows.cache.activity import BusyPortDetector, PacketCounts, read_packet_counts
 from weave.logs import fields
 from weave.net.bridge.ports import BridgeForwardingView
 from weave.netlink.conntrack import FiveTuple
@@ -148,7 +148,7 @@ class FlowCacheController:
                 counts = read_packet_counts(file.read().decode(errors="replace"))
             self._busy_port_detector.update(
                 {
-                    index: counts.get(veth.attachment.host_interface, 0)
+                    index: counts.get(veth.attachment.host_interface, PacketCounts())
                     for index, veth in self._get_bridge_view().veths_by_ifindex.items()
                 },
                 now,
