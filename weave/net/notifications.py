@@ -15,6 +15,7 @@ from weave.netlink.constants import (
     AF_BRIDGE,
     AF_INET,
     IFF_UP,
+    NEW_DEVICE,
     RT_SCOPE_HOST,
     RT_SCOPE_LINK,
     RTM_DELADDR,
@@ -41,8 +42,6 @@ NETCONFA_FORWARDING = 2
 NETCONFA_IFINDEX_ALL = 0xFFFFFFFF
 """Source: linux/netconf.h."""
 RTNLGRP_IPV4_NETCONF = 24
-NEW_DEVICE = 0xFFFFFFFF
-"""The mask of changed flags in the first notifications of a new device."""
 _DATAPATH_TABLES = frozenset(table.name for table in (GUARD, NAT, PORTS))
 _CHAINS_OF_HOOKS = frozenset(hook.value for hook in NetfilterHook)
 

@@ -82,6 +82,8 @@ IFF_UP = 0x1
 IFF_LOOPBACK = 0x8
 IFF_NOARP = 0x80
 IFF_LOWER_UP = 0x10000
+NEW_DEVICE = 0xFFFFFFFF
+"""The mask of changed flags in the first notifications of a new device."""
 IFLA_ADDRESS = 1
 IFLA_IFNAME = 3
 IFLA_MTU = 4

@@ -13,6 +13,7 @@ from weave.netlink.constants import (
     IFF_UP,
     IFLA_IFNAME,
     NETLINK_ADD_MEMBERSHIP,
+    NEW_DEVICE,
     RTM_DELNEIGH,
     RTM_DELROUTE,
     RTM_NEWLINK,
@@ -72,7 +73,7 @@ def listen(
 
 
 def link_update_filter(example_name: str, prefix_length: int) -> list[Instruction]:
-    """Return BPF instructions that drop RTM_NEWLINK notifications, unless the device was set down or is new and down.
+    """Return BPF instructions that drop RTM_NEWLINK notifications, unless the device was set down.
 
     They apply to the devices whose name has the length of `example_name`, and its first `prefix_length` characters.
     All other notifications continue with the instruction that follows.
@@ -84,8 +85,9 @@ def link_update_filter(example_name: str, prefix_length: int) -> list[Instructio
     ]
     program: list[Instruction] = [
         (LOAD_WORD, 0, 0, _FLAGS_OFFSET),
-        (JUMP_IF_SET, 2, 0, socket.htonl(IFF_UP)),
+        (JUMP_IF_SET, 3, 0, socket.htonl(IFF_UP)),
         (LOAD_WORD, 0, 0, _CHANGED_FLAGS_OFFSET),
+        (JUMP_IF_EQUAL, 1, 0, NEW_DEVICE),
         (JUMP_IF_SET, 1, 0, socket.htonl(IFF_UP)),
         (RETURN, 0, 0, 0),
     ]
@@ -94,9 +96,9 @@ def link_update_filter(example_name: str, prefix_length: int) -> list[Instructio
     return program
 
 
-def ignore_link_updates(listener: socket.socket, example_name: str, prefix_length: int) -> None:
-    """Ask the kernel to drop the notifications that `link_update_filter` describes."""
-    _try_attach_filter(listener, [*link_update_filter(example_name, prefix_length), (RETURN, 0, 0, _WHOLE_MESSAGE)])
+def ignore_link_updates(listener: socket.socket, filters: Sequence[Instruction]) -> None:
+    """Ask the kernel to drop the notifications that one or more concatenated `link_update_filter`s describe."""
+    _try_attach_filter(listener, [*filters, (RETURN, 0, 0, _WHOLE_MESSAGE)])
 
 
 def ignore_neighbours_except(listener: socket.socket, ifindex: int, first: Sequence[Instruction] = ()) -> None:

@@ -11,6 +11,7 @@ from weave.netlink.constants import (
     AF_BRIDGE,
     IFF_UP,
     IFLA_IFNAME,
+    NEW_DEVICE,
     RTM_DELLINK,
     RTM_DELNEIGH,
     RTM_DELROUTE,
@@ -21,6 +22,7 @@ from weave.netlink.constants import (
 )
 from weave.netlink.listener import (
     ignore_changes_by,
+    ignore_link_updates,
     ignore_neighbours_except,
     ignore_routes_except_default,
     link_update_filter,
@@ -90,6 +92,7 @@ def passes(attach: Callable[[socket], None], message_type: int, body: bytes, por
         (RTM_NEWLINK, "vethwe1a2b3c4d", IFF_UP, IFF_UP, False),
         (RTM_NEWLINK, "vethwe1a2b3c4d", IFF_UP, 0, False),
         (RTM_NEWLINK, "vethwe1a2b3c4d", 0, 0, False),
+        (RTM_NEWLINK, "vethwe1a2b3c4d", 0, NEW_DEVICE, False),
         (RTM_NEWLINK, "vethwe1a2b3c4d", 0, IFF_UP, True),
         (RTM_DELLINK, "vethwe1a2b3c4d", IFF_UP, 0, True),
         (RTM_NEWLINK, "vethwx1a2b3c4d", IFF_UP, 0, True),
@@ -103,6 +106,15 @@ def test_the_link_filter_drops_only_routine_updates_of_matching_devices(
     first = link_update_filter("vethwe00000000", len("vethwe"))
     body = LINK.pack(0, 0, 9, flags, changed) + string_attribute(IFLA_IFNAME, name)
     assert passes(lambda listener: ignore_neighbours_except(listener, BRIDGE, first), message_type, body) == is_received
+
+
+@pytest.mark.parametrize(
+    ("name", "is_received"), [("vethwe1a2b3c4d", False), ("weave", False), ("weave0", True), ("veth1a2b3c4", True)]
+)
+def test_link_filters_can_be_combined(name: str, is_received: bool) -> None:
+    filters = link_update_filter("vethwe00000000", len("vethwe")) + link_update_filter("weave", len("weave"))
+    body = LINK.pack(0, 0, 9, 0, NEW_DEVICE) + string_attribute(IFLA_IFNAME, name)
+    assert passes(lambda listener: ignore_link_updates(listener, filters), RTM_NEWLINK, body) == is_received
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from weave.net.naming import HOST_PREFIX, host_veth_name
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_BRIDGE, NETLINK_ROUTE, RTM_DELLINK, RTNLGRP_LINK
-from weave.netlink.listener import ignore_link_updates, listen, receive_notifications
+from weave.netlink.listener import ignore_link_updates, link_update_filter, listen, receive_notifications
 from weave.netlink.replies import NetworkDevice, read_link, read_namespace_id
 from weave.system.reconciler import Reconciler
 
@@ -94,7 +94,9 @@ class ForeignInterfaceTracker:
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         with listen(NETLINK_ROUTE, (RTNLGRP_LINK,)) as self._listener:
-            ignore_link_updates(self._listener, host_veth_name("", ""), len(HOST_PREFIX))
+            veths = link_update_filter(host_veth_name("", ""), len(HOST_PREFIX))
+            bridge = link_update_filter(self._weave_bridge, len(self._weave_bridge))  # each new port updates the bridge
+            ignore_link_updates(self._listener, veths + bridge)
             await self._reconciler.run(task_status)
 
     async def _wait_for_notification(self) -> None:
