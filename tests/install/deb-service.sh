@@ -5,14 +5,14 @@ set -eux
 # Nothing runs before it is configured, and no open mesh comes to be.
 test "$(systemctl is-enabled weave)" = disabled
 test "$(systemctl is-active weave)" = inactive
-! systemctl start weave
-! weave status
+if systemctl start weave; then exit 1; fi
+if weave status; then exit 1; fi
 
 weave install
 
 # The journal tells errors from the rest, and its lines begin with what happened: it keeps the time itself.
 sed -i 's/^WEAVE_PEERS=/&--port=0/' /etc/weave/weave.env
-! systemctl start weave
+if systemctl start weave; then exit 1; fi
 systemctl stop weave
 journalctl --sync
 journalctl --unit weave --priority err --output cat | grep '^weave router: --port 0'
@@ -23,7 +23,7 @@ systemctl enable --now weave weave-npc
 weave status | grep 'Encryption: enabled'
 journalctl --sync
 journalctl --unit weave --priority info --output cat | grep '^weave\.'
-! journalctl --unit weave --output cat | grep '^[<0-9]'
+if journalctl --unit weave --output cat | grep '^[<0-9]'; then exit 1; fi
 ip netns add blue
 address=$(weave attach blue)
 
@@ -67,7 +67,7 @@ systemctl restart weave
 weave.texlive --version | grep 'TeX Live'
 dpkg --remove weave
 weave --version | grep 'TeX Live'
-! ip link show weave
+if ip link show weave; then exit 1; fi
 nft list tables | tee /root/tables
 test ! -s /root/tables
 test -s /var/lib/weave/weave.db
