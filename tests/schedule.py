@@ -1,7 +1,7 @@
 """Decide which lab tests share a worker, and in which order `pytest --dist loadgroup --no-loadscope-reorder` runs them.
 
 A group is one file, because the tests of a file share a lab. There are three exceptions: all files that use the fixture
-`shared` form one group, so do those that use `wan`, and each lab of the system test is a group. Long groups start
+`shared` form one group, so do those that use `wan`, and a test can name its own group. Long groups start
 first, so that all workers finish at about the same time.
 """
 
@@ -13,34 +13,24 @@ import pytest
 SHARED = "shared"
 WAN = "wan"
 LONGEST_FIRST = (
-    "matrix-0",
     "test_matrix",
     WAN,
     "test_kinds",
     "test_differential",
     "test_maintenance",
     "test_check_evidence",
-    "matrix-1",
     "test_clusters",
     "test_firewalls",
-    "matrix-2",
     "test_cni_conformance",
     "test_docker_networks",
-    "matrix-3",
     "test_docker",
-    "matrix-4",
     "test_rolling_upgrade",
-    "matrix-5",
-    "matrix-7",
-    "matrix-8",
-    "matrix-9",
     SHARED,
     "test_docker_driver",
     "test_check",
     "test_policy_http",
     "test_policy",
     "test_restart",
-    "matrix-6",
     "test_outside",
     "test_sleeve",
     "test_fallback",
@@ -48,14 +38,13 @@ LONGEST_FIRST = (
     "test_leaving",
     "test_service_recovery",
     "history-independence",
-    "test_healthy",
     "test_spoofing",
     "test_passwords",
     "test_reboot",
     "test_bgp",
     "restart-equivalence",
 )
-"""The groups that take about a minute or more. A matrix lab is numbered here by its rank in length."""
+"""The groups that take about a minute or more."""
 
 
 def sample(cases: Sequence[object], *, every: int) -> list[object]:

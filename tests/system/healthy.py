@@ -3,7 +3,7 @@
     .venv/bin/python -m tests.system.healthy                       all kinds, at once and after ten minutes
     .venv/bin/python -m tests.system.healthy --minutes 1 exposed   one kind, after a minute
 
-h1 has the container web, h2 has db, which serves tcp/5432. `test_healthy` checks three kinds at once.
+h1 has the container web, h2 has db, which serves tcp/5432.
 """
 
 import argparse

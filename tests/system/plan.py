@@ -14,7 +14,7 @@ from typing import Any
 from tests.system.matrix import FINAL_EVENTS, HOSTS, Event, Setup
 
 DEFAULT_SEED = 1
-"""The seed of `make test-all`. Its labs show every known failure."""
+"""The labs of this seed show every known failure."""
 LABS = 15
 """The minimum for five link modes and three kinds of NIC. The planner adds a lab if these do not suffice."""
 MAX_STEPS = 2_000

@@ -1,4 +1,4 @@
-"""The labs of the default seed, one test for each lab."""
+"""One small lab, and a test of the runner. `python -m tests.system` runs the labs that cover all pairs."""
 
 import os
 import signal
@@ -7,18 +7,15 @@ import threading
 
 import pytest
 
-from tests.lab.stock import require_stock_kernel
 from tests.lab.world import LAB
 from tests.system.deployment import deployment
 from tests.system.matrix import Event, Setup
-from tests.system.plan import DEFAULT_SEED, Scenario, parse_setup, plan, replay_command
+from tests.system.plan import DEFAULT_SEED, Scenario, parse_setup, replay_command
 from tests.system.runner import GRACE_S, Runner, run
 from tests.system.verdict import Verdict
 
 TIMEOUT_S = 1200
 """A lab whose cells fail waits for the deadline of each."""
-SCENARIOS = plan(DEFAULT_SEED)
-LONGEST_FIRST = sorted(range(len(SCENARIOS)), key=lambda index: -len(SCENARIOS[index].events))
 QUICK_SETTINGS = "sleeve same_lan policy strict_rp_filter forward_drop oldest_nft second_cluster"
 QUICK_EVENTS = (Event.NONE, Event.KILL, Event.DRAIN, Event.SHUTDOWN)
 """The only lab of `make test` takes little CPU time, and runs on every kernel."""
@@ -33,28 +30,13 @@ pytestmark = [
 ]
 
 
-def assert_passes(scenario: Scenario, selection: str) -> None:
-    if scenario.setup.link.needs_stock_kernel:
-        require_stock_kernel()
-    verdict = run(scenario)
+def test_quick_lab() -> None:
+    selection = f"--setup {QUICK_SETTINGS} --events {' '.join(QUICK_EVENTS)}"
+    verdict = run(Scenario(parse_setup(QUICK_SETTINGS.split()), QUICK_EVENTS))
     if verdict.failures:
         pytest.fail(verdict.describe_failures(replay_command(DEFAULT_SEED, selection)), pytrace=False)
     if verdict.known:
         pytest.xfail(f"{verdict.known.total()} of {verdict.cells} cells: {'; '.join(sorted(verdict.known))}")
-
-
-def test_quick_lab() -> None:
-    scenario = Scenario(parse_setup(QUICK_SETTINGS.split()), QUICK_EVENTS)
-    assert_passes(scenario, f"--setup {QUICK_SETTINGS} --events {' '.join(QUICK_EVENTS)}")
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize(
-    "index",
-    [pytest.param(index, marks=pytest.mark.xdist_group(f"matrix-{rank}")) for rank, index in enumerate(LONGEST_FIRST)],
-)
-def test_lab(index: int) -> None:
-    assert_passes(SCENARIOS[index], f"--lab {index}")
 
 
 @pytest.mark.exhaustive
