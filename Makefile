@@ -14,6 +14,7 @@ BY_GROUP := --dist loadgroup --no-loadscope-reorder
 MARKERS := not (exhaustive or compat)
 EXHAUSTIVE_MARKERS := (exhaustive or compat) and not variant
 COVERAGE_TESTS ?= $(OTHER_DIRECTORIES) $(LAB_DIRECTORIES)
+COVERAGE_MARKERS ?= not compat
 DOCKER_VERSIONS ?= installed 26 28
 DOCKER_TESTS ?= tests/lab/npc/test_policy_docker.py tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
 # Also noble, with a debootstrap that knows it: make test-install SUITES=noble MIRROR=http://archive.ubuntu.com/ubuntu
@@ -28,16 +29,17 @@ LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/te
 	features/flows/cache/test_state.py features/traffic/services/backends/test_sockets.py)
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
-CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
+CLUSTER_OPTIONS := --timeout=900 --timeout-method=thread
+CLUSTER_PYTEST = $(PY) -m pytest $(CLUSTER_OPTIONS)
 STOCK = $(PY) -m tests.testbed.vm
 STOCK_TESTS ?= $(LAB_DIRECTORIES) -m "$(MARKERS)" -n 2 $(BY_GROUP)
 QEMU_PYTEST = $(PY) -m pytest -p no:cacheprovider --assert=plain --timeout=0
-NIGHTLY := test-exhaustive-labs test-variants test-system test-stock test-recovery test-home-lab test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
-	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs ci nightly \
+	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs ci nightly nightly-parts \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
-	test-variants test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
+	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-kernel-bookworm test-kernel-trixie \
+	test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
 	release publish wheel deb image cni
 
 ##@ Start
@@ -141,8 +143,12 @@ test-without-labs: setup
 ci:              ## what CI runs; a test that cannot run fails (needs root and micromamba, and an hour)
 	@.ci/run
 
-nightly:         ## the slow tests that CI leaves out (needs root and micromamba, and several hours)
-	@$(MAKE) --no-print-directory --keep-going $(NIGHTLY)
+nightly: setup   ## what CI leaves out; PART=NAME runs one part (needs root and micromamba, and up to 45 minutes per part)
+	@PY=$(PY) SEED=$(SEED) SOAK_EVENTS=$(SOAK_EVENTS) CHAOS_ROUNDS=$(CHAOS_ROUNDS) CLUSTER="$(CLUSTER_OPTIONS)" \
+		LARGE_LABS="-n $(LARGE_LAB_JOBS) $(BY_GROUP) --durations=10" $(PY) scripts/nightly.py $(PART)
+
+nightly-parts:   ## list the parts of `make nightly`
+	@python3 scripts/nightly.py --list
 
 ##@ Parts of CI
 
@@ -199,12 +205,6 @@ test-wan: proxies  ## the README's example and the recipes for a VPS, over WireG
 
 ##@ Other tests
 
-test-variants: proxies  ## the labs marked `variant`, and all WAN labs with their time limits (needs root and micromamba)
-	@scripts/programs.sh docker-26 docker-28 podman-5
-	@$(MAKE) --no-print-directory test-labs MARKERS=variant LAB_JOBS=1
-	@$(STOCK) $(PY) -m pytest tests/lab/neighbours/test_wg_quick.py tests/lab/datapath/test_packet_path.py
-	@WAN_CHECK_TIMES=1 $(MAKE) --no-print-directory test-wan
-
 test-stock: setup  ## STOCK_TESTS, by default the labs of `make test`, on a kernel with a distribution's features (needs root)
 	@$(STOCK) $(PY) -m pytest $(STOCK_TESTS)
 
@@ -233,7 +233,7 @@ test-sites-all: proxies  ## test-sites with its time limits, which need an idle 
 coverage: setup  ## branch coverage per package of COVERAGE_TESTS, with the processes that they start (needs root)
 	@$(PY) -m compileall -q -j 0 weave store
 	@rm -rf build/coverage && mkdir -p build && mkdir -m 1777 build/coverage
-	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "not compat" \
+	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "$(COVERAGE_MARKERS)" \
 		--deselect tests/unit/cli/test_startup.py --deselect tests/unit/store/test_imports.py \
 		--deselect tests/unit/test_late_imports.py \
 		--timeout=900 -n $(LAB_JOBS) $(BY_GROUP); status=$$?; \
@@ -248,8 +248,12 @@ test-vm: setup   ## WireGuard and ESP with complete routers, relays and missing 
 	@$(STOCK) --suite bookworm $(PY) -m tests.vm.routers
 	@$(STOCK) --suite bookworm $(PY) -m tests.vm.relays
 
-test-kernels: setup  ## the datapath, policy, a service and the flow cache on the kernels of Debian 12 and 13, in QEMU
+test-kernels: test-kernel-bookworm test-kernel-trixie  ## the datapath, policy, a service and the flow cache on the kernels of Debian 12 and 13, in QEMU
+
+test-kernel-bookworm: setup
 	@$(STOCK) --suite bookworm $(QEMU_PYTEST) tests/lab/net tests/vm/test_policy.py
+
+test-kernel-trixie: setup
 	@$(STOCK) --suite trixie $(QEMU_PYTEST) tests/lab/net tests/vm/test_policy.py
 	@$(STOCK) --suite trixie $(QEMU_PYTEST) tests/lab/datapath/test_flow_cache_differential.py -k this_kernel
 

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import programs, schedule
+from tests import nightly, programs, schedule
 
 HAS_FAILED = pytest.StashKey[bool]()
 FORBID_SKIPS = "TESTS_FORBID_SKIPS"
@@ -44,6 +44,12 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(GC_THRESHOLD)
         gc.enable()
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests that CI leaves out."""
+    if nightly.is_nightly(item):
+        item.add_marker(pytest.mark.nightly)
 
 
 @pytest.hookimpl(trylast=True)

@@ -6,9 +6,22 @@ on:
 permissions:
   contents: read
 jobs:
-  test:
+  parts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - id: list
+        run: |
+          names=$(python3 scripts/nightly.py --json)
+          echo "names=$names" >> "$GITHUB_OUTPUT"
+  test:
+    needs: parts
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75 # 45 for the part, and the rest to set up a new machine
     # The tests use Debian's packages of browsers, runtimes and routers, some of which Ubuntu lacks.
     container:
       image: debian:12
@@ -16,17 +29,16 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # NIGHTLY in the Makefile
-        target: [test-exhaustive-labs, test-variants, test-system, test-stock, test-recovery, test-home-lab, test-sites-all, test-kubernetes, test-vm, test-kernels, test-arm64, test-haproxy, test-docker, test-install, coverage, fuzz]
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
       - run: git config --global --add safe.directory '*'
       - uses: actions/checkout@v4
         with: {fetch-depth: 0, persist-credentials: false} # the upgrade tests run released commits
       - uses: mamba-org/setup-micromamba@v2
-      - run: make "$TARGET" SEED="$GITHUB_RUN_NUMBER"
+      - run: make nightly PART="$PART" SEED="$GITHUB_RUN_NUMBER"
         env:
-          TARGET: ${{ matrix.target }}
+          PART: ${{ matrix.part }}
   build-on-ubuntu:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

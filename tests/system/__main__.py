@@ -2,6 +2,7 @@
 
 python -m tests.system --seed 7                  all labs of this seed
 python -m tests.system --seed 7 --lab 3          one lab
+python -m tests.system --seed 7 --link sleeve    the labs with this link mode
 python -m tests.system --seed 7 --soak 30        one random lab with a random schedule of 30 events
 python -m tests.system --seed 7 --chaos 10       one random lab with 10 rounds of overlapping faults
 python -m tests.system --lab 0 --events drain    one lab with other events; `--events none` probes only at rest
@@ -25,7 +26,7 @@ from tempfile import TemporaryDirectory
 
 from tests import programs
 from tests.lab.stock import describe_missing_feature
-from tests.system.matrix import FINAL_EVENTS, Event
+from tests.system.matrix import FINAL_EVENTS, Event, Link
 from tests.system.plan import DEFAULT_SEED, LABS, SETTINGS, Scenario, chaos, parse_setup, plan, replay_command, soak
 from tests.system.runner import GRACE_S, run
 from tests.system.verdict import MAX_SHOWN, Verdict, cases, cause
@@ -90,6 +91,7 @@ def select(args: argparse.Namespace) -> list[tuple[str, Scenario]]:
             replace(scenario, events=events or scenario.events, only=args.cells),
         )
         for selection, scenario in scenarios.items()
+        if args.link is None or scenario.setup.link in args.link
     ]
 
 
@@ -98,6 +100,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=DEFAULT_SEED)
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--lab", type=int, choices=range(LABS), help="run only this lab")
+    choice.add_argument("--link", nargs="+", type=Link, choices=list(Link), help="run the labs with these link modes")
     choice.add_argument("--soak", type=int, metavar="EVENTS", help="run a random schedule of this many events")
     choice.add_argument("--chaos", type=int, metavar="ROUNDS", help="run this many rounds of overlapping faults")
     choice.add_argument(

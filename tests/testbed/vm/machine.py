@@ -25,7 +25,7 @@ from tests.lab.stock import describe_missing_feature
 from tests.programs import PROJECT, package_file
 
 DEADLINE_S = 4 * 3600.0
-"""The time limit of a nightly job."""
+"""Ends a guest that hangs. `make test-stock` can take over an hour."""
 POLL_S = 0.2
 CONSOLE_SHOWN_CHARACTERS = 4000
 UML_OPTIONS = "mem=8G seccomp=auto con=null con0=null,fd:1"
