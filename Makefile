@@ -208,8 +208,9 @@ test-wan: proxies  ## the README's example and the recipes for a VPS, over WireG
 test-stock: setup  ## STOCK_TESTS, by default the labs of `make test`, on a kernel with a distribution's features (needs root)
 	@$(STOCK) $(PY) -m pytest $(STOCK_TESTS)
 
+# A bench exits with 0 if it has measured. Its last line ends with `met` only if all goals are met.
 test-recovery: setup  ## the documented recovery times (needs root, and an idle machine)
-	@$(PY) -m bench recovery
+	@$(PY) -m bench recovery | awk '{ print; verdict = $$NF } END { exit verdict != "met" }'
 
 test-system: setup  ## all features at once, in the labs that SEED chooses; then the soak tests (needs root, and 3 hours)
 	@$(PY) -m tests.system --seed $(SEED) --check-all
