@@ -152,6 +152,12 @@ def test_a_result_that_differs_is_checked_again_soon() -> None:
     assert (health.state, health.down_reason) == (BackendState.DOWN, "refused")
 
 
+def test_aligning_a_check_does_not_extend_its_interval() -> None:
+    health = BackendHealth(next_check_at=0)
+    health.record_result("", 10.6)
+    assert health.next_check_at == 10 + CHECK_INTERVAL_S
+
+
 def test_a_backend_that_never_starts_is_checked_ever_more_rarely() -> None:
     health = BackendHealth(next_check_at=0)
     delays = []

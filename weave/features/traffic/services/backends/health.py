@@ -9,6 +9,7 @@ interval + `RECHECK_S` + two check timeouts.
 """
 
 from dataclasses import dataclass
+from math import floor
 
 from weave.api.services import CHECK_INTERVAL_S
 from weave.features.traffic.services.gossip import BackendState
@@ -45,4 +46,5 @@ class BackendHealth:
             self._consecutive_result_count = 0
         self.down_reason = "" if self.state == BackendState.UP else failure or self.down_reason
         delay_s = min(self._consecutive_result_count * RECHECK_S, self.interval_s)
-        self.next_check_at = now + delay_s if delay_s else round(now + self.interval_s)
+        # Regular checks share whole seconds, so that the router wakes once for all backends.
+        self.next_check_at = now + delay_s if delay_s else floor(now + self.interval_s)
