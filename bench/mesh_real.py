@@ -206,7 +206,7 @@ def _result(peers: int, imports: list[float], start: Start, rest: Rest, noticed:
             CONVERGED_GOAL_S[peers <= FEW],
             AT_MOST,
             "s",
-            what=f"{peers} routers: time from the last router's readiness to convergence",
+            what=f"{peers} routers: convergence after the last router's readiness (negative: before it)",
         ),
         Verdict.of("cpu", cpu, 1.5, AT_MOST, what="CPU time until convergence ÷ only importing the same modules"),
         Verdict(
