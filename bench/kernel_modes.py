@@ -62,8 +62,8 @@ def measure(args: argparse.Namespace) -> Result:
     need_root()
     need_program("iperf3", "iperf3")
     able = probe_kernel()
-    lack = able.wireguard or able.esp4
-    return _compare_inside(args, lack) if lack else _compare(args)
+    missing_feature = able.wireguard or able.esp4
+    return _compare_inside(args) if missing_feature else _compare(args)
 
 
 def _compare(args: argparse.Namespace) -> Result:
@@ -107,7 +107,7 @@ def _take_turns(
         )
 
 
-def _compare_inside(args: argparse.Namespace, lack: str) -> Result:
+def _compare_inside(args: argparse.Namespace) -> Result:
     """Run this bench under user-mode Linux, and return its result."""
     from tests.testbed.vm import machine
 
@@ -123,5 +123,5 @@ def _compare_inside(args: argparse.Namespace, lack: str) -> Result:
         NAME,
         [Row(**row) for row in guest_result["rows"]],
         [parse_verdict(verdict) for verdict in guest_result["verdicts"]],
-        [*guest_result["notes"], f"under user-mode Linux, because {lack}"],
+        [*guest_result["notes"], "under user-mode Linux, because the host's kernel lacks WireGuard or ESP"],
     )
