@@ -60,10 +60,12 @@ def test_an_upgrade_keeps_the_bridge_that_a_release_has_adopted(tmp_path: Path) 
         with chdir(weave_release("da07c15", tmp_path)):  # `python -m` imports from the working directory first
             Lab(net.lab.name).start("h1")
         net.container("h1", "client")
+        exposed = net.lab.weave("h1", "expose").strip()
         assert "WEAVE-NPC" in leftovers(net)
         index = net.inside("h1", "cat", "/sys/class/net/weave/ifindex")
         net.lab.kill("h1", signal.SIGTERM)
         net.lab.start("h1")
         assert net.inside("h1", "cat", "/sys/class/net/weave/ifindex") == index
         net.until(lambda: net.reaches("client", remote), bool, "the containers do not connect")
+        net.until(lambda: net.reaches("remote", exposed), bool, "the host has lost its own IP")
         assert leftovers(net) == []

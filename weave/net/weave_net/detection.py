@@ -13,7 +13,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.logs import fields
 from weave.net.host.inspection import list_links
 from weave.net.host_firewall.filters import has_legacy_table, run_iptables
-from weave.net.weave_net.devices import find_devices
+from weave.net.weave_net.devices import find_adopted_bridge, find_devices
 from weave.net.weave_net.rules import CHAINS, TableLeftovers, parse_leftovers
 from weave.netlink.connection import Netlink
 from weave.netlink.replies import NetworkDevice
@@ -36,12 +36,14 @@ class Leftovers:
     devices: Sequence[NetworkDevice]
     tables: Mapping[str, Sequence[TableLeftovers]]
     """The tables by iptables backend."""
+    adopted_bridge: NetworkDevice | None
 
 
 async def read_leftovers() -> Leftovers | None:
     """Return what Weave Net has left, or None; raise `LocalError` while it runs. The caller has the host lock."""
     with Netlink() as netlink:
-        devices = find_devices(list_links(netlink))
+        links = list_links(netlink)
+    devices = find_devices(links)
     if not devices and not await _has_filter_chains():
         return None
     require_weave_net_stopped()
@@ -49,7 +51,7 @@ async def read_leftovers() -> Leftovers | None:
         backend: [leftovers for table in CHAINS if (leftovers := await _read_table(backend, table))]
         for backend in (NFT, LEGACY)
     }
-    return Leftovers(devices, tables)
+    return Leftovers(devices, tables, find_adopted_bridge(links))
 
 
 def require_weave_net_stopped() -> None:

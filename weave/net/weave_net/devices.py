@@ -25,13 +25,27 @@ def find_devices(links: Sequence[NetworkDevice]) -> list[NetworkDevice]:
 
     A bridge that an earlier release of weave has adopted is not returned.
     """
-    veths = [link for link in links if link.kind == "veth" and _VETH.fullmatch(link.name)]
+    veths = list(filter(_is_veth, links))
     if not veths:
         return []
-    adopted = {link.master for link in links if link.link_group == TUNNELS or parse_veth_owner(link.name, link.alias)}
-    masters = {veth.master for veth in veths} - adopted
-    switches = [link for link in links if link.index in masters and (link.kind, link.name) in _SWITCHES]
+    adopted = find_adopted_bridge(links)
+    switches = [switch for switch in _find_switches(links) if switch is not adopted]
     return [*switches, *filter(_is_detached_tunnel, links), *veths]
+
+
+def find_adopted_bridge(links: Sequence[NetworkDevice]) -> NetworkDevice | None:
+    """Return Weave Net's bridge if an earlier release of weave has added its own ports to that bridge."""
+    masters = {link.master for link in links if link.link_group == TUNNELS or parse_veth_owner(link.name, link.alias)}
+    return next((switch for switch in _find_switches(links) if switch.index in masters), None)
+
+
+def _find_switches(links: Sequence[NetworkDevice]) -> list[NetworkDevice]:
+    masters = {link.master for link in links if _is_veth(link)}
+    return [link for link in links if link.index in masters and (link.kind, link.name) in _SWITCHES]
+
+
+def _is_veth(link: NetworkDevice) -> bool:
+    return link.kind == "veth" and _VETH.fullmatch(link.name) is not None
 
 
 def _is_detached_tunnel(link: NetworkDevice) -> bool:

@@ -1,6 +1,7 @@
 """Remove Weave Net's kernel state, in an order that opens nothing and that the next start can resume.
 
-1. The devices. The old containers are then disconnected, so they need neither a filter nor IPsec.
+1. The devices. The old containers are then disconnected, so they need neither a filter nor IPsec. A bridge that
+   weave has adopted stays, and first loses its IPs.
 2. The IPsec SAs, and then the XFRM policies. An SA is Weave Net's only if its policy or iptables rule names the SPI.
 3. The iptables rules, and then the ipsets that they use.
 4. The empty chains, which until then show that the removal is incomplete.
@@ -14,6 +15,7 @@ import trio
 
 from weave.logs import fields
 from weave.model.addresses import IPAddress
+from weave.net.host.inspection import interface_addresses
 from weave.net.host_firewall.filters import restore_iptables
 from weave.net.weave_net.detection import Leftovers
 from weave.net.weave_net.devices import OPEN_VSWITCH
@@ -34,6 +36,8 @@ IPSET_POLL_S = 0.05
 async def remove_leftovers(leftovers: Leftovers, *, keep_accept_rules: bool) -> None:
     """Remove Weave Net's state. `keep_accept_rules` is for a host whose firewall gets no accept rules from weave."""
     tables = [(backend, table) for backend, tables in leftovers.tables.items() for table in tables]
+    if leftovers.adopted_bridge:
+        _flush_ipv4_addresses(leftovers.adopted_bridge)
     for device in leftovers.devices:
         await trio.to_thread.run_sync(_delete_device, device)
     _delete_ipsec({sa for _, table in tables for sa in table.inbound_sas})
@@ -46,6 +50,17 @@ async def remove_leftovers(leftovers: Leftovers, *, keep_accept_rules: bool) -> 
         "removed the kernel state of Weave Net; restart or reattach its containers",
         extra=fields(devices=len(leftovers.devices), chains=sum(len(table.chains) for _, table in tables)),
     )
+
+
+def _flush_ipv4_addresses(bridge: NetworkDevice) -> None:
+    """Remove Weave Net's exposed IPs, which IPAM could assign again. The router restores its own IPs from its state."""
+    with Netlink() as netlink:
+        addresses = [address for address in interface_addresses(netlink, bridge.index) if address.version == 4]
+        secondaries_first = reversed(addresses)  # the kernel can delete them with their primary address
+        netlink.run(
+            [messages.delete_address(bridge.index, address) for address in secondaries_first],
+            f"delete Weave Net's addresses from the bridge {bridge.name}",
+        )
 
 
 def _delete_device(device: NetworkDevice) -> None:
