@@ -66,7 +66,7 @@ def test_a_working_control_connection_proves_the_new_interface(net: World, serve
     with rerouted(net):
         for host in PEERS:
             net.until(
-                lambda host=host: net.inside(host, "nft", "list", "set", "inet", "weave", "proved4"),
+                lambda host=host: net.inside(host, "nft", "list", "map", "inet", "weave", "proved4"),
                 lambda listing: '"other"' in listing,
                 f"{host} does not prove the interface",
                 120,
@@ -91,4 +91,6 @@ def test_vxlan_from_a_vpn_address_is_dropped_on_another_interface() -> None:
                 net.inside("h1", "bash", "-c", f"echo > /dev/udp/{PEERS['h1']}/6784")
                 return list_table()
 
-            net.until(send_and_list, re.compile(r"@vpn4 .* packets [1-9]").search, "h2 accepts the packet")
+            net.until(
+                send_and_list, re.compile(r"chain check_input {[^}]* packets [1-9]").search, "h2 accepts the packet"
+            )

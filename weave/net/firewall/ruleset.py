@@ -85,7 +85,7 @@ def vxlan_filter_table(
     isolated = None if subnets is None else _sort_subnets(subnets)
     vxlan = f"th dport {port} meta l4proto 17"
     pin_output = base_chain(
-        GUARD, "pin_output", [not_vxlan, *_unproved_interface_rules(vxlan, PINNED, "daddr", "oifname")]
+        GUARD, "pin_output", [not_vxlan, *_unproved_interface_rules(vxlan, PINNED, "daddr", "check_output")]
     )
     return Table(
         GUARD,
@@ -96,7 +96,7 @@ def vxlan_filter_table(
                 "guard",
                 [
                     not_vxlan,
-                    *(_unproved_interface_rules(vxlan, VPN, "saddr", "iifname") if proved_interfaces else ()),
+                    *(_unproved_interface_rules(vxlan, VPN, "saddr", "check_input") if proved_interfaces else ()),
                     *(
                         commented_rule(
                             f'{ip} saddr @{VTEPS}{version} iifname != "{bridge}" accept',
@@ -134,7 +134,7 @@ def vxlan_filter_table(
                 ],
             ),
             *([_drop_redirects_chain(bridge)] if isolated else ()),
-            *([pin_output] if proved_interfaces else ()),
+            *([pin_output, *_proof_chains()] if proved_interfaces else ()),
             *ip_boundary_chains(bridge, port),
         ],
     )
@@ -143,21 +143,31 @@ def vxlan_filter_table(
 def _proof_sets(
     proved_interfaces: Mapping[IPAddress, frozenset[str]], lan_interfaces: Collection[str]
 ) -> Iterator[NftSet]:
+    """Use verdict maps for the pairs: after a rollback, the previews fail on a set whose elements are not addresses."""
     yield from address_sets(VPN, (ip for ip, names in proved_interfaces.items() if names.isdisjoint(lan_interfaces)))
     yield from address_sets(PINNED, proved_interfaces)
     for version in IP:
         pairs = (
-            f'{ip} . "{name}"' for ip, names in proved_interfaces.items() if ip.version == version for name in names
+            f'{ip} . "{name}" : return'
+            for ip, names in proved_interfaces.items()
+            if ip.version == version
+            for name in names
         )
-        yield NftSet(f"{PROVED}{version}", f"type ipv{version}_addr . ifname;", frozenset(pairs))
+        yield NftSet(f"{PROVED}{version}", f"type ipv{version}_addr . ifname : verdict;", frozenset(pairs))
 
 
-def _unproved_interface_rules(vxlan: str, peers: str, side: str, interface: str) -> Iterator[str]:
+def _proof_chains() -> Iterator[Chain]:
     """Match interfaces by name, because a VPN recreates its interface with a new index."""
+    keys = {"check_input": "saddr . iifname", "check_output": "daddr . oifname", "check_forward": "saddr . oifname"}
+    for name, key in keys.items():
+        lookups = (f"{ip} {key} vmap @{PROVED}{version}" for version, ip in IP.items())
+        yield Chain(name, (*lookups, commented_rule("counter drop", "VXLAN on an unproved interface")))
+
+
+def _unproved_interface_rules(vxlan: str, peers: str, side: str, chain: str) -> Iterator[str]:
     for version, ip in IP.items():
         yield commented_rule(
-            f"{ip} {side} . {interface} != @{PROVED}{version} {ip} {side} @{peers}{version} {vxlan} counter drop",
-            f"VXLAN of IPv{version} peers on an unproved interface",
+            f"{ip} {side} @{peers}{version} {vxlan} jump {chain}", f"check the interface of IPv{version} peers"
         )
 
 
@@ -165,9 +175,8 @@ def _misrouted_vxlan_rules(vxlan: str) -> Iterator[str]:
     """A host that has lost its VPN address would forward the VXLAN for that address to its default gateway."""
     for version, ip in IP.items():
         yield commented_rule(
-            f"{vxlan} {ip} saddr @{VPN}{version} {ip} daddr != @{VTEPS}{version} "
-            f"{ip} saddr . oifname != @{PROVED}{version} counter drop",
-            f"VXLAN of IPv{version} peers that leaves the VPN",
+            f"{vxlan} {ip} saddr @{VPN}{version} {ip} daddr != @{VTEPS}{version} jump check_forward",
+            f"forwarded VXLAN of IPv{version} peers in a VPN",
         )
 
 
