@@ -154,7 +154,10 @@ class HostChecker:
 
     async def check_settings(self, status: RouterStatus) -> list[Finding]:
         """Return the findings about this host's sysctls, firewall and routes. Send no probes, and repair nothing."""
-        return self._evaluate_facts(status, await self._gather_facts(status))
+        try:
+            return self._evaluate_facts(status, await self._gather_facts(status))
+        except WeaveError as exc:
+            return [codes.HOST_NOT_CHECKED.finding(status.nickname, error=exc)]
 
     async def _find_spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""

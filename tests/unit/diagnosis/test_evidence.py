@@ -106,6 +106,13 @@ def test_a_host_whose_command_times_out_is_reported_as_not_tested() -> None:
     assert "`nft` did not finish" in findings[0].cause
 
 
+def test_unreadable_settings_are_a_finding_for_the_requesting_router() -> None:
+    checker = host_check.HostChecker(Mock(), Mock(), Mock(), Mock(), Mock(), str, lambda _: None)
+    with patch.object(host_check, "_read_host_facts", side_effect=CommandTimeout("`nft` did not finish in 3 s")):
+        findings = trio.run(checker.check_settings, STATUS)
+    assert [(finding.code, finding.host) for finding in findings] == [("host-not-checked", "h1")]
+
+
 @pytest.mark.parametrize(
     "loss",
     [
