@@ -2,6 +2,7 @@
 
 A container's workload name comes from the first matching row:
 
+    a Nomad task group    JOB/GROUP
     a Compose service     PROJECT/SERVICE
     a Kubernetes pod      NAMESPACE/OWNER, where OWNER is the pod's name without its generated suffix or ordinal
     the label `app`       its value, prefixed with the container's policy namespace if there is one
