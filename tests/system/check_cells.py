@@ -39,6 +39,8 @@ from weave.lab.state import make_directory
 CHECK_HOST = "h3"
 CONCURRENT_CHECKS = 12
 """A check mostly waits for its probes."""
+CONCURRENT_RECHECKS = 3
+"""Twelve checks can overload a router, which then misses their timeouts. A lasting disagreement has another cause."""
 TIMEOUT_S = 90.0
 LOAD_SUBJECTS = ("cpu", "link", "probe")
 """The subjects of the warnings that a busy machine causes: scheduling latency, loss in bursts, and slow probes."""
@@ -106,7 +108,9 @@ def _is_sampled(case: Case) -> bool:
     )
 
 
-def disagreements(site: Deployment, results: Mapping[Case, Result], *, shares_ports: bool) -> dict[Case, str]:
+def disagreements(
+    site: Deployment, results: Mapping[Case, Result], concurrency: int, *, shares_ports: bool
+) -> dict[Case, str]:
     """Check each case, and describe the verdicts that contradict the packets.
 
     With `shares_ports`, one check without a port answers for all ports that it probes.
@@ -131,7 +135,7 @@ def disagreements(site: Deployment, results: Mapping[Case, Result], *, shares_po
     for case in results:
         by_route[_route(site, case)].append(case)
     _write_resolvers(site)
-    with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:  # in random order, to spread the checks over the routers
+    with ThreadPoolExecutor(concurrency) as pool:  # in random order, to spread the checks over the routers
         found = pool.map(compare, Random(0).sample(list(by_route), len(by_route)))
         return {case: text for some in found for case, text in some.items()}
 

@@ -45,9 +45,7 @@ def trigger(site: Deployment, event: Event) -> None:
         case Event.REBOOT:
             _reboot(site, "h2", ("web2", "c2", *["m2"] * site.setup.egress))
         case Event.FLUSH:
-            for host in HOSTS:
-                site.underlay.run(host, "nft", "flush", "ruleset")
-                site.underlay.load_firewall(host)
+            site.underlay.flush_rulesets(*HOSTS)
         case Event.DRAIN | Event.EXIT:
             for name in BACKENDS:
                 site.agents[name].call("fail_health_check")

@@ -184,12 +184,12 @@ class Runner:
         """Compare `weave check FROM TO` with the packets. After a disagreement, repeat both until the deadline."""
         chosen = check_cells.select(results, None if self._checks_all else SAMPLED_CELLS if event is Event.NONE else 1)
         compare = partial(check_cells.disagreements, self._site, shares_ports=self._checks_all)
-        wrong = compare({case: results[case] for case in chosen})
+        wrong = compare({case: results[case] for case in chosen}, check_cells.CONCURRENT_CHECKS)
         self._verdict.rechecked += wrong.values()
         deadline = time.monotonic() + CHECK_GRACE_FACTOR * self._grace_s
         while wrong and time.monotonic() < deadline:
             repeated = prober.probe(self._site, wrong, MAX_PROBE_TIMEOUT_S)
             self._verdict.failures += violations({case: repeated[case] for case in repeated if not cause(case)})
-            wrong = compare(repeated)
+            wrong = compare(repeated, check_cells.CONCURRENT_RECHECKS)
         self._verdict.checked += len(chosen)
         self._verdict.failures += wrong.values()

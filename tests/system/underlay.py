@@ -13,7 +13,9 @@ from pathlib import Path
 from tests.system.matrix import HOSTS, JOINED_HOST, OWNER, Nic, Setup
 from weave.lab import kernel
 from weave.lab.names import SWITCH, namespace
+from weave.lab.probes import wait_for
 
+RESTORE_DEADLINE_S = 60.0
 GATEWAY = 254
 MACHINES = {"gateway": GATEWAY, "lan": 90, "remote": 91, "server": 80}
 """The last number of each machine's addresses."""
@@ -99,6 +101,24 @@ class Underlay:
     def load_firewall(self, host: str) -> None:
         if self._setup.forward_drop:
             self.run(host, "nft", FORWARD_DROP)
+
+    def flush_rulesets(self, *hosts: str) -> None:
+        """Reload the hosts' firewalls, and wait for weave's tables. Until they are back, no NAT or policy applies."""
+        before = self._list_weave_tables(hosts)
+        for host in hosts:
+            self.run(host, "nft", "flush", "ruleset")
+            self.load_firewall(host)
+        wait_for(
+            lambda: before - self._list_weave_tables(hosts), set().__eq__, "tables stay missing", RESTORE_DEADLINE_S
+        )
+
+    def _list_weave_tables(self, hosts: Iterable[str]) -> set[tuple[str, str]]:
+        return {
+            (host, table)
+            for host in hosts
+            for table in self.run(host, "nft", "list", "tables").splitlines()
+            if "weave" in table
+        }
 
     def bird_command(self, directory: Path) -> list[str]:
         """Write the configuration that outside.md recommends, and return the command that runs BIRD on the gateway."""

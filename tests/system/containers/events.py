@@ -7,10 +7,7 @@ from typing import assert_never
 
 from tests.runtimes.podman import Podman
 from tests.system.containers.deployment import Deployment
-from tests.system.containers.kernel_state import list_tables
 from tests.system.containers.matrix import LOCAL_HOST, Container, Event, Kind, Network
-from tests.system.deployment import DEADLINE_S
-from weave.lab import probes
 
 DOWNTIME_S = 1.5
 """A process stays down for this long, so that every denied cell is probed without the process."""
@@ -54,7 +51,7 @@ def trigger(site: Deployment, event: Event) -> None:
         case Event.REBOOT:
             _reboot(site)
         case Event.FLUSH:
-            _flush(site)
+            site.underlay.flush_rulesets(LOCAL_HOST)
         case Event.RECREATE:
             _recreate(site)
         case Event.RECONNECT:
@@ -102,12 +99,6 @@ def _reboot(site: Deployment) -> None:
         if container.kind is Kind.ATTACHED:
             site.start(container)
     site.start_machine_agent(LOCAL_HOST)
-
-
-def _flush(site: Deployment) -> None:
-    before = list_tables(site, LOCAL_HOST)
-    site.underlay.run(LOCAL_HOST, "nft", "flush", "ruleset")
-    probes.wait_for(lambda: before - list_tables(site, LOCAL_HOST), set().__eq__, "tables stay missing", DEADLINE_S)
 
 
 def _recreate(site: Deployment) -> None:

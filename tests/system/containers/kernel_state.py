@@ -33,11 +33,6 @@ def list_interfaces(site: Deployment, container: Container) -> list[dict[str, An
     return [interface for interface in json.loads(listing) if "link_index" in interface]
 
 
-def list_tables(site: Deployment, host: str) -> set[str]:
-    """Return the families and names of weave's tables."""
-    return {line for line in site.underlay.run(host, "nft", "list", "tables").splitlines() if "weave" in line}
-
-
 def read(site: Deployment) -> set[str]:
     """Return the lines of weave's tables on both hosts."""
     lines = set()
