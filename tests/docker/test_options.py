@@ -104,13 +104,10 @@ def test_two_projects_use_the_same_service_label(hosts: DockerHosts) -> None:
 def test_different_services_of_one_name_cause_a_warning(hosts: DockerHosts) -> None:
     for host, docker in hosts.docker.items():
         docker.create_network("stack_default", "--opt=subnet=own")
-        serve(
-            docker,
-            "stack-db",
-            "stack_default",
-            "--label=com.docker.compose.service=db",
-            f"--label=com.docker.compose.config-hash={host}",
-        )
+        image = f"db-of-{host}"  # one repository or one command would mean an image update
+        docker.run("tag", IMAGE, image)
+        labels = ("--label=com.docker.compose.service=db", f"--label=com.docker.compose.config-hash={host}")
+        docker.run("run", "-d", "--name=stack-db", "--network=stack_default", *labels, image, "serve", host)
     hosts.net.until(
         lambda: hosts.net.lab.execute("h1", "weave", "check").stdout,
         lambda findings: "h2, which runs db with a different" in " ".join(findings.split()),
