@@ -66,29 +66,13 @@ WHO_CALLS = read_script("http/client_address_server")
 @pytest.fixture(scope="module")
 def machine(cluster: Cluster) -> Iterator[None]:
     """Add a machine to the nodes' LAN. Its HTTP server responds with the client's IP."""
-    for words in (
-        ("netns", "add", MACHINE),
-        (
-            "-n",
-            LAB,
-            "link",
-            "add",
-            "outside",
-            "master",
-            "br0",
-            "up",
-            "type",
-            "veth",
-            "peer",
-            "name",
-            "eth0",
-            "netns",
-            MACHINE,
-        ),
-        ("-n", MACHINE, "link", "set", "eth0", "up"),
-        ("-n", MACHINE, "address", "add", f"{CLIENT}/24", "dev", "eth0"),
+    for command in (
+        f"ip netns add {MACHINE}",
+        f"ip -n {LAB} link add outside master br0 up type veth peer name eth0 netns {MACHINE}",
+        f"ip -n {MACHINE} link set eth0 up",
+        f"ip -n {MACHINE} address add {CLIENT}/24 dev eth0",
     ):
-        subprocess.run(["ip", *words], check=True)
+        subprocess.run(command.split(), check=True)
     server = subprocess.Popen(
         ["ip", "netns", "exec", MACHINE, sys.executable, "-c", WHO_CALLS, CLIENT], stderr=subprocess.DEVNULL
     )

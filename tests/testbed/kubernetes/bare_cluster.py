@@ -85,7 +85,7 @@ class BareCluster:
 
     def down(self) -> None:
         """Remove the cluster, including one that a crashed test run has left."""
-        for netns in kernel.namespaces(f"{self.config.name}-n"):
+        for netns in kernel.namespaces(f"{self.config.name}-"):
             self._remove_namespace(netns)
         if (kernel.NETNS_DIR / self.config.name).exists():
             self._remove_namespace(self.config.name)
