@@ -40,6 +40,7 @@ def check(scenario: Scenario) -> None:
             used.perform(step)
             if index % SETTLE_EVERY == 0:
                 used.settle()
+        used.settle()  # domain name rules must see the same DNS responses in both labs
         with network(used.configuration, has_flows=False) as fresh:
             fresh.settle()
             fresh.start_flows()

@@ -7,6 +7,7 @@ learned neighbours and FDB entries, interface indexes, random MACs, SNAT ports, 
 import re
 import subprocess
 from collections.abc import Iterator, Mapping
+from ipaddress import ip_address, ip_network
 
 from tests.system.properties.configuration import (
     EAST_HOST,
@@ -33,6 +34,7 @@ VIA_DIGEST = f"table {VIA}, chain {REVISION}, "
 _TABLE = re.compile(r"^table (.*?) \{\n(.*?)^\}", re.MULTILINE | re.DOTALL)
 _OBJECT = re.compile(r"^\t(\w.*?) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _ELEMENTS = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
+_STEERING_SET = re.compile(r"set (?:direct|proxied)-(\w+) \{[^}]*elements = \{([^}]*)\}")
 _TRANSIENT = re.compile(r"flags .*(dynamic|timeout)")
 _RANDOM_ADDRESS = re.compile(r"fe80::[0-9a-f:]+|[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 """The kernel chooses the MAC of the proxy's bridge port, and derives the link-local address from that MAC."""
@@ -61,6 +63,7 @@ def read(running: Network) -> set[str]:
         names = {**clusterset_ips, **forwarder_ips, **_proxy_mac(running, machine)}
         with running.hosts.npc_paused(machine):  # it renews a set twice a second, and nft starts over after each change
             ruleset = _run(netns, "nft --stateless list ruleset")
+        ruleset = _name_forwarders_in_ranges(ruleset, forwarder_ips)
         for line in (*table_lines(ruleset), *_network_state(netns), *_nat_entries(netns, configuration)):
             lines.add(f"{machine}: {' '.join(names.get(word, word) for word in line.split())}")
     return {line for line in lines if VIA_DIGEST not in line}
@@ -85,6 +88,22 @@ def _forwarder_ips(running: Network) -> Mapping[str, str]:
     """Name the IPs of forwarders, which are not static."""
     rows = filter(is_forwarder, running.hosts.report(FIRST_HOST)["Endpoints"])
     return {address.partition("/")[0]: f"<{row['ContainerID']}>" for row in rows for address in row["Addresses"]}
+
+
+def _name_forwarders_in_ranges(ruleset: str, forwarder_ips: Mapping[str, str]) -> str:
+    """Rewrite the ranges of HTTP rules, and the digests of those ranges, so that they depend on no forwarder's IP."""
+    names = {
+        ip_address(address) + offset: f"{name}{offset:+}"
+        for address, name in forwarder_ips.items()
+        for offset in (-1, 0, 1)
+    }
+    for digest, elements in _STEERING_SET.findall(ruleset):
+        ranges = [[*map(ip_network, element.strip().split("-"))] for element in elements.split(",")]
+        bounds = sorted(names.get(bound, str(bound)) for cidrs in ranges for bound in (cidrs[0][0], cidrs[-1][-1]))
+        ruleset = ruleset.replace(f"{{{elements}}}", f"{{{','.join(bounds)}}}").replace(
+            digest, f"{hash(tuple(bounds)):x}"
+        )
+    return ruleset
 
 
 def _run(netns: str, script: str) -> str:
