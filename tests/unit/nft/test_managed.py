@@ -93,6 +93,9 @@ class FakeKernel(Nftables):
     async def elements_match(self, table: Table) -> bool:
         return False
 
+    def raw_elements(self, table: TableName, name: str) -> list[tuple[bytes, bytes]]:
+        return []
+
     def element_keys(self, table: TableName, name: str) -> list[bytes]:
         return [element.encode() for element in self.stored.get(name, ())]
 

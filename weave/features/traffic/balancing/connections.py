@@ -14,10 +14,10 @@ A failed host's flows move only if the pool has another backend.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from weave.features.traffic.balancing.pools import PROTOCOLS, BackendAddress, Frontend, Pool, PoolChanges, Pools
-from weave.model.addresses import IPAddress
+from weave.model.addresses import IPAddress, IPNetwork
 from weave.netlink.conntrack import NatEntry
 
 NO_POOL = Pool(())
@@ -38,8 +38,10 @@ class BackendPoolSnapshot:
     """The former backends whose containers have just been removed."""
     are_all_backends_known: bool = True
     """False after a restart, while the backends of some hosts may be unknown."""
-    removed_vips: Collection[IPAddress] = ()
-    """The addresses of frontends that have just been removed."""
+    removed_frontends: Mapping[IPAddress, Collection[Frontend]] = field(default_factory=dict)
+    """The frontends that have just been removed. Other programs may DNAT the other ports of a host's address."""
+    container_ranges: Collection[IPNetwork] | None = None
+    """A backend outside these ranges, such as a `hostNetwork` pod, is no container. None if all backends are."""
 
     def needs_rebalancing(self, entry: NatEntry) -> bool:
         """Return whether to delete a conntrack entry, so that its flow is rebalanced to another backend."""
@@ -64,6 +66,7 @@ class BackendPoolSnapshot:
             and entry.server_address not in self.container_ips
             and (self.are_all_backends_known or entry.server_address in self.deleted_container_ips)
             and target not in pool.all_backends
+            and (self.container_ranges is None or any(entry.server_address in cidr for cidr in self.container_ranges))
         )
 
     def is_tcp_to_replaceable_backend(self, entry: NatEntry) -> bool:
@@ -73,18 +76,13 @@ class BackendPoolSnapshot:
 
     def _find_pool_and_backend(self, entry: NatEntry) -> tuple[Pool | None, BackendAddress]:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""
-        protocol = PROTOCOLS.get(entry.protocol, "")
+        port = Frontend(entry.original_destination, PROTOCOLS.get(entry.protocol, ""), entry.original_destination_port)
         for frontend in self.port_range_frontends:
-            if frontend.port <= entry.original_destination_port <= frontend.last_port and (
-                frontend.address,
-                frontend.protocol,
-            ) == (entry.original_destination, protocol):
+            if frontend.includes(port):
                 return self.pools[frontend], BackendAddress(entry.server_address, frontend.port)
-        default = NO_POOL if entry.original_destination in self.removed_vips else None
-        return (
-            self.pools.get(Frontend(entry.original_destination, protocol, entry.original_destination_port), default),
-            BackendAddress(entry.server_address, entry.server_port),
-        )
+        is_removed = any(frontend.includes(port) for frontend in self.removed_frontends.get(port.address, ()))
+        pool = self.pools.get(port, NO_POOL if is_removed else None)
+        return pool, BackendAddress(entry.server_address, entry.server_port)
 
 
 def build_missing_dnat_predicate(frontends: Iterable[Frontend]) -> Callable[[NatEntry], bool]:
@@ -109,9 +107,10 @@ class BackendTracker:
     def __init__(self) -> None:
         self._pools: dict[Frontend, Pool] = {}
         self._former_backends: dict[Frontend, frozenset[BackendAddress]] = {}
-        self._deleted_container_ips: set[IPAddress] = set()
         self._removed_backend_ips: set[IPAddress] = set()
-        self._removed_vips: set[IPAddress] = set()
+        self._deleted_container_ips: set[IPAddress] = set()
+        self._removed_frontends: dict[IPAddress, set[Frontend]] = {}
+        self._adopted_frontends: set[Frontend] = set()
         self._frontends_with_failed_backends: set[Frontend] = set()
         self.needs_conntrack_scan = True
 
@@ -124,17 +123,21 @@ class BackendTracker:
         """Request a conntrack scan, although no pool has changed."""
         self.needs_conntrack_scan = True
 
+    def adopt_frontends(self, frontends: Iterable[Frontend]) -> None:
+        """Record frontends that the kernel had. The next complete snapshot has those without a pool as removed."""
+        self._adopted_frontends.update(frontends)
+
     def update(self, changes: PoolChanges) -> None:
         """Record the changed pools. If a pool has lost a backend, set `needs_conntrack_scan`."""
         for frontend, new in changes.items():
             old = self._pools.pop(frontend, NO_POOL)
             former = self._former_backends.pop(frontend, frozenset())
-            self._deleted_container_ips.update(
+            self._removed_backend_ips.update(
                 target.address for target in old.all_backends - (new or NO_POOL).all_backends
             )
             self._frontends_with_failed_backends.discard(frontend)
             if new is None:
-                self._removed_vips.add(frontend.address)
+                self._removed_frontends.setdefault(frontend.address, set()).add(frontend)
                 self.needs_conntrack_scan = True
                 continue
             self._pools[frontend] = new
@@ -151,7 +154,7 @@ class BackendTracker:
         """Forget the former backends whose containers no longer exist."""
         for frontend, targets in list(self._former_backends.items()):
             if gone := {target for target in targets if target.address not in containers}:
-                self._removed_backend_ips.update(target.address for target in gone)
+                self._deleted_container_ips.update(target.address for target in gone)
                 self.needs_conntrack_scan = True
                 self._former_backends[frontend] = targets - gone
         self._former_backends = {frontend: targets for frontend, targets in self._former_backends.items() if targets}
@@ -176,21 +179,24 @@ class BackendTracker:
 
         Return None if no frontend exists and none has just been removed.
         """
+        if is_complete:
+            self.update(dict.fromkeys(self._adopted_frontends.difference(self._pools)))
+            self._adopted_frontends = set()
         snapshot = (
             BackendPoolSnapshot(
                 dict(self._pools),
                 [frontend for frontend in self._pools if frontend.last_port],
                 containers(),
-                self._deleted_container_ips,
                 self._removed_backend_ips,
+                self._deleted_container_ips,
                 is_complete,
-                self._removed_vips,
+                self._removed_frontends,
             )
-            if self._pools or self._removed_vips
+            if self._pools or self._removed_frontends
             else None
         )
-        self._deleted_container_ips = set()
         self._removed_backend_ips = set()
-        self._removed_vips = set()
+        self._deleted_container_ips = set()
+        self._removed_frontends = {}
         self.needs_conntrack_scan = False
         return snapshot

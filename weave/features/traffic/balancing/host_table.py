@@ -92,7 +92,7 @@ class LoadBalancerTable:
         self._managed_table.restore_after(other)
 
     def adopt_existing_table(self) -> None:
-        """Adopt the nftables table of the previous router process. Call this before `run`."""
+        """Adopt the nftables table of the previous router process. Call this before the first `update`."""
         try:
             frontends = read_frontends(self._managed_table.nft_client, self._name)
         except WeaveError as exc:

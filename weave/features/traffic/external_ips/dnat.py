@@ -101,6 +101,7 @@ class DnatController:
         self._publishing_hosts: Mapping[Frontend, frozenset[PeerName]] = {}
         self._backend_tracker = BackendTracker()
         self._incomplete_pool_sources: set[str] = set()
+        self._are_all_backends_known = False
         self._desired_return_path: ReturnPathConfig | None = None
         """None while the tables of the previous router process must stay unchanged."""
         self._applied_return_path: ReturnPathConfig | None = None
@@ -197,6 +198,13 @@ class DnatController:
         if source in self._incomplete_pool_sources:
             self._incomplete_pool_sources.remove(source)
             self.reconciler.trigger()
+
+    def set_all_backends_known(self, *, are_known: bool) -> None:
+        """Record whether all hosts have reported their backends. Until then, flows to unlisted backends stay."""
+        if are_known and not self._are_all_backends_known:
+            self._backend_tracker.request_conntrack_scan()
+            self.reconciler.trigger()
+        self._are_all_backends_known = are_known
 
     def set_pools(self, service: str, pools: Pools) -> None:
         """Replace the frontends of one service. Every host must set the same frontends."""
@@ -299,6 +307,8 @@ class DnatController:
                 await self._apply_return_path()
         finally:
             self._is_waiting_for_snat_rules = False
+            if before is None:
+                self._adopt_frontends()
             self._dnat_table.update(assign_hash_slots_for_changes(changes))
             self._host_port_table.update(assign_hash_slots_for_changes(_host_port_changes(published_changes)))
         await self._apply_return_path()
@@ -306,6 +316,12 @@ class DnatController:
         await self._host_port_table.wait_until_kernel_in_sync()
         self._conntrack_reconciler.trigger()
         self._failed_backend_reconciler.trigger()
+
+    def _adopt_frontends(self) -> None:
+        """Read the previous router process's frontends. They lack their source ranges, so update the tables at once."""
+        for table in (self._dnat_table, self._host_port_table):
+            table.adopt_existing_table()
+            self._backend_tracker.adopt_frontends(table.frontends)
 
     def _compute_return_path(self, changes: PoolChanges) -> ReturnPathConfig:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
@@ -384,13 +400,12 @@ class DnatController:
         is_up_to_date = self.are_rules_up_to_date() and self.are_published_ports_up_to_date()
         if not self._backend_tracker.needs_conntrack_scan or not is_up_to_date:
             return
-        if (snapshot := self._backend_tracker.take_snapshot(self._container_addresses, is_complete=False)) is not None:
-            containers = [
-                address
-                for address in snapshot.deleted_container_ips
-                if any(address in network for network in self._container_ranges)
-            ]
-            await trio.to_thread.run_sync(_end_stale_connections, replace(snapshot, deleted_container_ips=containers))
+        snapshot = self._backend_tracker.take_snapshot(
+            self._container_addresses, is_complete=self._are_all_backends_known
+        )
+        if snapshot is not None:
+            snapshot = replace(snapshot, container_ranges=self._container_ranges)
+            await trio.to_thread.run_sync(_end_stale_connections, snapshot)
 
     async def _reset_hung_connections(self) -> None:
         snapshot = self._backend_tracker.snapshot_failed_backends()

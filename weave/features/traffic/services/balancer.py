@@ -127,6 +127,10 @@ class ClientSideLoadBalancer:
         ):
             changes = {**changes, **self._host_client_pools.pools}
             routed_changes = {**routed_changes, **self._routed_client_pools.pools}
+        if before is None:
+            self.backend_tracker.adopt_frontends(
+                [*self.host_client_table.frontends, *self.routed_client_table.frontends]
+            )
         self.backend_tracker.update(self._all_pools.take_changes())
         try:
             self.host_client_table.update(
@@ -151,9 +155,13 @@ class ClientSideLoadBalancer:
             subnets = {client.subnets for client in containers}
             self._pools_by_subnets = {key: pools for key, pools in self._pools_by_subnets.items() if key in subnets}
             changes = {key: self._pools_for_subnets(key).take_changes() for key in subnets}
-            await self.container_tables.apply_frontend_changes(
-                {client: self._container_table_changes(client, changes[client.subnets]) for client in containers}
+            by_client = {
+                client: self._container_table_changes(client, changes[client.subnets]) for client in containers
+            }
+            self.backend_tracker.adopt_frontends(
+                frontend for changed in by_client.values() for frontend, new in changed.items() if new is None
             )
+            await self.container_tables.apply_frontend_changes(by_client)
         if self.backend_tracker.former_backends:
             self.backend_tracker.prune_backends_without_container(self._container_addresses())
         if self.backend_tracker.needs_conntrack_scan:

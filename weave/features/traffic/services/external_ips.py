@@ -94,7 +94,12 @@ class ExternalIpController:
         return address
 
     def update_pools_and_vips(
-        self, names: Collection[str], hosts: UsableBackendHosts, failed: frozenset[PeerName]
+        self,
+        names: Collection[str],
+        hosts: UsableBackendHosts,
+        failed: frozenset[PeerName],
+        *,
+        are_all_backends_known: bool,
     ) -> None:
         """Update the backend pools and VIP requests of these services, excluding backends on `failed` hosts."""
         hosts = hosts.with_standby(failed)
@@ -110,6 +115,7 @@ class ExternalIpController:
             self._services_with_external_ips = (self._services_with_external_ips - removed).union(services)
             self._request_vips()
         self._dnat.mark_backend_pools_complete(SOURCE)
+        self._dnat.set_all_backends_known(are_known=are_all_backends_known)
 
     def _request_vips_if_synced(self) -> None:
         if self._has_requested_vips:

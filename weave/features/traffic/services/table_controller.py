@@ -242,7 +242,9 @@ class ServiceTableController:
             ):
                 self.service_down_since[name] = since
         self.before_update(names)
-        self.external_ips.update_pools_and_vips(names, hosts, failed)
+        self.external_ips.update_pools_and_vips(
+            names, hosts, failed, are_all_backends_known=inputs.has_backends_from_all_hosts
+        )
         self.publisher.update(names, hosts)
         self.balancer.update_pools(names, inputs)
         await self.balancer.sync_container_tables()

@@ -1,6 +1,7 @@
 """Connections move or are reset when their backend drains, fails or is removed."""
 
 from dataclasses import replace
+from ipaddress import ip_network
 
 import pytest
 
@@ -57,7 +58,25 @@ def test_answered_connections_to_unknown_backends_stay_until_all_hosts_have_repo
 
 def test_udp_flows_follow_a_service_that_was_changed_or_removed() -> None:
     assert replace(NOW, pools={UDP: Pool((BackendAddress(READY, 9090),))}).needs_rebalancing(connection("udp", READY))
-    assert replace(NOW, pools={}, removed_vips={SHOP}).needs_rebalancing(connection("udp", READY))
+    assert replace(NOW, pools={}, removed_frontends={SHOP: [UDP]}).needs_rebalancing(connection("udp", READY))
+
+
+def test_a_removed_frontend_leaves_the_other_ports_of_its_address_alone() -> None:
+    now = replace(NOW, pools={}, removed_frontends={SHOP: [Frontend(SHOP, "udp", 81, 90), TCP]})
+    assert not now.needs_rebalancing(connection("udp", REMOVED))
+
+
+@pytest.mark.parametrize(("cidr", "is_reset"), [("10.32.0.0/12", True), ("10.48.0.0/12", False)])
+def test_only_a_backend_in_the_container_ranges_is_a_removed_container(cidr: str, is_reset: bool) -> None:
+    assert replace(NOW, container_ranges=[ip_network(cidr)]).needs_tcp_reset(connection("tcp", REMOVED)) == is_reset
+
+
+def test_an_adopted_frontend_without_a_pool_is_removed_once_all_hosts_have_reported() -> None:
+    tracker = BackendTracker()
+    tracker.adopt_frontends([TCP, UDP])
+    tracker.update({TCP: POOL})
+    removed = [tracker.take_snapshot(set, is_complete=known).removed_frontends for known in (False, True, True)]
+    assert removed == [{}, {SHOP: {UDP}}, {}]
 
 
 def test_connections_that_other_programs_translate_are_ignored() -> None:

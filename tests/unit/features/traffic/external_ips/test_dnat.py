@@ -163,7 +163,7 @@ async def test_conntrack_is_scanned_only_after_the_last_dnat_rule_is_gone(
             events.append("table deleted")
 
     def scan(snapshot: BackendPoolSnapshot) -> None:
-        if VIP in snapshot.removed_vips:
+        if VIP in snapshot.removed_frontends:
             events.append("scanned")
 
     monkeypatch.setattr(host.kernel, "load", load)

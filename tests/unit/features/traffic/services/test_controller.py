@@ -217,7 +217,7 @@ async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, 
     await host.services.commands.remove("shop")
     assert await host.backends_in("client") == {}
     assert (host.addresses.allocated, host.reserved[SERVICE_IP]) == ({}, frozenset())
-    assert any(SERVICE_IP in snapshot.removed_vips for snapshot in host.snapshots)
+    assert any(SERVICE_IP in snapshot.removed_frontends for snapshot in host.snapshots)
     with pytest.raises(NotFound):
         await host.services.commands.remove("shop")
 
