@@ -1,5 +1,6 @@
 """Scenario with two routers: every mode, failures, and key rotation."""
 
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -94,12 +95,12 @@ async def over_ipv6_alone_they_come_to_wireguard(world: World) -> None:
 
 async def over_ipv6_a_blocked_port_falls_back_to_ipsec(world: World) -> None:
     await a_blocked_port_falls_back_to_ipsec(world)
+    captured = partial(counts, CAPTURE, "ip6 and udp port 6785", "ip6 and esp")  # tcpdump writes up to a second late
+    await until(lambda: min(captured()) >= 10, lambda: f"too few WireGuard and ESP packets: {captured()}", DEADLINE_S)
 
 
 async def nothing_was_in_the_clear(world: World) -> None:
     require_nothing_in_the_clear(CAPTURE, world.addresses)
-    over_ipv6 = counts(CAPTURE, "ip6 and udp port 6785", "ip6 and esp")
-    assert min(over_ipv6) >= 10, over_ipv6
 
 
 CHECKS: tuple[Check, ...] = (
