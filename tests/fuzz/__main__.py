@@ -14,8 +14,8 @@ from tests.fuzz.runner import FuzzError, Target, feed, limited_address_space, lo
 LOG_LINES = 40
 """How much of the fuzzer's own log is shown when it found something."""
 BATCH = 100
-GRACE_S = 60
-"""Time to start, and to finish the last input."""
+GRACE_S = 300
+"""Instrumenting the imports of a target can take over a minute. The fuzzer itself limits the time of each input."""
 
 
 def main() -> int:
