@@ -65,7 +65,10 @@ class ServiceController:
         self._garbage_collection = Reconciler(
             "services-gc", self._collect_garbage, impact="unused service IPs are not released"
         )
-        state.on_definitions_changed.subscribe(lambda _names: self.on_changed())
+        self._ip_release = Reconciler(
+            "services-release", registry.release_unused_ips, impact="the IPs of removed services are not released"
+        )
+        state.on_definitions_changed.subscribe(self._definitions_changed)
         state.on_backends_changed.subscribe(lambda _names: self.on_changed())
         state.on_networks_changed.subscribe(self.containers_changed, self.on_changed)
         backends.on_selected.subscribe(self._placement.set_local_members)
@@ -126,6 +129,12 @@ class ServiceController:
             await trio.sleep(FIRST_REPORT_S)
             nursery.start_soon(self._resync.run)
             nursery.start_soon(self._garbage_collection.run)
+            nursery.start_soon(self._ip_release.run)
+
+    def _definitions_changed(self, names: Iterable[str]) -> None:
+        if any(self.state.definitions.get(name) is None for name in names):
+            self._ip_release.trigger()  # another host may have removed the service
+        self.on_changed()
 
     def _schedule_periodic_passes(self) -> None:
         """Schedule the next resync, which calls this method again. A host without any service or VIP sleeps."""

@@ -222,6 +222,14 @@ async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, 
         await host.services.commands.remove("shop")
 
 
+async def test_a_service_that_another_host_removes_releases_its_ip_at_once(
+    host: Host, autojump_clock: MockClock
+) -> None:
+    receive_definition(host, VersionedValue(1000, None))
+    await trio.sleep(0.5)
+    assert host.addresses.allocated == {}
+
+
 async def test_conntrack_is_scanned_only_after_the_host_table_is_gone(
     host: Host, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:

@@ -198,6 +198,11 @@ class ServiceRegistry:
                 await self.replicated_definitions.put(name, self._state.definitions.get(name))
             await self._release_unused_ips()
 
+    async def release_unused_ips(self) -> None:
+        """Release the IPs that this host has allocated, and that their services no longer have."""
+        async with self._lock:
+            await self._release_unused_ips()
+
     def reserve_addresses(self, names: Iterable[str]) -> None:
         """Update the reservations of these services' IPs in the local allocator."""
         self._reserve_address(
