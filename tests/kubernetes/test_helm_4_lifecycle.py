@@ -132,6 +132,8 @@ def test_an_installation_on_clean_nodes_connects_pods(workload: Workload) -> Non
     deploy(workload.cluster, "install", FEATURES)
     assert workload.cluster.objects("crd", NETWORK_CRD)
     workload.cluster.kubectl("delete", "pods", "-l", "app=web", "--wait")
+    workload.cluster.kubectl("-n", "kube-system", "delete", "pod", "coredns", "--wait")
+    cluster_dns.start(workload.cluster)
     all_is_as_before(workload)
 
 
