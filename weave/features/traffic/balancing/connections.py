@@ -41,7 +41,7 @@ class BackendPoolSnapshot:
     removed_frontends: Mapping[IPAddress, Collection[Frontend]] = field(default_factory=dict)
     """The frontends that have just been removed. Other programs may DNAT the other ports of a host's address."""
     container_ranges: Collection[IPNetwork] | None = None
-    """A backend outside these ranges, such as a `hostNetwork` pod, is no container. None if all backends are."""
+    """A server outside these ranges is a `hostNetwork` pod, or the target of Docker's DNAT. None means no limit."""
 
     def needs_rebalancing(self, entry: NatEntry) -> bool:
         """Return whether to delete a conntrack entry, so that its flow is rebalanced to another backend."""
@@ -51,7 +51,7 @@ class BackendPoolSnapshot:
         if not entry.has_seen_reply:
             return target not in pool.active_backends
         is_known = (
-            self.are_all_backends_known
+            (self.are_all_backends_known and self._is_in_container_ranges(entry.server_address))
             or target in pool.draining_backends
             or entry.server_address in self.backends_removed_from_pool
         )
@@ -66,13 +66,16 @@ class BackendPoolSnapshot:
             and entry.server_address not in self.container_ips
             and (self.are_all_backends_known or entry.server_address in self.deleted_container_ips)
             and target not in pool.all_backends
-            and (self.container_ranges is None or any(entry.server_address in cidr for cidr in self.container_ranges))
+            and self._is_in_container_ranges(entry.server_address)
         )
 
     def is_tcp_to_replaceable_backend(self, entry: NatEntry) -> bool:
         """Return whether this is an established TCP connection to a failed backend whose pool has another backend."""
         pool, target = self._find_pool_and_backend(entry)
         return pool is not None and entry.is_tcp_with_reply and target in pool.replaceable_backends
+
+    def _is_in_container_ranges(self, address: IPAddress) -> bool:
+        return self.container_ranges is None or any(address in cidr for cidr in self.container_ranges)
 
     def _find_pool_and_backend(self, entry: NatEntry) -> tuple[Pool | None, BackendAddress]:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""

@@ -66,9 +66,11 @@ def test_a_removed_frontend_leaves_the_other_ports_of_its_address_alone() -> Non
     assert not now.needs_rebalancing(connection("udp", REMOVED))
 
 
-@pytest.mark.parametrize(("cidr", "is_reset"), [("10.32.0.0/12", True), ("10.48.0.0/12", False)])
-def test_only_a_backend_in_the_container_ranges_is_a_removed_container(cidr: str, is_reset: bool) -> None:
-    assert replace(NOW, container_ranges=[ip_network(cidr)]).needs_tcp_reset(connection("tcp", REMOVED)) == is_reset
+@pytest.mark.parametrize(("cidr", "is_stale"), [("10.32.0.0/12", True), ("10.48.0.0/12", False)])
+def test_an_unknown_server_outside_the_container_ranges_keeps_its_flows(cidr: str, is_stale: bool) -> None:
+    now = replace(NOW, container_ranges=[ip_network(cidr)])
+    assert now.needs_tcp_reset(connection("tcp", REMOVED)) == is_stale
+    assert now.needs_rebalancing(connection("udp", REMOVED)) == is_stale
 
 
 def test_an_adopted_frontend_without_a_pool_is_removed_once_all_hosts_have_reported() -> None:
