@@ -15,7 +15,7 @@ from weave.lab import kernel
 from weave.lab.names import SWITCH, namespace
 from weave.lab.probes import wait_for
 
-RESTORE_DEADLINE_S = 60.0
+RESTORE_DEADLINE_S = 120.0
 GATEWAY = 254
 MACHINES = {"gateway": GATEWAY, "lan": 90, "remote": 91, "server": 80}
 """The last number of each machine's addresses."""

@@ -100,9 +100,8 @@ def _name_forwarders_in_ranges(ruleset: str, forwarder_ips: Mapping[str, str]) -
     for digest, elements in _STEERING_SET.findall(ruleset):
         ranges = [[*map(ip_network, element.strip().split("-"))] for element in elements.split(",")]
         bounds = sorted(names.get(bound, str(bound)) for cidrs in ranges for bound in (cidrs[0][0], cidrs[-1][-1]))
-        ruleset = ruleset.replace(f"{{{elements}}}", f"{{{','.join(bounds)}}}").replace(
-            digest, f"{hash(tuple(bounds)):x}"
-        )
+        ruleset = ruleset.replace(f"{{{elements}}}", f"{{{','.join(bounds)}}}")
+        ruleset = ruleset.replace(digest, f"{hash(tuple(bounds)):x}")
     return ruleset
 
 
