@@ -71,7 +71,8 @@ write_venv() {
     extract_wheel "${WHEEL_DIRECTORY:-$staging}"/weave_network-*_"$(machine_of "$arch")".whl "$site"
     mv "$site"/weave_network-*.data/data/share "$home/share"
     rm -r "$site"/weave_network-*.data "$staging"
-    chmod 755 "$site/weave/cni/weave-net" "$home/share/weave/"{cni/weave-net,examples/containers/weave}
+    chmod 755 "$site/weave/cni/weave-net"
+    grep -rlZz '^#!' "$home/share/weave" | xargs -0 chmod 755  # zipfile does not restore modes
 
     ln -s /usr/bin/python3 "$home/bin/python3"
     ln -s python3 "$home/bin/python"
