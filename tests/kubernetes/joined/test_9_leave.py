@@ -2,6 +2,7 @@
 
 import base64
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -70,7 +71,7 @@ def test_07_each_cluster_reclaims_only_its_own_deleted_nodes(joined: Sites) -> N
     with joined.cut_off(east):
         west.cluster.kill("n2")
         west.cluster.kubectl("delete", "node", "n2")
-        west.cluster.nodes = ("n1",)
+        west.cluster.config = replace(west.cluster.config, nodes=("n1",))
         wait_for(lambda: owners(west) | members(west), {survivor}.__eq__, "west does not reclaim n2", CONVERGE_S)
     wait_for(lambda: client.fetch(f"{server.address}:{HTTP}/hostname"), all, "east is not reached again", CONVERGE_S)
     assert (owners(west), owners(east), members(east)) == ({survivor}, {remote}, {remote})
