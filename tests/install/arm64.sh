@@ -11,7 +11,8 @@ buildah() { command buildah --root "$work/store" --runroot "$work/run" --storage
 root=$(buildah mount "$(buildah from --quiet --arch arm64 "oci-archive:$(echo dist/weave-image-*.oci.tar)")")
 cp -L "$(command -v qemu-aarch64-static)" "$root/qemu"
 cp tests/scripts/load_libraries.py "$root"
-emulate() { chroot "$root" /qemu "$@"; }
+# This is the CPU of a Raspberry Pi 4. The default CPU has pointer authentication, whose emulation triples the time.
+emulate() { chroot "$root" /qemu -cpu cortex-a72 "$@"; }
 
 emulate /lib/ld-linux-aarch64.so.1 --list /usr/sbin/nft >/dev/null  # nft itself needs netlink, which qemu-user lacks
 emulate /usr/sbin/haproxy -v | sed -n 1p
