@@ -31,11 +31,14 @@ CONSOLE_SHOWN_CHARACTERS = 4000
 UML_OPTIONS = "mem=8G seccomp=auto con=null con0=null,fd:1"
 """The home lab keeps its disks in memory. The host allocates only the pages that the guest touches."""
 QEMU = (
-    "qemu-system-x86_64 -machine pc -accel tcg -icount shift=0 -cpu max -smp 1 -m 2G -nographic -no-reboot "
+    "qemu-system-x86_64 -machine pc -accel tcg -icount shift=0 -cpu Westmere -smp 1 -m 2G -nographic -no-reboot "
     "-nodefaults -serial stdio"
 )
-QEMU_KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check"
-"""On a loaded host, the kernel's timer check at boot can miss its interrupts and panic."""
+QEMU_KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check norandmaps"
+"""On a loaded host, the kernel's timer check at boot can miss its interrupts and panic.
+
+With ASLR, QEMU would translate the code of each new process again.
+"""
 BOOT_MODULES = ("virtio_pci", "9pnet_virtio", "9p", "overlay")
 
 
