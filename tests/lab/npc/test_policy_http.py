@@ -400,7 +400,7 @@ def test_an_http2_connection_to_a_server_sends_keepalives_within_seconds(running
         client.sendall(preface_and_settings + b"\0\0\x06\x01\x05\0\0\0\x01" + get_root)
         running.world.until(
             partial(kernel.run, "nsenter", "-n", "-t", str(proxy_of(running)), "ss", "-nto", "dport", "82"),
-            lambda listed: re.search(r"keepalive,(\d\.\d+ms|\dsec)", listed),
+            lambda listed: re.search(r"keepalive,\d(\.\d+ms|(\.\d+)?sec)", listed),
             "no keepalive in ten seconds",
         )
 
