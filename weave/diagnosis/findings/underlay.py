@@ -9,9 +9,6 @@ from weave.api.findings import Finding, Qualifier
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, GatewayArpReplies, TcAndXfrmState
 from weave.model.addresses import IPAddress
 
-FILTER, MTU, QUEUE = "filter", "mtu", "queue"
-"""The finding categories that are common on healthy hosts, and reported only as the cause of another finding."""
-
 
 def tc_and_xfrm_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]:
     """Yield findings for the tc filters, qdiscs and IPsec policies that may drop or delay packets."""

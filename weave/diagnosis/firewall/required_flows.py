@@ -7,6 +7,7 @@ from itertools import takewhile
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, MODE_WIREGUARD, PLAIN, LinkCondition
+from weave.diagnosis.categories import LIMIT
 from weave.diagnosis.facts import RouteLookup
 from weave.diagnosis.firewall import explanation
 from weave.diagnosis.firewall.owners import defer_to_chain_owner
@@ -25,8 +26,6 @@ from weave.nft.foreign.evaluator import (
 )
 from weave.nft.foreign.ruleset import FirewallRuleset
 
-LIMIT = "limit"
-"""The finding category for rules that drop only some packets, such as rate limits."""
 MAX_COMMANDS = 4
 """The maximum number of commands in one fix, which must fit into a message between routers."""
 IP = {4: ("ip", "inet"), 6: ("ip6", "inet")}

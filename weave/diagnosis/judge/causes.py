@@ -11,8 +11,7 @@ from weave.api.check import LABELS, PACKETS, pluralise
 from weave.api.findings import Basis, Finding, Qualifier
 from weave.api.severity import NOTE, is_broken, severity_of
 from weave.api.text.formatting import abbreviate_list
-from weave.diagnosis.findings.underlay import FILTER, MTU, QUEUE
-from weave.diagnosis.firewall.required_flows import LIMIT
+from weave.diagnosis.categories import FILTER, LIMIT, MTU, QUEUE
 from weave.diagnosis.judge.host_names import HOST_SEPARATOR
 
 MAX_HOSTS = 3

@@ -9,8 +9,7 @@ from collections.abc import Collection, Sequence
 from weave.api import codes
 from weave.api.findings import Basis, Finding, Qualifier
 from weave.api.severity import NOTE, is_broken, severity_of
-from weave.diagnosis.findings.underlay import MTU, QUEUE
-from weave.diagnosis.firewall.required_flows import LIMIT
+from weave.diagnosis.categories import LIMIT, MTU, QUEUE
 from weave.diagnosis.judge.causes import LINK
 from weave.diagnosis.observations import NetworkUsage
 

@@ -10,9 +10,8 @@ from weave.api import codes
 from weave.api.check import PACKETS
 from weave.api.findings import Basis, Finding, Qualifier
 from weave.api.severity import OK, is_broken, severity_of
+from weave.diagnosis.categories import FILTER, LIMIT, QUEUE
 from weave.diagnosis.findings.packets import SIZE
-from weave.diagnosis.findings.underlay import FILTER, QUEUE
-from weave.diagnosis.firewall.required_flows import LIMIT
 from weave.diagnosis.judge.causes import LINK, as_cause_of
 from weave.diagnosis.judge.path_verdict import (
     PORT_RULES,
