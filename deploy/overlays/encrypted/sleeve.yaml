@@ -44,7 +44,7 @@ spec:
         - operator: Exists
       containers:
         - name: sleeve
-          image: weave.local/weave:3.0.0rc2
+          image: weave.local/weave:3.0.0rc3
           imagePullPolicy: IfNotPresent
           command: [weave-sleeve]
           envFrom:
