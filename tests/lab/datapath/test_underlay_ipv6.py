@@ -1,13 +1,14 @@
 """Hosts that have no IPv4: routers find each other, and containers, of IPv4 as ever, talk by each mode there is."""
 
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
 from tests.lab.stock import encrypted_link_mode, mtu_with_password
-from tests.lab.underlay import UNDERLAY6, connect6, move_to_ipv6
-from tests.lab.world import LAB, SECRET, World, names_of, world
+from tests.lab.underlay import UNDERLAY6, address6, connect6, move_to_ipv6
+from tests.lab.world import LAB, SECRET, World, names_of, peer, world
 from weave.lab import probes
 
 pytestmark = LAB
@@ -57,3 +58,26 @@ def test_containers_communicate_over_an_ipv6_underlay(options: tuple[str, ...], 
             "c1 does not reach c2 by large packets",
         )
         assert probes.report_section(net.report("h1"), "Bridge")["MTU"] == mtu
+
+
+@pytest.mark.exhaustive
+def test_the_link_to_a_dual_stack_host_stays_on_ipv6_while_its_router_is_stopped() -> None:
+    with world("dual6", len(HOSTS), ()) as net:
+        for host in HOSTS:
+            net.container(host, f"c{host[1:]}")
+        for host in HOSTS:
+            net.lab.kill(host)
+            move_to_ipv6(net.lab, host)
+        for host in HOSTS:
+            ipv4 = f"192.0.2.{host[1:]}"
+            net.inside(host, "ip", "address", "add", f"{ipv4}/24", "dev", "eth0")
+            net.lab.start(host, options=[f"--advertise-address={ip}" for ip in (ipv4, address6(host))])
+        connect6(net.lab, "h2", "h1")
+        net.connected(*HOSTS)
+        net.agreed(*HOSTS)
+        address = names_of(net.report("h2"))["c1"]
+        net.until(lambda: net.reaches("c2", address), bool, "c2 does not reach c1")
+
+        net.lab.kill("h1", signal.SIGTERM)
+        net.wait("h2", lambda report: not peer(report, "h1")["Reachable"], "h1 is still reachable")
+        assert " 0% packet loss" in net.inside("c2", "ping", "-c5", "-i0.2", "-W2", address)

@@ -92,6 +92,8 @@ class LinkModeSelector:
         """Addresses of this host at which another host has seen it."""
         self._last_connected_peer_addresses: dict[PeerName, str] = {}
         """The addresses of the connected peers at the last decision."""
+        self._last_connection_addresses: dict[PeerName, IPAddress | None] = {}
+        """The remote address of the most recent control connection to each known peer."""
 
     def peers_with_recent_mode_change(self) -> frozenset[PeerName]:
         """Return the peers whose link entered its current mode, such as VXLAN, within the last `STARTING_S`."""
@@ -122,6 +124,7 @@ class LinkModeSelector:
         time that this host last needed to program its kernel.
         """
         peers = self._collect_peer_underlays()
+        self._last_connection_addresses = {peer.name: peer.last_connection_address for peer in peers}
         links = self._upgrade_to_tunnels(
             peers,
             [
@@ -312,6 +315,7 @@ class LinkModeSelector:
                     trusted_subnets=_parse_skipping_invalid(peer.trusted_subnets, ip_network),
                     verified_address=self._verified_addresses.verified_address_by_peer.get(peer.name),
                     local_reflexive_address=parse_reflexive_address(reported.get(OBSERVED_ADDRESS)),
+                    last_connection_address=host or self._last_connection_addresses.get(peer.name),
                 )
             )
         return result

@@ -46,6 +46,8 @@ class PeerUnderlay:
     """This host's address as the peer observes it; None without a direct connection."""
     verified_address: IPAddress | None = None
     """The advertised, trusted address at which the peer has proved to be (`address_proof`)."""
+    last_connection_address: IPAddress | None = None
+    """Remote address of the most recent control connection, which may be closed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +89,7 @@ def choose_link_mode(
     proved interface (`interface_proof`); None if this host requires no such proof.
     """
     address = (
-        peer.control_connection_address
-        or peer.verified_address
-        or _first_address_of_shared_family(peer.advertised_addresses, own_addresses)
+        peer.control_connection_address or peer.verified_address or _choose_advertised_address(peer, own_addresses)
     )
     plain = "no password is set"
     if encrypts or peer.has_password:
@@ -230,9 +230,14 @@ def is_in_subnets(address: IPAddress, subnets: Sequence[IPNetwork]) -> bool:
     return any(address in subnet for subnet in subnets)
 
 
-def _first_address_of_shared_family(
-    advertised: Sequence[IPAddress], local_addresses: Sequence[IPAddress]
-) -> IPAddress | None:
-    """Return the peer's first advertised address in an address family that this host also has."""
+def _choose_advertised_address(peer: PeerUnderlay, local_addresses: Sequence[IPAddress]) -> IPAddress | None:
+    """Return one of the peer's advertised addresses, in an address family that this host also has.
+
+    The address of the last control connection takes precedence. If the peer's router has stopped, its kernel still
+    forwards, but only between the addresses of that connection.
+    """
     families = {address.version for address in local_addresses}
-    return next((address for address in advertised if address.version in families), None)
+    usable = [address for address in peer.advertised_addresses if address.version in families]
+    if peer.last_connection_address in usable:
+        return peer.last_connection_address
+    return next(iter(usable), None)

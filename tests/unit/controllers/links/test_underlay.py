@@ -180,3 +180,14 @@ def test_the_sleeve_tries_the_public_port_that_the_control_connection_has_dialle
 def test_the_sleeve_gets_no_address_with_an_unknown_port(outbound, expected):
     connection = ConnectionView(1, PeerName("h2"), "h2", f"{GATEWAY}:7000", outbound, True, 0.0, None, False, {})
     assert sleeve_candidate_addresses(connection, [THERE], 0) == expected
+
+
+@pytest.mark.parametrize(("last", "vtep"), [("203.0.113.2", "203.0.113.2"), ("203.0.113.9", "192.0.2.2")])
+def test_a_disconnected_peer_keeps_its_vtep_while_it_advertises_that_address(last, vtep):
+    multihomed = peer(
+        has_password=False,
+        control_connection_address=None,
+        advertised_addresses=(THERE, ip_address("203.0.113.2")),
+        last_connection_address=ip_address(last),
+    )
+    assert decide(multihomed, encrypts=False).vtep == ip_address(vtep)
