@@ -27,7 +27,8 @@ def find_unserved_names(claims: Mapping[str, str], sites: Iterable[SiteReport]) 
 def unserved_name_notes(unserved: Mapping[str, str]) -> Iterator[Finding]:
     """Yield one note for all names."""
     if unserved:
-        reason = "no running container has the site (`weave sites release` forgets it)"
+        projects = abbreviate_list(sorted(set(unserved.values())), MAX_LISTED)
+        reason = f"no running container has the site (to forget it, run `weave sites release PROJECT` for {projects})"
         yield codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list([*unserved], MAX_LISTED))
 
 
