@@ -192,10 +192,12 @@ def test_check_names_what_policy_cannot_govern(site: Site) -> None:
             site.docker.run("network", "connect", "direct", name)
         status, report = run_json(site, "check")
     broken = sorted(finding["Text"] for finding in report["Findings"] if finding["State"] == "broken")
-    assert (status, len(broken)) == (1, 3), report
-    assert re.search(r"of native, .* the host's network", broken[0])
-    assert re.search(r"of outsider, .* the network backend", broken[1])
-    assert re.search(r"selects db, .* interface eth\d \(macvlan\)", broken[2])
+    assert (status, len(broken)) == (1, 4), report
+    assert site.docker.run("port", "db") == ""
+    assert "Docker has not published the ports of db" in broken[0]
+    assert re.search(r"of native, .* the host's network", broken[1])
+    assert re.search(r"of outsider, .* the network backend", broken[2])
+    assert re.search(r"selects db, .* interface eth\d \(macvlan\)", broken[3])
 
 
 @pytest.mark.exhaustive
