@@ -264,7 +264,7 @@ test-arm64: setup  ## the unit tests of C code, ctypes and structure layouts on 
 
 test-haproxy: setup  ## HTTP rules with the haproxy of Debian 13 (needs root)
 	@scripts/programs.sh haproxy
-	@HAPROXY_SUITE=trixie $(PY) -m pytest tests/lab/npc/test_policy_http.py
+	@HAPROXY_SUITE=trixie+haproxy $(PY) -m pytest tests/lab/npc/test_policy_http.py
 
 test-home-lab: proxies build/home-lab  ## the reference test: examples/home-lab through day two (needs root and micromamba, and 15 minutes)
 	@PARTS="debs installer" ARCHES=$$(dpkg --print-architecture) deploy/release.sh

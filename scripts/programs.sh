@@ -91,7 +91,7 @@ download_from_suite() {
 relink_programs() {
     local loader program
     loader=$(find "$1" -path '*-linux-gnu*/ld-linux*' -type f -print -quit)
-    [ "$loader" ] || return 0
+    [[ $loader && -d $1/usr/bin ]] || return 0
     while read -r program; do
         patchelf --print-interpreter "$program" >/dev/null 2>&1 || continue
         patchelf --set-interpreter "$loader" "$program"
