@@ -1,7 +1,7 @@
 """Hosts that have no IPv4: routers find each other, and containers, of IPv4 as ever, talk by each mode there is."""
 
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
@@ -17,8 +17,18 @@ RETURNS_S = 60.0
 """The hosts that trust IPv6 alone had a sleeve before, so VXLAN is not believed in until it is proven."""
 
 
+def start_router(net: World, host: str) -> None:
+    net.lab.start(host)
+
+
+def start_with_ipv4_advertised_first(net: World, host: str) -> None:
+    ipv4 = f"192.0.2.{host[1:]}"
+    net.inside(host, "ip", "address", "add", f"{ipv4}/24", "dev", "eth0")
+    net.lab.start(host, options=[f"--advertise-address={ip}" for ip in (ipv4, address6(host))])
+
+
 @contextmanager
-def moved(name: str, options: tuple[str, ...]) -> Iterator[World]:
+def moved(name: str, options: tuple[str, ...], start: Callable[[World, str], None] = start_router) -> Iterator[World]:
     """Have two hosts with a container each, that were given an underlay of IPv6 while their routers were down."""
     with world(name, len(HOSTS), options) as made:
         for host in HOSTS:
@@ -27,7 +37,7 @@ def moved(name: str, options: tuple[str, ...]) -> Iterator[World]:
             made.lab.kill(host)
             move_to_ipv6(made.lab, host)
         for host in HOSTS:
-            made.lab.start(host)
+            start(made, host)
         connect6(made.lab, "h2", "h1")
         made.connected(*HOSTS)
         made.agreed(*HOSTS)
@@ -62,19 +72,7 @@ def test_containers_communicate_over_an_ipv6_underlay(options: tuple[str, ...], 
 
 @pytest.mark.exhaustive
 def test_the_link_to_a_dual_stack_host_stays_on_ipv6_while_its_router_is_stopped() -> None:
-    with world("dual6", len(HOSTS), ()) as net:
-        for host in HOSTS:
-            net.container(host, f"c{host[1:]}")
-        for host in HOSTS:
-            net.lab.kill(host)
-            move_to_ipv6(net.lab, host)
-        for host in HOSTS:
-            ipv4 = f"192.0.2.{host[1:]}"
-            net.inside(host, "ip", "address", "add", f"{ipv4}/24", "dev", "eth0")
-            net.lab.start(host, options=[f"--advertise-address={ip}" for ip in (ipv4, address6(host))])
-        connect6(net.lab, "h2", "h1")
-        net.connected(*HOSTS)
-        net.agreed(*HOSTS)
+    with moved("dual6", (), start_with_ipv4_advertised_first) as net:
         address = names_of(net.report("h2"))["c1"]
         net.until(lambda: net.reaches("c2", address), bool, "c2 does not reach c1")
 
