@@ -437,3 +437,16 @@ def test_a_container_of_another_network_is_an_external_client(flow: str, code: s
     assert report["Verdict"]["State"] == state
     assert text in texts[code]
     assert "service-in-other-subnet" not in texts
+
+
+@pytest.mark.parametrize(("backend", "arrivals"), [(h2(), ["udp/69"]), (NOT_ARRIVED, [])])
+def test_only_a_capture_at_a_backend_shows_that_datagrams_arrive(backend: Change, arrivals: list[str]) -> None:
+    report = run_check("c1 front udp/70", service(Ports=["70:69/udp"]), UDP_SERVER, SILENT_UDP, backend)
+    probes = [probes for path in report["Paths"] for probes in path["Packets"]]
+    assert [row["Flow"] for row in probes if row["Verdict"]["Code"] == "udp-arrived"] == arrivals
+
+
+def test_a_silent_udp_port_does_not_hide_the_loss_on_another_port() -> None:
+    front = service(vip_owner="h2", Ports=["69:69/udp", "80:80/tcp"], Addresses=["10.40.0.77"])
+    report = run_check(f"c1 {VIP}", LOST, front, h1(edit_report=move_c1_to_smaller_subnet))
+    assert "probes-lost-before-backend" in [finding["Code"] for finding in report["Findings"]]

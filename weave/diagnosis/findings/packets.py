@@ -95,7 +95,8 @@ def verdict_from_probe_outcomes(
         and all(hop.probe_count for hop in hops[-1:])
         and not any(hop.reply_count for hop in hops)
     ):
-        if hops and hops[-1].host == remote_host and not is_hairpin:
+        # Probes to a service are counted only at the first hop, which is their sender.
+        if len(hops) > 1 and hops[-1].host == remote_host:
             return codes.UDP_ARRIVED.finding(flow=flow, sent=sent, hop=hops[-1])
         return codes.UDP_UNCONFIRMED.finding(flow=flow, sent=sent, destination=destination)
     return _locate_loss(flow, sent, names, hops, remote_host, is_hairpin=is_hairpin)

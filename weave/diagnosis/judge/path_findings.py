@@ -16,6 +16,7 @@ from weave.diagnosis.judge.causes import LINK, as_cause_of
 from weave.diagnosis.judge.path_verdict import (
     PORT_RULES,
     QUALITY,
+    SILENT_UDP,
     THIRD_PARTY_DNAT,
     is_path_working,
     probes_that_decide_verdict,
@@ -98,7 +99,11 @@ def hosts_by_loss(paths: Sequence[PathCheckResult]) -> dict[str, set[str]]:
 
 
 def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Finding]:
-    """Return the verdict on the first flow that did not pass. For an external destination, add the egress path."""
+    """Return the verdict on the first flow that did not pass. For an external destination, add the egress path.
+
+    Unanswered UDP comes last, because it proves no loss.
+    """
+    deciding = sorted(probes_that_decide_verdict(path), key=lambda probes: probes.verdict.has_code(*SILENT_UDP))
     forward = path.trace.directions[0]
     egress_path = "".join(step.text for step in forward.steps if (step.subject, severity_of(step)) == ("forward", OK))
     return [
@@ -107,7 +112,7 @@ def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Fin
             host=(probes.verdict.has_code(*DESTINATION_FAULTS) and path.trace.destination.host) or forward.host,
             evidence="; ".join(filter(None, (probes.verdict.evidence, egress_path))),
         ).qualified_if(has_passed, Qualifier.PROBES_PASSED)
-        for probes in probes_that_decide_verdict(path)
+        for probes in deciding
         if not probes.has_passed
     ][:1]
 
