@@ -586,6 +586,23 @@ def test_another_host_reports_a_caddy_that_has_stopped_watching(lab: DockerHosts
         lab.docker["h3"].call("rm", "-f", "public", "secret")
 
 
+@pytest.mark.exhaustive
+@pytest.mark.variant
+def test_caddy_gets_a_change_that_precedes_the_start_of_its_watcher(lab: DockerHosts) -> None:
+    """The import of a FIFO blocks a starting Caddy after it has read the Caddyfile."""
+    docker, fifo = lab.docker["h2"], "/etc/caddy/fifo.caddy"
+    docker.run("exec", "caddy", "sh", "-c", f"mkdir -p /etc/caddy; mkfifo {fifo}")
+    docker.run("restart", "caddy")
+    unblock = f"rm {fifo}; until grep -q early.test /weave/Caddyfile; do sleep 1; done; sleep 2; echo '# empty'"
+    docker.run("exec", "-d", "caddy", "sh", "-c", f"({unblock}) > {fifo}")
+    lab.net.until(lambda: docker.call("exec", "caddy", "ls", fifo).returncode, bool, "the FIFO is not open", SETTLE_S)
+    start(docker, "early", "early/web", {"weave.site": "early.test 80"})
+    try:
+        expect(lab, CADDY, "early.test", "early")
+    finally:
+        docker.run("rm", "-f", "early")
+
+
 def test_a_change_of_another_site_keeps_the_websockets_through_caddy(lab: DockerHosts) -> None:
     docker = lab.docker["h3"]
     upgrade = r"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"

@@ -3,11 +3,15 @@
 `caddy run --watch` stops watching for good after one syntax error in an imported file. Caddy's admin API may be turned
 off, so each Caddyfile has a site on the container's loopback interface that responds with the file's revision. A Caddy
 is polled only while it has not confirmed the current revision.
+
+A starting Caddy reads the file twice: to load it, and as the baseline of its watcher. Caddy misses a change between the
+two reads, and the start of its container causes such a change. So the monitor requests one retry for each stall.
 """
 
 import socket
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 
 import trio
@@ -20,6 +24,8 @@ from weave.system.reconciler import Reconciler
 
 POLL_INTERVAL_S = 1.0
 """Caddy reads its file at this interval."""
+RETRY_DELAY_S = 3.0
+"""How long a Caddy may respond with an old revision before the files are written again."""
 RELOAD_TIMEOUT_S = 10.0
 """How long a Caddy may keep an old revision without a finding."""
 RESPONSE_TIMEOUT_S = 2.0
@@ -47,6 +53,7 @@ class _Progress:
     loaded_revision: str = ""
     deadline: float | None = None
     """The time by which the next reload is due; None while the current revision is loaded."""
+    retry_at: float = inf
 
 
 class CaddyMonitor:
@@ -56,6 +63,9 @@ class CaddyMonitor:
         self.outdated_containers = frozenset[str]()
         self.on_changed = Hook[[frozenset[str]]]()
         """Called with the outdated containers."""
+        self.retry_count = 0
+        self.on_retry = Hook[[]]()
+        """Called when the Caddyfiles must be written with the new `retry_count`."""
         self.reconciler = Reconciler("site-caddy-monitor", self._poll, impact="an outdated Caddy is not reported")
         self._read_revision = read
         self._expected: Mapping[str, tuple[Path, str]] = {}
@@ -83,5 +93,12 @@ class CaddyMonitor:
             return False
         if progress.deadline is None or loaded not in ("", progress.loaded_revision):
             progress.loaded_revision, progress.deadline = loaded, now + RELOAD_TIMEOUT_S
+            progress.retry_at = now + RETRY_DELAY_S
+        elif not loaded:  # a Caddy that is still starting would miss the retry too
+            progress.retry_at = now + RETRY_DELAY_S
+        elif now >= progress.retry_at:
+            progress.retry_at = inf
+            self.retry_count += 1
+            self.on_retry()
         self.reconciler.trigger_at(now + POLL_INTERVAL_S)
         return now >= progress.deadline

@@ -118,6 +118,7 @@ class SiteController:
             )
         ]
         self._traefiks, self._caddies, self._names, self._claims, _ = self._reconcilers
+        self._caddy_monitor.on_retry.subscribe(self._caddies.trigger)
         replica.on_settings_changed.subscribe(self._handle_settings_changed)
         replica.on_containers_changed.subscribe(self._invalidate_view)
         networks.on_changed.subscribe(self._invalidate_view)
@@ -292,8 +293,8 @@ class SiteController:
         caddies = view.local_proxies(ProxyType.CADDY, ProxyType.CADDY_HTTP)
         if self._should_keep_routes(caddies):
             return
-        texts = view.caddyfiles()
-        self._caddyfiles.write({workload: add_revision_site(text) for workload, text in texts.items()})
+        texts, retry_count = view.caddyfiles(), self._caddy_monitor.retry_count
+        self._caddyfiles.write({workload: add_revision_site(text, retry_count) for workload, text in texts.items()})
         self._caddy_monitor.expect(
             {
                 row.container: (row.netns, revision_of(texts[view.table.proxies[caddies[row.container]]]))

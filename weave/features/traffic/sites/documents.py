@@ -33,6 +33,7 @@ _REVISION_SITE = """
 # The router reads here which revision of this file Caddy has loaded.
 http://127.0.0.1:{port} {{
 	bind 127.0.0.1
+	header Weave-Retry {retry_count}
 	respond {revision}
 }}
 """
@@ -94,6 +95,10 @@ def revision_of(caddyfile: str) -> str:
     return blake2s(caddyfile.encode(), digest_size=8).hexdigest()
 
 
-def add_revision_site(caddyfile: str) -> str:
-    """Return a Caddyfile with the site that `caddy_monitor` polls."""
-    return caddyfile + _REVISION_SITE.format(port=PROVIDER_PORT, revision=revision_of(caddyfile))
+def add_revision_site(caddyfile: str, retry_count: int) -> str:
+    """Return a Caddyfile with the site that `caddy_monitor` polls.
+
+    A new `retry_count` makes Caddy reload the same revision. Caddy would ignore a changed comment.
+    """
+    revision = revision_of(caddyfile)
+    return caddyfile + _REVISION_SITE.format(port=PROVIDER_PORT, revision=revision, retry_count=retry_count)

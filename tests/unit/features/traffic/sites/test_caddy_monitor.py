@@ -1,4 +1,4 @@
-"""When a Caddy counts as outdated."""
+"""When a Caddy counts as outdated, and when it gets a retry."""
 
 from pathlib import Path
 
@@ -25,3 +25,16 @@ async def test_a_caddy_is_outdated_only_while_it_makes_no_progress(nursery: trio
     assert await write(4) == {"caddy"}
     loaded = 4
     assert not await write(4)
+
+
+async def test_a_caddy_gets_one_retry_after_each_start(nursery: trio.Nursery, autojump_clock) -> None:
+    async def read_revision(_netns: Path) -> str:
+        return loaded
+
+    loaded = ""
+    monitor = CaddyMonitor(read_revision)
+    await nursery.start(monitor.reconciler.run)
+    monitor.expect({"caddy": (Path("netns"), "new")})
+    for loaded, retry_count in (("", 0), ("old", 1), ("", 1), ("old", 2), ("new", 2)):
+        await trio.sleep(3 * RELOAD_TIMEOUT_S)
+        assert monitor.retry_count == retry_count, loaded
