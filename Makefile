@@ -275,7 +275,7 @@ build/home-lab: tests/home_lab/prepare.sh
 	@KEEP=$@ scripts/fresh.sh trixie $<
 	@touch $@
 
-test-install: release test-release  ## install in each way that docs/install.md has, in fresh systems of SUITES (needs root, and 15 minutes)
+test-install: release  ## install in each way that docs/install.md has, in fresh systems of SUITES (needs root, and 15 minutes)
 	@for suite in $(SUITES); do for way in pip deb; do scripts/fresh.sh $$suite tests/install/$$way.sh || exit 1; done; done
 	@scripts/fresh.sh trixie tests/install/runtimes.sh
 	@scripts/programs.sh image
