@@ -237,6 +237,7 @@ coverage: setup  ## branch coverage per package of COVERAGE_TESTS, with the proc
 	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "$(COVERAGE_MARKERS)" \
 		--deselect tests/unit/cli/test_startup.py --deselect tests/unit/store/test_imports.py \
 		--deselect tests/unit/test_late_imports.py \
+		--deselect tests/lab/runtimes/test_cni.py::test_the_plugin_is_available_throughout_a_restart \
 		--timeout=900 -n $(LAB_JOBS) $(BY_GROUP); status=$$?; \
 	$(PY) scripts/coverage/report.py && exit $$status
 
