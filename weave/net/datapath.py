@@ -319,6 +319,10 @@ class Datapath:
         """Return the remote endpoints whose FDB entries point to the sleeve. Call this before `set_remotes`."""
         return self._overlay.adopted_sleeve_endpoints()
 
+    def adopted_vxlan_sources(self) -> frozenset[IPAddress]:
+        """Return the IPs from which the previous router process accepted VXLAN. Call this before `set_remotes`."""
+        return self._overlay.firewall.allowed_vteps
+
     def underlay_addresses(self, confirmed: frozenset[IPAddress] = frozenset()) -> tuple[IPAddress, ...]:
         """Return this host's underlay addresses in order of preference. The result is cached briefly.
 

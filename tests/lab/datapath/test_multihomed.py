@@ -13,7 +13,6 @@ ONLY_TO_SECONDARY_IP = f"""table inet test {{
 
 
 @pytest.mark.exhaustive
-@pytest.mark.xfail(raises=AssertionError, reason="h1 sends from its primary IP, which h2's VXLAN source filter drops")
 def test_vxlan_works_if_the_control_connection_uses_a_secondary_ip() -> None:
     with world("multihomed", 2, ()) as net:
         net.container("h1", "c1")
@@ -29,3 +28,9 @@ def test_vxlan_works_if_the_control_connection_uses_a_secondary_ip() -> None:
         ping = ("ping", "-c5", "-W1", address)
         net.until(lambda: net.lab.execute("c2", *ping).stdout, lambda out: " 0% packet loss" in out, "pings are lost")
         assert net.report("h2")["Links"][0]["Mode"] == "vxlan"
+
+        # Without h1's router, h2 can learn the primary IP only from its own kernel.
+        with net.suspended("h1"):
+            net.lab.kill("h2")
+            net.lab.start("h2")
+            assert " 0% packet loss" in net.inside("c2", *ping)

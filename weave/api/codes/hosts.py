@@ -49,8 +49,8 @@ CONTAINERS_UNROUTABLE = FindingType(
 VXLAN_SOURCE_MISMATCH = FindingType(
     "vxlan-source-mismatch",
     "route",
-    "this host sends to {peer} from {source}, but {peer} accepts its VXLAN packets only from {own}, so "
-    "traffic uses the slower sleeve tunnel",
+    "this host sends to {peer} from {source}, but {peer} expects {own}. If a password is set or {source} is not "
+    "advertised, {peer} drops those VXLAN packets, and traffic uses the slower sleeve tunnel",
     remedy="set `src {own}` on the route, or start this router with --advertise-address {source}",
     router_option="--advertise-address",
     basis=Basis.INFERRED,

@@ -32,6 +32,7 @@ class AdoptedFdbEntries:
         by_vtep: Mapping[IPAddress, Sequence[Endpoint]],
         now: float,
         sleeve: Mapping[PeerName, Sequence[Endpoint]] = MappingProxyType({}),
+        vxlan_sources: Iterable[IPAddress] = (),
     ) -> None:
         self._entries: dict[Destination, tuple[Endpoint, ...]] = {
             **{vtep: tuple(endpoints) for vtep, endpoints in by_vtep.items()},
@@ -39,6 +40,7 @@ class AdoptedFdbEntries:
         }
         self._expires_at = dict.fromkeys(self._entries, now + EXPIRY_S)
         self._destinations_with_link: set[Destination] = set()
+        self._alternate_sources = frozenset(vxlan_sources).difference(by_vtep)
 
     def __bool__(self) -> bool:
         """Return whether any forwarding entries of the previous router process remain."""
@@ -124,6 +126,14 @@ class AdoptedFdbEntries:
             (destination for destination in self._entries if not isinstance(destination, str)),
             key=lambda vtep: (vtep.version, int(vtep)),
         )
+
+    def alternate_vxlan_sources(self) -> set[IPAddress]:
+        """Return the IPs other than VTEPs from which the previous router process accepted VXLAN.
+
+        The kernel does not record the peer of such an IP, so the IP expires with the last VTEP of its family.
+        """
+        families = {vtep.version for vtep in self.vteps()}
+        return {source for source in self._alternate_sources if source.version in families}
 
     def sleeve_peers(self) -> list[PeerName]:
         """Return the peers that the previous router process's sleeve forwarding entries point to, sorted."""

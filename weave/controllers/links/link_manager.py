@@ -265,6 +265,14 @@ class LinkManager:
         decided = (link.vtep for link in self.links if link.mode == MODE_VXLAN and link.vtep is not None)
         return {*decided, *self._modes.vxlan_unreachable_peers.values(), *self._adopted_fdb_entries.vteps()}
 
+    def _extra_plain_vxlan_sources(self) -> set[IPAddress]:
+        """Return the source IPs from which plain VXLAN is accepted although no FDB entry may point to them."""
+        return {
+            *self._modes.vxlan_unreachable_peers.values(),
+            *self._modes.alternate_vxlan_sources,
+            *self._adopted_fdb_entries.alternate_vxlan_sources(),
+        }
+
     async def _adopt_fdb_entries(self) -> None:
         """Load the previous router process's forwarding entries from the kernel's FDB and from the sleeve process."""
         previous = await self._sleeve.find()
@@ -275,7 +283,8 @@ class LinkManager:
             name = PeerName(previous.peer_by_mac.get(mac_bytes(endpoint.mac), ""))
             if name in behind:
                 behind[name].append(endpoint)
-        self._adopted_fdb_entries = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind)
+        sources = () if self._settings.passwords else self._datapath.adopted_vxlan_sources()
+        self._adopted_fdb_entries = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind, sources)
 
     async def _program_datapath(self) -> None:
         started = trio.current_time()
@@ -293,9 +302,7 @@ class LinkManager:
             )
         await self.before_forwarding()
         try:
-            accepted = await self._update_vxlan_source_filter(remotes) | frozenset(
-                self._modes.vxlan_unreachable_peers.values()
-            )
+            accepted = await self._update_vxlan_source_filter(remotes) | self._extra_plain_vxlan_sources()
             await self._update_mtu()
             await self._datapath.set_receivers(
                 self._multicast.receivers_by_group(

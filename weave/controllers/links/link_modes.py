@@ -19,6 +19,7 @@ from weave.controllers.links.underlay import (
     LinkDecision,
     LocalLinkCapabilities,
     PeerUnderlay,
+    alternate_vxlan_sources,
     choose_link_mode,
     degrade_to_sleeve,
     has_nat_on_path,
@@ -82,6 +83,8 @@ class LinkModeSelector:
         """Peers that plain VXLAN does not reach, with the addresses to which its probes go."""
         self.vxlan_paths_to_probe: dict[PeerName, VxlanWay] = {}
         """The paths on which plain VXLAN must be probed."""
+        self.alternate_vxlan_sources: set[IPAddress] = set()
+        """The other IPs from which multihomed peers may send plain VXLAN and its probes."""
         self.sleeve_capable_peers: set[PeerName] = set()
         self._tunnel_support: dict[PeerName, TunnelSupport] = {}
         """The encrypted tunnels that the peers' kernels support."""
@@ -139,6 +142,11 @@ class LinkModeSelector:
                 for peer in peers
             ],
         )
+        self.alternate_vxlan_sources = {
+            source
+            for peer, link in zip(peers, links, strict=True)
+            for source in alternate_vxlan_sources(peer, link, encrypts=bool(self._settings.passwords))
+        }
         links = self._keep_kernel_paths(self._fall_back_from_broken_vxlan(peers, links, pass_duration_s))
         self._record_mode_changes(links)
         if links == self.links:

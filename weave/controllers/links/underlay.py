@@ -107,6 +107,20 @@ def choose_link_mode(
     return LinkDecision(peer.name, peer.nickname, MODE_NONE, address, f"{reason}; no sleeve: {lack}")
 
 
+def alternate_vxlan_sources(peer: PeerUnderlay, link: LinkDecision, *, encrypts: bool) -> set[IPAddress]:
+    """Return the source IPs other than the link's VTEP from which the peer's plain VXLAN is accepted.
+
+    A multihomed peer sends from the source IP of its route, even if this host has dialled another of its IPs. An
+    advertised address is unproved, so it counts only without a password, where any host could join the mesh anyway.
+    """
+    vtep = link.vtep
+    if encrypts or peer.has_password or vtep is None:
+        return set()
+    if _is_translated_address(vtep, peer.advertised_addresses):
+        return set()
+    return {address for address in peer.advertised_addresses if address.version == vtep.version} - {vtep}
+
+
 def degrade_to_sleeve(decision: LinkDecision, reason: str) -> LinkDecision:
     """Switch a link to the user-space tunnel (sleeve), because its plain VXLAN probes fail."""
     causes = {

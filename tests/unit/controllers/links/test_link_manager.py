@@ -35,6 +35,7 @@ ME = PeerName("02:00:00:00:00:01")
 IDENTITY = Identity.from_seed(bytes(32)).public
 H2 = IDENTITY.name
 H2_ADDRESS = ip_address("192.0.2.2")
+H2_SECOND_ADDRESS = ip_address("192.0.2.102")
 WEB = Endpoint("02:00:00:00:01:01", (parse_ip_interface("10.32.0.2/12"),), "web", "ethwe", H2)
 ANNOUNCEMENT = ChannelChange(H2, *encode_endpoint(WEB))
 SETTLE_S = 0.5
@@ -106,6 +107,9 @@ class FakeDatapath:
 
     def adopted(self) -> dict[object, list[Endpoint]]:
         return self.inherited
+
+    def adopted_vxlan_sources(self) -> frozenset[object]:
+        return self.accepted
 
     def find_underlay_route(self, address: object, source: object) -> None:
         pass
@@ -285,6 +289,31 @@ async def test_a_link_uses_the_sleeve_while_its_vxlan_probes_fail(autojump_clock
         host.prober.failures.clear()
         await host.set_peers(h2())
         assert (host.modes, host.sleeve.peers) == ([MODE_VXLAN], [])
+
+
+async def test_probes_from_all_ips_of_a_peer_are_accepted_during_a_fallback(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        host.prober.failures[H2] = "no answer"
+        await host.set_peers(replace(h2(), addresses=(str(H2_ADDRESS), str(H2_SECOND_ADDRESS))))
+        assert host.datapath.accepted == {H2_ADDRESS, H2_SECOND_ADDRESS}
+        await host.set_peers()
+        assert not host.datapath.accepted
+
+
+@pytest.mark.parametrize(
+    ("options", "kept"), [((), {H2_SECOND_ADDRESS}), (("--password=secret", "--trusted-subnets=192.0.2.0/24"), set())]
+)
+async def test_alternate_sources_survive_a_restart_only_without_a_password(autojump_clock, options, kept) -> None:
+    host = Host(*options)
+    local_peer = replace(h2(), name=ME, is_self=True, addresses=())
+    host.mesh.views = [local_peer]
+    host.datapath.inherited = {H2_ADDRESS: [WEB]}
+    host.datapath.accepted = frozenset({H2_ADDRESS, H2_SECOND_ADDRESS})
+    async with host.running():
+        assert host.datapath.accepted == kept
+        await host.set_peers(local_peer, h2())
+        await trio.sleep(ANNOUNCE_S)
+        assert not host.datapath.accepted
 
 
 async def test_traffic_leaves_vxlan_only_for_a_sleeve_with_a_session(autojump_clock: MockClock) -> None:

@@ -8,6 +8,7 @@ from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.underlay import (
     LocalLinkCapabilities,
     PeerUnderlay,
+    alternate_vxlan_sources,
     choose_link_mode,
     has_nat_on_path,
     sleeve_candidate_addresses,
@@ -18,6 +19,7 @@ from weave.model.names import PeerName
 
 HERE = ip_address("192.0.2.1")
 THERE = ip_address("192.0.2.2")
+SECOND_IP = ip_address("192.0.2.102")
 LAN = ip_network("192.0.2.0/24")
 ELSEWHERE = ip_network("203.0.113.0/24")
 
@@ -191,3 +193,20 @@ def test_a_disconnected_peer_keeps_its_vtep_while_it_advertises_that_address(las
         last_connection_address=ip_address(last),
     )
     assert decide(multihomed, encrypts=False).vtep == ip_address(vtep)
+
+
+@pytest.mark.parametrize(
+    ("encrypts", "changes", "sources"),
+    [
+        pytest.param(False, {}, {SECOND_IP}, id="connected"),
+        pytest.param(False, {"control_connection_address": None}, {SECOND_IP}, id="not connected"),
+        pytest.param(False, {"control_connection_address": ELSEWHERE[1]}, set(), id="behind NAT"),
+        pytest.param(False, {"allows_vxlan": False}, set(), id="sleeve"),
+        pytest.param(False, {"has_password": True}, set(), id="remote password"),
+        pytest.param(True, {}, set(), id="local password"),
+    ],
+)
+def test_alternate_vxlan_sources_of_a_multihomed_peer(encrypts, changes, sources):
+    advertised = (THERE, SECOND_IP, ip_address("2001:db8::2"))
+    multihomed = peer(**{"has_password": False, "advertised_addresses": advertised, **changes})
+    assert alternate_vxlan_sources(multihomed, decide(multihomed, encrypts=encrypts), encrypts=encrypts) == sources
