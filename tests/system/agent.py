@@ -11,6 +11,7 @@ import resource
 import socket
 import struct
 import sys
+import threading
 from contextlib import suppress
 from typing import Any
 
@@ -46,19 +47,22 @@ class Agent:
 
     async def serve(self) -> None:
         """Listen on all ports."""
-        for port, handler in ((HTTP_PORT, self._on_http), (STREAM_PORT, self._on_stream), (HEALTH_PORT, self._on_http)):
+        for port, handler in ((HTTP_PORT, self._on_http), (STREAM_PORT, self._on_stream)):
             sock = _bind(socket.SOCK_STREAM, port)
             self._listeners.append(await asyncio.start_server(handler, sock=sock, backlog=1024))
         self._udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         self._udp.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, UDP_BUFFER_BYTES)
         self._loop.add_reader(self._udp, self._on_datagram)
+        health = _bind(socket.SOCK_STREAM, HEALTH_PORT)
+        health.listen()
+        threading.Thread(target=asyncio.run, args=(self._serve_health_checks(health),), daemon=True).start()
 
     async def fail_health_check(self) -> None:
         self._status = 503
 
     async def close_ports(self) -> None:
         """Close every socket as an exiting server does, except for the port of the health check."""
-        for listener in self._listeners[:2]:
+        for listener in self._listeners:
             listener.close()
         self._loop.remove_reader(self._udp)
         self._udp.close()
@@ -109,6 +113,11 @@ class Agent:
 
     def _identify(self, peer: tuple[str, ...] | None) -> bytes:
         return f"{self._name} {peer[0].removeprefix('::ffff:') if peer else 'unknown'}\n".encode()
+
+    async def _serve_health_checks(self, sock: socket.socket) -> None:
+        """Run in a separate event loop: behind a burst of a thousand probes, a health check would time out."""
+        server = await asyncio.start_server(self._on_http, sock=sock)
+        await server.serve_forever()
 
     async def _on_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError, EOFError):  # the client has timed out
