@@ -24,8 +24,8 @@ _REQUEST = Struct(f"=BBBxI{_SOCKET_ID.size}s")
 """Family, protocol, requested attributes, states, socket id."""
 _REPLY = Struct(f"=BBxB{_SOCKET_ID.size}x4xII4xI")
 """Family, state, retransmissions, (socket id), receive queue, send queue, inode."""
-_TCP_INFO = Struct("=44xI4xI")
-"""The milliseconds since data was last sent, and last received."""
+_TCP_INFO = Struct("=44xI4xI100xI")
+"""The milliseconds since data was last sent, and last received; the number of data segments sent."""
 
 
 class TcpState(IntEnum):
@@ -52,6 +52,14 @@ class TcpSocket(NamedTuple):
     retransmissions: int
     recv_and_send_queue_bytes: int
     """The bytes that the process has not read, plus the bytes that the peer has not acknowledged."""
+
+
+class TcpActivity(NamedTuple):
+    """When a TCP socket last carried data."""
+
+    idle_s: float
+    is_reply_pending: bool
+    """The socket has sent no data since it last received data, or none at all."""
 
 
 class Listener(NamedTuple):
@@ -121,10 +129,13 @@ def get_tcp_info(socket: TcpSocket) -> Message:
     )
 
 
-def read_socket_idle_time_s(body: bytes) -> float:
-    """Return the time since a socket last sent or received data, from the reply to `get_tcp_info`."""
+def read_tcp_activity(body: bytes) -> TcpActivity:
+    """Decode the reply to `get_tcp_info`."""
     tcp_info = read_attributes(body, _REPLY.size).get(INET_DIAG_INFO)
-    return 0.0 if tcp_info is None else min(read_fixed_header(_TCP_INFO, tcp_info)) / 1000
+    if tcp_info is None:
+        return TcpActivity(0.0, is_reply_pending=False)
+    sent_ms, received_ms, sent_segments = read_fixed_header(_TCP_INFO, tcp_info)
+    return TcpActivity(min(sent_ms, received_ms) / 1000, is_reply_pending=received_ms < sent_ms or not sent_segments)
 
 
 def reset_socket(socket: TcpSocket) -> Message:

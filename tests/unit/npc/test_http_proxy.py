@@ -14,7 +14,12 @@ from weave.npc.endpoints import HOST, NetworkEndpoint
 from weave.npc.http.config import HTTP1_MARK, HTTP2_MARK, MASQUERADED_MARK, render_configuration
 from weave.npc.http.denial_log import DeniedRequest, UpstreamConnectFailure, parse_log_line
 from weave.npc.http.host import describe_haproxy_known_bugs, require_version
-from weave.npc.http.orphans import find_orphaned_connections, find_refused_connections, restore_server_port
+from weave.npc.http.orphans import (
+    find_orphaned_connections,
+    find_refused_connections,
+    find_unresponsive_servers,
+    restore_server_port,
+)
 from weave.npc.http.proxy import (
     HttpProxy,
     map_container_ips_to_host_ips,
@@ -138,6 +143,11 @@ CONNECTING = UPSTREAM._replace(state=TcpState.SYN_SENT)
 )
 def test_a_connection_is_orphaned_without_an_upstream_connection(sockets: list[TcpSocket], is_orphaned: bool) -> None:
     assert find_orphaned_connections(sockets, {"10.32.0.2": "10.32.0.3"}) == [CLIENT] * is_orphaned
+
+
+def test_only_a_retransmitted_syn_makes_a_server_unresponsive() -> None:
+    assert find_unresponsive_servers([CLIENT, CONNECTING, UPSTREAM._replace(retransmissions=1)]) == set()
+    assert find_unresponsive_servers([CONNECTING._replace(retransmissions=1)]) == {(SERVER_IP, 80)}
 
 
 @pytest.mark.parametrize(("local_port", "server_port"), [(65455, 80), (0, 65535)])

@@ -6,6 +6,9 @@ would keep an *orphaned* connection, and send its next request to a server that 
 haproxy does not report which upstream connection belongs to which client connection. So a client's connections to a
 server are orphaned only when no upstream connection from that client to that server is left.
 
+A busy haproxy can hold a request for seconds before it connects. So an HTTP/1 connection with an unanswered request is
+reset only if the server ignores SYNs. Otherwise haproxy forwards the response, or closes the connection itself.
+
 After a GOAWAY, the upstream connections of open streams remain while the server refuses new connections. haproxy logs
 the refusal with the client's port, and that client connection is reset too, although this aborts its open streams.
 
@@ -78,6 +81,15 @@ def _is_server_reachable(upstreams: Sequence[TcpSocket]) -> bool:
     return bool(upstreams) and not any(upstream.retransmissions for upstream in upstreams)
 
 
+def find_unresponsive_servers(sockets: Sequence[TcpSocket]) -> set[tuple[bytes, int]]:
+    """Return the IP and port of each server to which the proxy has retransmitted a SYN."""
+    return {
+        (socket.remote_ip, socket.remote_port)
+        for socket in sockets
+        if socket.state == TcpState.SYN_SENT and socket.retransmissions
+    }
+
+
 def find_refused_connections(
     sockets: Sequence[TcpSocket], clients: Iterable[UpstreamConnectFailure]
 ) -> list[TcpSocket]:
@@ -134,9 +146,12 @@ async def reset_orphaned_connections(
             sockets = _list_sockets(netlink)
             host_ips = get_host_ips()
             orphans = [] if host_ips is None else find_orphaned_connections(sockets, host_ips)
+            unresponsive = find_unresponsive_servers(sockets)
             for orphan in orphans:
                 is_stuck = orphan.mark == HTTP2_MARK and orphan.inet_diag_sockid in previous
-                _reset_if_idle(netlink, orphan, 0.0 if is_stuck else trio.current_time() - polled_at + MIN_IDLE_S)
+                min_idle_s = 0.0 if is_stuck else trio.current_time() - polled_at + MIN_IDLE_S
+                may_get_reply = orphan.mark == HTTP1_MARK and (orphan.local_ip, orphan.local_port) not in unresponsive
+                _reset_if_idle(netlink, orphan, min_idle_s, may_get_reply=may_get_reply)
             previous = {orphan.inet_diag_sockid for orphan in orphans}
             with trio.move_on_after(POLL_INTERVAL_S + len(sockets) * POLL_INTERVAL_PER_SOCKET_S):
                 await _reset_refused_connections(netlink, refused_clients)
@@ -172,10 +187,11 @@ def _list_sockets(netlink: Netlink) -> list[TcpSocket]:
     ]
 
 
-def _reset_if_idle(netlink: Netlink, orphan: TcpSocket, min_idle_s: float) -> None:
+def _reset_if_idle(netlink: Netlink, orphan: TcpSocket, min_idle_s: float, *, may_get_reply: bool = False) -> None:
     subject = "reset a connection of the HTTP proxy"
     try:
-        if sock_diag.read_socket_idle_time_s(netlink.query(sock_diag.get_tcp_info(orphan), subject)) >= min_idle_s:
+        activity = sock_diag.read_tcp_activity(netlink.query(sock_diag.get_tcp_info(orphan), subject))
+        if activity.idle_s >= min_idle_s and not (may_get_reply and activity.is_reply_pending):
             netlink.run([sock_diag.reset_socket(orphan)], subject)
     except NetlinkFailure as exc:
         if exc.code == errno.EOPNOTSUPP:
