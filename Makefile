@@ -229,16 +229,17 @@ test-sites-all: proxies  ## test-sites with its time limits, which need an idle 
 	@scripts/programs.sh docker-28 podman-5
 	@SITES_CHECK_TIMES=1 $(PY) -m pytest tests/sites
 
-# Measuring slows a process down and imports modules, so the tests of start-up time and of imports are left out. Rootless labs
-# write their data as another user.
-coverage: setup  ## branch coverage per package of COVERAGE_TESTS, with the processes that they start (needs root)
+# Measuring slows a process down and imports modules, so the tests of start-up time and of imports are left out. Fewer labs run
+# at a time, so that routers meet their deadlines. Rootless labs write their data as another user.
+coverage: setup  ## branch coverage per package of the demo and COVERAGE_TESTS, with the processes that they start (needs root)
 	@$(PY) -m compileall -q -j 0 weave store
 	@rm -rf build/coverage && mkdir -p build && mkdir -m 1777 build/coverage
+	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m weave demo
 	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "$(COVERAGE_MARKERS)" \
 		--deselect tests/unit/cli/test_startup.py --deselect tests/unit/store/test_imports.py \
 		--deselect tests/unit/test_late_imports.py \
 		--deselect tests/lab/runtimes/test_cni.py::test_the_plugin_is_available_throughout_a_restart \
-		--timeout=900 -n $(LAB_JOBS) $(BY_GROUP); status=$$?; \
+		--timeout=900 -n $(LARGE_LAB_JOBS) $(BY_GROUP); status=$$?; \
 	$(PY) scripts/coverage/report.py && exit $$status
 
 fuzz: setup      ## fuzz every decoder, in C and in Python, for FUZZ_SECONDS each

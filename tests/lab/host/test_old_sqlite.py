@@ -28,7 +28,8 @@ print(sqlite3.sqlite_version)
 
 def write_with_old_sqlite(path: Path) -> str:
     [library] = release("bullseye+sqlite").root.glob("usr/lib/*/libsqlite3.so.0")
-    return subprocess.check_output([sys.executable, "-c", WRITER, path, library], text=True)
+    # With -E, `make coverage` does not measure the writer. Measuring would load the installed SQLite first.
+    return subprocess.check_output([sys.executable, "-Ec", WRITER, path, library], text=True)
 
 
 async def test_a_state_file_of_sqlite_3_34_outlasts_an_upgrade_of_sqlite(tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def net() -> Iterator[World]:
 
 @pytest.fixture(scope="module")
 def shop(net: World) -> tuple[str, str]:
-    [service] = net.report("h1")["Services"]
+    [service] = [row for row in net.report("h1")["Services"] if row["Name"] == "shop"]
     v4, v6 = service["Addresses"]
     assert net.inside("client", "getent", "ahostsv4", "shop").split()[0] == v4
     return v4, v6
