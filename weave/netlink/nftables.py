@@ -251,6 +251,18 @@ def changed_table_name(notification: KernelReply) -> str:
     return read_text(read_attributes(notification.body, GENERIC.size).get(NFTA_TABLE_NAME))
 
 
+@lru_cache(maxsize=1)
+def changed_tables_and_sets(notifications: tuple[KernelReply, ...]) -> frozenset[tuple[bytes, str, str | None]]:
+    """Return the family octet, `changed_table_name` and `changed_set_name` of each notification.
+
+    All managed tables receive the same batch. Decoding it for each table would block the event loop, and delay DNS.
+    """
+    return frozenset(
+        (notification.body[:1], changed_table_name(notification), changed_set_name(notification))
+        for notification in notifications
+    )
+
+
 def changed_chain_and_hook(notification: KernelReply) -> tuple[str, int | None]:
     """Return the chain name in a rule or chain notification, and the chain's hook number (None if absent)."""
     attributes = read_attributes(notification.body, GENERIC.size)

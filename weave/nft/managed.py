@@ -22,7 +22,7 @@ from weave.hooks import Hook
 from weave.logs import fields
 from weave.netlink.codec import KernelReply, MalformedNetlink, Message
 from weave.netlink.connection import NetlinkFailure
-from weave.netlink.nftables import STALE, changed_set_name, changed_table_name
+from weave.netlink.nftables import STALE, changed_tables_and_sets
 from weave.nft.conntrack import ConntrackCleaner
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables, host_nftables
@@ -165,13 +165,10 @@ class ManagedTable:
 
     def _on_notifications(self, notifications: Sequence[KernelReply] | None) -> None:
         try:
-            changes = {
-                (notification.body[:1], changed_table_name(notification), changed_set_name(notification))
-                for notification in notifications or ()
-            }
+            changes = changed_tables_and_sets(tuple(notifications or ()))
         except MalformedNetlink:
             notifications = None
-            changes = set()
+            changes = frozenset()
         self._needs_drift_check |= notifications is None
         for name in self._owned_table_names:
             if any(

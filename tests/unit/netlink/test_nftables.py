@@ -12,6 +12,7 @@ from weave.netlink.nftables import (
     NftSetElement,
     TableFingerprint,
     changed_table_name,
+    changed_tables_and_sets,
     element_transaction,
     get_element,
     get_generation,
@@ -75,6 +76,14 @@ def test_notification_names_its_table() -> None:
     assert changed_table_name(KernelReply(ADD, 0, 0, body)) == "weave-npc"
     assert changed_table_name(KernelReply(GENERATION, 0, 0, body)) == ""
     assert changed_table_name(KernelReply(ADD & 0xFF, 0, 0, body)) == ""
+
+
+def test_a_batch_of_notifications_is_decoded_once() -> None:
+    [_, message, _] = element_transaction([], elements(1))
+    batch = split_datagram(encode_message(message, 7) * 3)
+    changes = changed_tables_and_sets(tuple(batch))
+    assert changes == {(bytes([NFPROTO_BRIDGE]), "weave-npc", "admitted4")}
+    assert changed_tables_and_sets(tuple(batch)) is changes
 
 
 def test_a_frame_is_split_into_what_it_was() -> None:
