@@ -190,9 +190,13 @@ def test_check_names_what_policy_cannot_govern(site: Site) -> None:
     with site.running("outsider", app="db", network="backend"), site.running("native", app="db", network="host"):
         for name in ("db", "job"):
             site.docker.run("network", "connect", "direct", name)
-        status, report = run_json(site, "check")
+        status, report = site.net.until(  # the router debounces its queries to Docker
+            lambda: run_json(site, "check"),
+            lambda result: any(finding["Code"] == "published-port-lost" for finding in result[1]["Findings"]),
+            "the lost port is not reported",
+        )
     broken = sorted(finding["Text"] for finding in report["Findings"] if finding["State"] == "broken")
-    assert (status, len(broken)) == (1, 4), report
+    assert (status, len(broken)) == (1, 4), broken
     assert site.docker.run("port", "db") == ""
     assert "Docker has not published the ports of db" in broken[0]
     assert re.search(r"of native, .* the host's network", broken[1])
