@@ -36,6 +36,10 @@ UNDERLAY_CACHE_S = 5.0
 ATTACH_DEBOUNCE_S = 0.02
 """Debounce for the neighbour entries of new containers. Until the entries exist, the containers answer ARP
 themselves."""
+LOCAL_ROUTE_POLL_S = 0.005
+"""Polling interval for the local route of a new IPv6 address, which the kernel adds asynchronously."""
+LOCAL_ROUTE_DEADLINE_S = 2.0
+"""How long `attach` and `expose` wait for that route. After that, NDP retransmissions cover the delay."""
 NOTIFICATION_DELAY_S = 0.05
 """Delay before rtnetlink notifications are read. Most are caused by the router's own changes, which should finish
 first."""

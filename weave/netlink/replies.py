@@ -64,6 +64,7 @@ from weave.netlink.constants import (
     RTA_PREFSRC,
     RTA_TABLE,
     RTAX_MTU,
+    RTN_LOCAL,
 )
 from weave.netlink.messages import ADDRESS, BRIDGE_PORT, LINK, NEIGHBOUR, ROUTE
 
@@ -298,6 +299,12 @@ def read_route(body: bytes) -> KernelRoute | None:
         read_u32(_read_nested(attributes.get(RTA_METRICS)).get(RTAX_MTU)),
         _read_ip(family, attributes.get(RTA_PREFSRC)),
     )
+
+
+def is_local_route(body: bytes) -> bool:
+    """Return whether an RTM_NEWROUTE delivers packets to the local sockets."""
+    *_, route_type, _flags = read_fixed_header(ROUTE, body)
+    return route_type == RTN_LOCAL
 
 
 def read_next_hop_ifindexes(body: bytes) -> list[int]:

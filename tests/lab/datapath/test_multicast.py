@@ -151,9 +151,7 @@ def test_a_host_whose_router_is_dead_receives_all_groups(net: World) -> None:
 def test_attaching_a_container_sends_no_membership_query_to_the_others(net: World) -> None:
     def queries() -> list[str]:
         with probes.capture_packets(net.lab, "c1", "ethwe", "igmp or icmp6") as wire, net.containers("h1", "c5"):
-            # Wait for neighbour discovery, which sends three solicitations a second apart.
-            ping = net.lab.execute("c5", "ping", "-c1", "-w4", names_of(net.report("h1"))["c1"])
-            assert ping.returncode == 0, (ping, net.inside("h1", "bridge", "mdb"))
+            assert net.reaches("c5", names_of(net.report("h1"))["c1"]), net.inside("h1", "bridge", "mdb")
         return [line for line in wire.lines if "query" in line]
 
     net.until(queries, lambda seen: not seen, "every container is asked", 15.0)

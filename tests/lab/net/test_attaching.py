@@ -14,7 +14,9 @@ import pytest
 import trio
 import trio.testing
 
+from tests.lab.addresses import list_pending_addresses
 from weave.errors import EnvironmentFailure, LocalError
+from weave.model.addresses import parse_ip_interface
 from weave.net import AssignedAddresses, Datapath, limits
 from weave.net.containers import veth
 from weave.net.model import Attachment, Route
@@ -386,3 +388,36 @@ async def test_a_cancelled_attach_is_atomic(net: Underlay, delay: float) -> None
             done = await path.attach(request(net.place(), "c1", "10.32.0.1/12"))
         assert len(await path.attachments()) == (done is not None)
         assert len(names(host.place)) == 4 + (done is not None)
+
+
+def add_tentative_address(place: Place, device: str, address: str, dad_ms: int) -> None:
+    """Delay an address's local route with duplicate address detection, as contention for the rtnl lock does."""
+    place.run(
+        "sh",
+        "-ec",
+        f"""sysctl -w net.ipv6.conf.all.accept_dad=1 net.ipv6.neigh.{device}.retrans_time_ms={dad_ms}
+        sysctl -w net.ipv6.conf.{device}.router_solicitation_delay=0
+        ip address add {address} dev {device}""",
+    )
+
+
+async def test_attach_and_expose_wait_for_local_routes(net: Underlay, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "LOCAL_ROUTE_DEADLINE_S", DEADLINE_S)
+    async with host_datapath(net) as (path, host):
+        await path.attach(request(inside := net.place(), "c1", "fd00::1/64"))
+        add_tentative_address(inside, "ethwe", "fd00::2/64", 500)
+        await path.attach(request(inside, "c1", "fd00::2/64"))
+        assert not list_pending_addresses(inside.run)
+
+        add_tentative_address(host.place, "weave", "fd00::3/64", 500)
+        await path.expose(parse_ip_interface("fd00::3/64"))
+        assert not list_pending_addresses(host.place.run)
+
+
+async def test_attach_warns_of_a_missing_local_route(net: Underlay, caplog: pytest.LogCaptureFixture) -> None:
+    async with host_datapath(net) as (path, _):
+        await path.attach(request(inside := net.place(), "c1", "fd00::1/64"))
+        add_tentative_address(inside, "ethwe", "fd00::2/64", 60_000)
+        await path.attach(request(inside, "c1", "fd00::2/64"))
+        assert list_pending_addresses(inside.run) == {"fd00::2"}
+        assert "cannot confirm the local routes" in caplog.text

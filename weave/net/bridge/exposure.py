@@ -14,6 +14,7 @@ from weave.net import naming
 from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.host import inspection, sysctl
+from weave.net.host.ipv6_readiness import wait_for_local_routes
 from weave.net.host.namespace import run_in_netns, run_in_netns_async
 from weave.net.model import DatapathConfig, Packed, in_order
 from weave.net.overlay import Overlay
@@ -101,6 +102,7 @@ class BridgeAddressManager:
         await self._overlay.set_bridge_addresses(frozenset({*self._addresses, interface}))
         self._add_addresses([interface])
         self._addresses.add(interface)
+        await wait_for_local_routes(self._netns_fd, [interface])
         await self._announce_addresses([interface])
         return True
 

@@ -24,6 +24,7 @@ from weave.net.firewall.port_guard import GuardedPort
 from weave.net.firewall.port_guard_table import AntiSpoofingTable
 from weave.net.host import inspection
 from weave.net.host.inspection import HostVeth
+from weave.net.host.ipv6_readiness import wait_for_local_routes
 from weave.net.host.namespace import (
     OWN,
     namespace,
@@ -192,11 +193,13 @@ class VethPairManager:
                         index, attachment = await self._run_job_in_netns(descriptor, job)
                     else:
                         index, attachment = veth.create_on_host(veth_pair, socket)
-        joined = _merge_veth_record(index, attachment, before)
-        self.registry.put((request.container, request.interface), joined)
-        self._pre_restart_addresses.pop((request.container, request.interface), None)
-        self.created_veth_count += 1
-        self.allow_sibling_interface_ips([joined.attachment])
+            joined = _merge_veth_record(index, attachment, before)
+            self.registry.put((request.container, request.interface), joined)
+            self._pre_restart_addresses.pop((request.container, request.interface), None)
+            self.created_veth_count += 1
+            self.allow_sibling_interface_ips([joined.attachment])
+            if request.waits_as is None:
+                await wait_for_local_routes(descriptor, request.addresses)
         return joined.attachment
 
     def allow_sibling_interface_ips(self, attachments: Sequence[Attachment]) -> None:

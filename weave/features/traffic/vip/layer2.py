@@ -26,6 +26,7 @@ from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.net.arp_ndp import NeighbourPacket
 from weave.net.host.sysctl import answers_arp_for_other_interfaces
+from weave.net.limits import LOCAL_ROUTE_POLL_S
 from weave.netlink.connection import Netlink
 from weave.netlink.replies import KernelRoute
 
@@ -37,7 +38,6 @@ ANNOUNCE_DELAYS_S = (0.2, 1.0)
 """The delays between the gratuitous announcements of a new VIP. A neighbour may miss the first announcement."""
 RESYNC_S = 30.0
 """How often the owned VIPs are announced again, and their routes and proxy entries are restored."""
-LOCAL_ROUTE_POLL_S = 0.005
 MAX_NEIGHBOURS = 32
 """The number of neighbours that one test probes. It limits the broadcast traffic."""
 ADMISSION_PROBES = 3
