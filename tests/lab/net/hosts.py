@@ -21,6 +21,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.lab.addresses import wait_for_ipv6_addresses
 from weave.lab.probes import wait_for
 from weave.lab.userns import UNPRIVILEGED, is_privileged
 from weave.model.addresses import IPAddress, parse_ip_interface
@@ -160,6 +161,7 @@ class Underlay:
         place.run("ip", "link", "set", "u0", "up")
         place.run("ip", "addr", "add", f"192.0.2.{number}/24", "dev", "u0")
         place.run("ip", "addr", "add", f"2001:db8::{number:x}/64", "dev", "u0", "nodad")
+        wait_for_ipv6_addresses(place.run)
         return Host(place, number, mtu)
 
 

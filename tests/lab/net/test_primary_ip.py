@@ -11,6 +11,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 import pytest
 import trio
 
+from tests.lab.addresses import wait_for_ipv6_addresses
 from weave.api.control import ContainerAttachment
 from weave.api.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
@@ -97,6 +98,8 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
         }
         for place, script in scripts.items():
             place.run("sh", "-ec", script)
+        for place in places:
+            wait_for_ipv6_addresses(place.run)
         yield Site(net, host, container, peer, weave, gateway, client, length)
 
 
@@ -163,6 +166,7 @@ def test_packets_from_another_network_are_not_masqueraded(site: Site) -> None:
 def test_a_backend_in_an_internal_network_only_replies(site: Site, is_wildcard: bool) -> None:
     site.container.run("ip", "route", "del", "default", "via", f"{site.gateway}1")
     site.peer.run("ip", "address", "add", site.client, "dev", "port", "nodad")
+    wait_for_ipv6_addresses(site.peer.run)
     trio.run(site.apply, ["app"])
     server = site.bind(site.container, "" if is_wildcard else f"{site.weave}2", PORT)
     client = site.bind(site.peer, site.client)
@@ -176,6 +180,7 @@ def test_a_backend_in_an_internal_network_only_replies(site: Site, is_wildcard: 
 
 def test_the_containers_of_a_bridge_network_do_not_reach_the_primary_ip(site: Site) -> None:
     site.host.run("ip", "address", "add", f"{site.gateway}7", "dev", "port", "nodad")
+    wait_for_ipv6_addresses(site.host.run)
     trio.run(site.apply, (), "docker0")
     server = site.bind(site.container, f"{site.weave}2", PORT)
     assert_refused(replace(site, client=f"{site.gateway}7").call_published_port())

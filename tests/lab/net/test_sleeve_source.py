@@ -14,11 +14,13 @@ from ipaddress import ip_address
 
 import pytest
 
+from tests.lab.addresses import wait_for_ipv6_addresses
 from tests.lab.net.hosts import LAB
 from tests.unit.net.sleeve.ends import MTU, Clock, End
 from tests.unit.net.sleeve.test_fast_path import exchange
 from tests.unit.net.sleeve.test_fast_relay import Relay
 from tests.unit.net.sleeve.test_relayed import passed_on
+from weave.lab import kernel
 from weave.system.datagrams import libc
 
 pytestmark = LAB
@@ -86,6 +88,7 @@ def test_multihomed_host(scenario: Callable[[Clock, End, End, End], None], versi
         ip("link", "set", "lo", "up")
         for address in (site_ip, floating_ip):
             ip("address", "add", address, "dev", "lo", *(("nodad",) if version == 6 else ()))
+        wait_for_ipv6_addresses(kernel.run)
         with ExitStack() as stack:
             hub = stack.enter_context(closing(End("hub", listen=wildcard, is_native=is_native)))
             hub.address = (floating_ip, hub.address[1])

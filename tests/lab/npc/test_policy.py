@@ -9,10 +9,12 @@ import select
 import shutil
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
 
+from tests.lab.addresses import wait_for_ipv6_addresses
 from tests.lab.policy import HEAR, PULL, PUSH, SHOUT, Controllers, as_in_kubernetes, controllers, from_app, policy
 from tests.lab.world import LAB
 from weave.api.client import Client
@@ -236,6 +238,7 @@ def test_ipv6_is_filtered_like_ipv4(open_network: Controllers, addresses: dict[s
     ]
     assert world.reaches("shop", six)
     world.inside("h1", "ip", "address", "add", "fd00:77::ffff/64", "dev", "weave", "nodad")
+    wait_for_ipv6_addresses(partial(world.inside, "h1"))
     assert world.reaches("h1", six)
     open_network.set(policy("web", "web", ingress=[from_app("far")]))
     assert (world.reaches("shop", six), world.reaches("far", six)) == (False, True)
