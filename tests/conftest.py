@@ -65,6 +65,15 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.fail(missing, pytrace=False)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call() -> None:
+    """Reset the garbage collector's allocation count, so that no collection starts during a small test.
+
+    Tests of deeply nested input reach the recursion limit, where the finalizers of earlier tests' garbage would fail.
+    """
+    gc.collect(0)
+
+
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> None:
     """Fail a test that would sleep in real time: pytest-trio ignores a clock that only a fixture requests."""
     if "autojump_clock" in set(pyfuncitem.fixturenames) - set(pyfuncitem._fixtureinfo.argnames):
