@@ -13,6 +13,7 @@ from typing import ClassVar, Generic
 import trio
 
 from store import Store
+from store.changes import Change
 from weave.controllers.lww import ChannelCodec, K, LwwMap, PerPeerMap, V, VersionedValue
 from weave.errors import LocalError
 from weave.mesh.gossip.entries import ChannelChange
@@ -112,15 +113,15 @@ class ReplicatedMap(GossipTable[K, VersionedValue[V]]):
         self._lww_map = values
         self._lock = trio.Lock()
 
-    async def put(self, key: K, value: V | None, *, above_version: int = 0) -> None:
+    async def put(self, key: K, value: V | None, *, above_version: int = 0, extra_rows: Sequence[Change] = ()) -> None:
         """Set a key on all hosts, or delete it with None. Return once the change is stored locally.
 
         The new entry gets a version higher than `above_version`, so that it can supersede entries that this peer has
-        not received yet. Raise `LocalError` if the value is invalid, or `CannotStore` if the write fails. In both
-        cases, nothing is changed.
+        not received yet. `extra_rows` are committed in the same transaction. Raise `LocalError` if the value is
+        invalid, or `CannotStore` if the write fails. In both cases, nothing is changed.
         """
         async with self._lock:
-            await self._write(key, value, above_version)
+            await self._write(key, value, above_version, extra_rows)
 
     async def compact(self) -> None:
         """Withdraw this peer's superseded entries and unneeded tombstones.
@@ -135,10 +136,10 @@ class ReplicatedMap(GossipTable[K, VersionedValue[V]]):
                 elif self._lww_map.won_tie_against_tombstone(key, self._local_peer):
                     await self._write(key, self._lww_map.get(key))
 
-    async def _write(self, key: K, value: V | None, above_version: int = 0) -> None:
+    async def _write(self, key: K, value: V | None, above_version: int = 0, extra_rows: Sequence[Change] = ()) -> None:
         entry = VersionedValue(max(self._lww_map.next_version(key), above_version + 1), value)
         self.validate(key, entry)
         rows = self._mesh.core.build_write_ahead_rows(self._codec.channel, *self._encode(key, entry))
         with trio.CancelScope(shield=True):  # a stored entry that is not published would take effect at the next start
-            await self._store.commit(rows)
+            await self._store.commit([*rows, *extra_rows])
             self.publish(key, entry)

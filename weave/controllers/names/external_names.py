@@ -126,7 +126,9 @@ class ExternalNameController:
         name = self._name_of(key, value)
         if self._names.get(name) is None:
             self._mesh.check_publishable(names.CHANNEL, key, value)
-            await self._replica.put(name, True)
+            # Without its row, the name would count as removed after a crash.
+            await self._replica.put(name, True, extra_rows=[Put(names.TABLE, key, value)])
+            self._stored_keys.add(key)
             self._tombstones.discard(key)
         await self._reconciler.reconcile_now()
 
@@ -233,13 +235,14 @@ class ExternalNameController:
             self._published_keys ^= {key}
 
     async def _store_own_names(self, records: dict[bytes, bytes]) -> None:
+        stale_keys = self._stored_keys - records.keys()
         changes: list[Change] = [
             Put(names.TABLE, key, records[key]) if key in records else Delete(names.TABLE, key)
             for key in sorted(self._stored_keys ^ records.keys())
         ]
         if changes:
             await self._store.commit(changes)
-            self._stored_keys = set(records)
+            self._stored_keys = (self._stored_keys - stale_keys) | records.keys()  # `add` may have stored further keys
 
     async def _compact_when_due(self) -> None:
         if trio.current_time() >= self._compact_at:

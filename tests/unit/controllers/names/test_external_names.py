@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import deepcopy
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -124,6 +125,19 @@ async def test_changes_of_an_older_release_take_effect_after_the_upgrade(start, 
     await store.commit([Delete(names.TABLE, KEY)])
     async with start(store) as host:
         assert host.listed() == []
+
+
+async def test_a_name_survives_a_crash_after_its_first_commit(start, autojump_clock):
+    store = MemoryStore()
+    async with start(store) as host, trio.open_nursery() as nursery:
+        store.auto_sync = False
+        nursery.start_soon(host.names.add, "printer", ADDRESS)
+        await trio.sleep(1)
+        store.sync()
+        disk_at_crash = deepcopy(store.disk)
+        store.auto_sync = True
+    async with start(MemoryStore(disk_at_crash)) as host:
+        assert host.records.addresses("printer") == [ADDRESS]
 
 
 async def test_a_name_moves_to_a_new_domain(start, autojump_clock):
