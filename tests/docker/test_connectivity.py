@@ -3,7 +3,6 @@
 net (LAN client and router) ── h1 (Docker)
 """
 
-import json
 import signal
 import sys
 from collections.abc import Callable, Iterator
@@ -178,13 +177,13 @@ def test_a_port_on_a_bridge_network_reaches_the_weave_ip_with_a_finding(hosts: D
     docker.run("network", "rm", "shop", "local")
 
 
-def test_ports_stay_listed_or_get_a_finding(hosts: DockerHosts) -> None:
+def test_an_exposed_port_keeps_the_default_route_and_a_lost_port_gets_a_finding(hosts: DockerHosts) -> None:
     docker = hosts.docker["h1"]
     create(hosts, "exposed", "--subnet=10.40.4.0/24", "--gateway=10.40.4.77")
     wait_for_warning(hosts, "gateway 10.40.4.77")
     hosts.net.weave("h1", "expose", "net:10.40.4.0/24")
     serve(hosts, "backend", "exposed", "--expose=80")
-    assert json.loads(docker.run("inspect", "-f", "{{json .NetworkSettings.Ports}}", "backend")) == {"80/tcp": None}
+    assert " dev ethwe0 " in docker.run("exec", "backend", "busybox", "ip", "route", "get", LAN)
     docker.run("network", "create", "-d", "macvlan", "--opt=parent=eth0", "--subnet=192.0.2.0/24", "lan")
     docker.run("create", "--name=pihole", "--network=exposed", "-p3030:80", IMAGE, "serve", "pihole")
     docker.run("network", "connect", "lan", "pihole")

@@ -49,7 +49,7 @@ from weave.features.runtimes.docker.connectivity.state import (
     list_ipv6_ports,
 )
 from weave.features.runtimes.docker.daemon import DockerDaemon, parse_network_info
-from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS, EXPOSED_PORTS
+from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 from weave.netlink.sock_diag import Listener
@@ -268,16 +268,16 @@ async def test_icc_is_blocked_while_docker_is_silent_and_after_a_restart(autojum
         nursery.cancel_scope.cancel()
 
 
-async def test_a_container_with_exposed_ports_keeps_the_gateway_bridge(autojump_clock: MockClock) -> None:
+async def test_an_exposed_port_leaves_the_default_route_on_weave(autojump_clock: MockClock) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
         engine = FakeEngine()
         driver = made(home, engine, is_gateway=True)
         await home.address_manager.ensure_bridge_ip()
         await nursery.start(driver.run)
         engine.address = str((await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"])
-        options = {EXPOSED_PORTS: [{"Proto": 6, "Port": 80}]}
+        options = {"com.docker.network.endpoint.exposedports": [{"Proto": 6, "Port": 80}]}
         joined = await call(
             driver, "NetworkDriver.Join", NetworkID="n", EndpointID=ENDPOINT, SandboxKey="/s", Options=options
         )
-        assert joined.keys() == {"InterfaceName", "StaticRoutes"}
+        assert joined.keys() == {"InterfaceName", "StaticRoutes", "Gateway", "DisableGatewayService"}
         nursery.cancel_scope.cancel()

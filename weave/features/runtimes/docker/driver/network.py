@@ -10,8 +10,7 @@
 container is attached under a provisional id, and gets its real id, name and labels once Docker responds.
 
 Docker normally provides external connectivity and published ports through `docker_gwbridge`. A container without
-published or exposed ports uses the weave bridge as its gateway instead, if `weave expose` gave the host an IP in its
-subnet. Docker lists only the ports of containers on its own bridges.
+published ports uses the weave bridge as its gateway instead, if `weave expose` gave the host an IP in its subnet.
 """
 
 import logging
@@ -62,7 +61,6 @@ NO_OPS = (
 )
 """The plugin methods that the driver acknowledges without doing anything."""
 PORTS = "com.docker.network.portmap"
-EXPOSED_PORTS = "com.docker.network.endpoint.exposedports"
 INTERNAL = "com.docker.network.internal"
 DRIVER_OPTIONS = "com.docker.network.generic"
 MULTICAST = "224.0.0.0/4"
@@ -371,7 +369,7 @@ class DockerDriver:
         )
         self._run_in_background(self._sandboxes.complete_start, sandbox, endpoint)
         self._schedule_resync()
-        needs_gwbridge = options.get(PORTS) or options.get(EXPOSED_PORTS) or not settings.options.masquerades
+        needs_gwbridge = options.get(PORTS) or not settings.options.masquerades
         needs_gateway = joining is not None and not (
             joining.is_network_internal or joining.is_running or needs_gwbridge
         )
