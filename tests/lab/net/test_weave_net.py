@@ -53,7 +53,8 @@ def test_only_the_state_of_weave_net_is_removed(place: Place, iptables: str) -> 
     run(place, "sh", "-ec", FOREIGN_STATE, iptables)
     before = run(place, "sh", "-c", SNAPSHOT, iptables)
     run(place, *kernel_state_command(iptables, "10.32.0.1/12", LOCAL, PEER))
-    run(place, "sh", "-c", "ip link add vethwepl1a2b3c4 master weave type veth peer name container")
+    for veth in ("vethwepl1a2b3c4", "vethwepl4711", "vethwl0123abcde"):  # of CNI, `weave attach` and the Docker plugin
+        run(place, "ip", "link", "add", veth, "master", "weave", "type", "veth")
     print(run(place, "sh", "-c", SNAPSHOT, iptables))
     run(place, sys.executable, "-c", REMOVE)
     assert run(place, "sh", "-c", SNAPSHOT, iptables) == before

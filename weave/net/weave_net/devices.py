@@ -15,7 +15,7 @@ from weave.netlink.replies import NetworkDevice
 from weave.nft.hooks import TUNNELS
 
 OPEN_VSWITCH = "openvswitch"
-_VETH = re.compile(r"vethwe-(bridge|datapath|pcap)|vethwe[pb][lg].+|vethw[lg][0-9a-f]{7}")
+_VETH = re.compile(r"vethwe-(bridge|datapath|pcap)|vethwe[pb][lg].+|vethw[lg][0-9a-f]{9}")
 """The veths of the router; of the CNI plugin, `weave attach` and `weave attach-bridge`; and of the Docker plugin."""
 _SWITCHES = {("bridge", "weave"), (OPEN_VSWITCH, "weave"), (OPEN_VSWITCH, "datapath")}
 

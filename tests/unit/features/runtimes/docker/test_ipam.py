@@ -228,6 +228,11 @@ async def test_addresses_come_from_the_part_of_the_subnet_that_docker_was_given(
         assert (await join(driver, pool=str(pool["PoolID"])))[0] == "10.32.0.129/24"
 
 
+async def test_a_network_of_weave_net_keeps_its_pool_id(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, _, driver):
+        assert (await join(driver, pool="weave-10.32.0.0/24-10.32.0.128/25"))[0] == "10.32.0.129/24"
+
+
 async def test_a_container_in_several_networks_gets_an_address_without_the_common_subnet(
     autojump_clock: MockClock,
 ) -> None:

@@ -449,6 +449,9 @@ def _new_provisional_owner_id() -> str:
 
 
 def _parse_pool_id(pool_id: str) -> tuple[IPNetwork, IPNetwork]:
-    """Parse a pool id into its subnet and its allocation range."""
-    subnet, _, part = pool_id.partition(" ")
+    """Parse a pool id into its subnet and its allocation range.
+
+    A network that Weave Net created keeps its pool id, `weave-SUBNET-RANGE`.
+    """
+    subnet, _, part = pool_id.removeprefix("weave-").replace("-", " ").partition(" ")
     return parse_network(subnet), parse_network(part or subnet)
