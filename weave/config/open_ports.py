@@ -1,11 +1,10 @@
 """The ports that the host firewall must open for a router, and the equivalent manual firewall rules."""
 
 from weave.config.settings import Settings
+from weave.model.protocols import DNS_PORT
 from weave.net.crypt.limits import WIREGUARD_PORT_OFFSET
 from weave.net.host_firewall.manual import manual_firewall_instructions
 from weave.net.model import RequiredInboundPort
-
-DNS_PORT = 53
 
 
 def required_inbound_ports(settings: Settings) -> tuple[RequiredInboundPort, ...]:

@@ -12,7 +12,7 @@ from weave.api import codes
 from weave.api.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.facts import DOCKER_DNS
-from weave.diagnosis.findings.names import DNS_PORT, DnsResponse, ResolvConf, are_all_unresponsive
+from weave.diagnosis.findings.names import DnsResponse, ResolvConf, are_all_unresponsive
 from weave.diagnosis.gather import kernel, names
 from weave.diagnosis.name_check import HOST_NETNS, MAX_RESOLVERS
 from weave.diagnosis.status import RouterStatus
@@ -21,6 +21,7 @@ from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.policy import NpcClient
 from weave.errors import WeaveError
 from weave.model.addresses import ip_address
+from weave.model.protocols import DNS_PORT
 from weave.system.concurrency import gather
 
 LOCAL_NAME = "localhost."

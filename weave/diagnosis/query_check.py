@@ -9,7 +9,6 @@ import trio
 from weave.api.findings import Finding, NameLookup
 from weave.controllers.component import ComponentRegistry
 from weave.diagnosis.address_check import AddressChecker, select_services_with_port
-from weave.diagnosis.findings.names import DNS_PORT
 from weave.diagnosis.judge.queries import explain_failed_lookup
 from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
 from weave.diagnosis.name_check import NameChecker
@@ -19,6 +18,7 @@ from weave.diagnosis.trace.endpoints import find_pairs_for_addresses, named_endp
 from weave.diagnosis.trace.path import TracedFlow
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
+from weave.model.protocols import DNS_PORT
 from weave.system.concurrency import gather
 
 DEADLINE_S = 10.0

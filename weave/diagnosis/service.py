@@ -65,7 +65,7 @@ from weave.model.names import PeerName
 from weave.net import Datapath, DatapathConfig
 from weave.net.model import DIRECT_DEVICE
 from weave.system.recent import CachedResult
-from weave.wire import Plain
+from weave.wire import Plain, WireError
 
 
 class DiagnosisService:
@@ -275,9 +275,10 @@ class DiagnosisService:
         return replace(network, sites=sites, ingress=ingress)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
-        if request.get("o") in ("host", "ports") and not request.get("w"):  # the first request of a check
+        operation = str(request.get("o"))
+        if operation in ("host", "ports") and not request.get("w"):  # the first request of a check
             self._cached_status.invalidate()
-        if request.get("o") == "alive":
+        if operation == "alive":
             return {}
         handlers: Mapping[str, Handler] = {
             "host": self._network_checker.handle_host_request,
@@ -292,8 +293,12 @@ class DiagnosisService:
             "ingress": self._ingress_checker.handle_request,
             "connect": lambda body: handle_connect_request(self._cached_status(), body),
             "bundle": self.support_bundles.serve_chunk,
+            "watch": self._capture_server.handle_capture_request,
+            "count": self._capture_server.handle_capture_request,
         }
-        return await handlers.get(str(request.get("o")), self._capture_server.handle_capture_request)(request)
+        if operation not in handlers:
+            raise WireError("invalid diagnosis request: unknown operation")
+        return await handlers[operation](request)
 
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""

@@ -10,6 +10,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from weave.model.addresses import IPAddress, ip_address
+from weave.model.protocols import IPPROTO_TCP
 from weave.netlink.codec import Message, attribute, nested, read_attributes
 from weave.netlink.constants import AF_INET, AF_INET6, NLM_F_CREATE, NLM_F_EXCL
 from weave.netlink.nftables import GENERIC
@@ -49,9 +50,6 @@ CTA_PROTOINFO_TCP = 1
 CTA_PROTOINFO_TCP_STATE = 1
 CTA_PROTOINFO_TCP_FLAGS_ORIGINAL = 4
 CTA_PROTOINFO_TCP_FLAGS_REPLY = 5
-IPPROTO_TCP = 6
-IPPROTO_UDP = 17
-IPPROTO_SCTP = 132
 TCP_CONNTRACK_ESTABLISHED = 3
 TCP_BE_LIBERAL = 0x08
 TCP_DATA_UNACKNOWLEDGED = 0x10

@@ -4,6 +4,7 @@ import struct
 from typing import NamedTuple
 
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
+from weave.model.protocols import IPPROTO_UDP
 from weave.netlink import codec
 from weave.netlink import constants as nl
 from weave.netlink.codec import Message
@@ -38,7 +39,6 @@ _OTHER_SELECTORS = frozenset(
 """The attributes by which a rule matches more than the source address."""
 _FIB_RULE_INVERT = 2
 _NOT_SUPPRESSED = 0xFFFFFFFF
-_IPPROTO_UDP = 17
 _RTA_PREFSRC = 7
 _RTA_MARK = 16
 _RTA_UID = 25
@@ -228,7 +228,7 @@ def add_udp_port_rule(version: int, priority: int, table: int, port: int) -> Mes
         nl.NLM_F_CREATE | nl.NLM_F_EXCL,
         _pack_rule(version, priority, table)
         + codec.string_attribute(_FRA_IIFNAME, "lo")
-        + codec.u8(_FRA_IP_PROTO, _IPPROTO_UDP)
+        + codec.u8(_FRA_IP_PROTO, IPPROTO_UDP)
         + codec.attribute(_FRA_DPORT_RANGE, struct.pack("=HH", port, port)),
     )
 

@@ -5,6 +5,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from weave.model.addresses import IPAddress, ip_address, unmap_ipv4
+from weave.model.protocols import IPPROTO_TCP
 from weave.netlink.codec import Message, read_attributes, read_fixed_header, read_u32
 from weave.netlink.conntrack import SOCK_DESTROY
 from weave.netlink.constants import AF_INET
@@ -13,7 +14,6 @@ SOCK_DIAG_BY_FAMILY = 20
 INET_DIAG_INFO = 2
 INET_DIAG_SKV6ONLY = 11
 INET_DIAG_MARK = 15
-IPPROTO_TCP = 6
 _TCP_CLOSE = 7
 """The state of a UDP socket that is not connected."""
 _TCP_LISTEN = 10

@@ -11,13 +11,13 @@ from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
 from weave.model.addresses import IPAddress
+from weave.model.protocols import IPPROTO_UDP
 from weave.netlink import codec
 from weave.netlink.codec import MalformedNetlink, Message, read_attributes
 from weave.netlink.constants import (
     AF_INET,
     AF_INET6,
     IPPROTO_ESP,
-    IPPROTO_UDP,
     NLM_F_CREATE,
     NLM_F_EXCL,
     XFRM_MSG_GETPOLICY,

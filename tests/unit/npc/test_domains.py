@@ -8,8 +8,9 @@ from dnslib import AAAA, CNAME, RR, A, DNSQuestion, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
 
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.npc.domains.message import DnsResolution, parse_dns_reply
-from weave.npc.domains.packets import TCP, UDP, parse_packet, prepare_for_reinjection
+from weave.npc.domains.packets import parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler
 from weave.npc.policy.domains import matching_patterns
 
@@ -70,7 +71,7 @@ def packet(protocol, payload, version=4, sequence=7, flags=0x18):
     """Return an IP packet without checksums, from port 53."""
     transport = (
         pack(">HHHH", 53, 4000, 8 + len(payload), 0)
-        if protocol == UDP
+        if protocol == IPPROTO_UDP
         else pack(">HHIIBBHHH", 53, 4000, sequence, 0, 5 << 4, flags, 100, 0, 0)
     ) + payload
     if version == 4:
@@ -92,7 +93,7 @@ def checksum_is_right(data):
 
 
 @pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("protocol", [UDP, TCP])
+@pytest.mark.parametrize("protocol", [IPPROTO_UDP, IPPROTO_TCP])
 @pytest.mark.parametrize("size", [31, 500])
 def test_a_packet_is_sent_as_it_was_with_its_checksum(version, protocol, size):
     [sent] = prepare_for_reinjection(packet(protocol, bytes(range(31)) * (size // 31), version), 1280)
@@ -103,7 +104,7 @@ def test_a_packet_is_sent_as_it_was_with_its_checksum(version, protocol, size):
 @pytest.mark.parametrize("version", [4, 6])
 def test_a_long_segment_is_cut(version):
     whole = bytes(range(250)) * 20
-    sent = [parse_packet(data) for data in prepare_for_reinjection(packet(TCP, whole, version), 1280)]
+    sent = [parse_packet(data) for data in prepare_for_reinjection(packet(IPPROTO_TCP, whole, version), 1280)]
     assert all(len(one.data) <= 1280 and checksum_is_right(one.data) for one in sent)
     assert b"".join(one.payload for one in sent) == whole
     assert [one.tcp_sequence_number - 7 for one in sent] == [
@@ -113,7 +114,7 @@ def test_a_long_segment_is_cut(version):
 
 def test_a_long_datagram_sends_its_receiver_to_tcp():
     message = reply("a.org", *(("a.org", A(f"192.0.2.{number}"), 60) for number in range(200)))
-    [sent] = prepare_for_reinjection(packet(UDP, message), 1280)
+    [sent] = prepare_for_reinjection(packet(IPPROTO_UDP, message), 1280)
     answer = DNSRecord.parse(parse_packet(sent).payload)
     assert (answer.header.tc, len(answer.rr), str(answer.q.qname)) == (1, 0, "a.org.")
     assert checksum_is_right(sent)
@@ -123,8 +124,8 @@ def test_messages_within_a_stream_also_out_of_order():
     one, other = b"first message", b"second"
     whole = b"".join(len(part).to_bytes(2) + part for part in (one, other))
     streams = TcpReassembler()
-    assert not list(streams.feed(packet(TCP, b"", sequence=99, flags=0x12)))
-    assert not list(streams.feed(packet(TCP, whole[5:9], sequence=105)))
-    assert not list(streams.feed(packet(TCP, whole[:5], sequence=100)))
-    assert list(streams.feed(packet(TCP, whole[9:], sequence=109))) == [one, other]
-    assert not list(streams.feed(packet(TCP, whole[9:], sequence=109)))
+    assert not list(streams.feed(packet(IPPROTO_TCP, b"", sequence=99, flags=0x12)))
+    assert not list(streams.feed(packet(IPPROTO_TCP, whole[5:9], sequence=105)))
+    assert not list(streams.feed(packet(IPPROTO_TCP, whole[:5], sequence=100)))
+    assert list(streams.feed(packet(IPPROTO_TCP, whole[9:], sequence=109))) == [one, other]
+    assert not list(streams.feed(packet(IPPROTO_TCP, whole[9:], sequence=109)))

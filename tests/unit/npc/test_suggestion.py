@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from tests.unit.npc.flows import end, end_at, flow, flows_between, owners_of
 from tests.unit.npc.random_clusters import NAMESPACES, OUTSIDE, PORTS, clusters, pods
 from weave.model.addresses import parse_address
+from weave.model.protocols import DNS_PORT
 from weave.npc.explain.identity import WorkloadIndex
 from weave.npc.explain.replay import replay_flows
 from weave.npc.explain.suggestion import PolicySuggestions, select_flows_to_allow, suggest_policies
@@ -19,7 +20,7 @@ from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import NAME_LABEL, build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.matrix import replace_policies
-from weave.npc.policy.model import DNS_PORT, ClusterSnapshot, Namespace, NamespacedName, Pod, Protocol
+from weave.npc.policy.model import ClusterSnapshot, Namespace, NamespacedName, Pod, Protocol
 from weave.npc.policy.requests import NOT_HTTP, HttpRequest
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.source.files import read_objects

@@ -15,7 +15,6 @@ from functools import partial
 import trio
 
 from weave.controllers.networks.dns_ruleset import (
-    DNS_PORT,
     build_reply_packet,
     dns_intercept_transaction,
     extract_query,
@@ -25,6 +24,7 @@ from weave.controllers.networks.dns_ruleset import (
 from weave.dns.message import BadQuery, NotAQuery, parse_query
 from weave.dns.relay import build_servfail
 from weave.model.addresses import IPAddress
+from weave.model.protocols import DNS_PORT
 from weave.net.containers.veth import LOOPBACK
 from weave.net.host import sysctl
 from weave.net.host.namespace import run_in_netns_async

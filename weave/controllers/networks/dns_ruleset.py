@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from struct import Struct
 
 from weave.model.addresses import IPAddress
+from weave.model.protocols import DNS_PORT, IPPROTO_UDP
 from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.constants import NLM_F_APPEND, NLM_F_CREATE
 from weave.netlink.nftables import (
@@ -40,7 +41,6 @@ from weave.system.checksum import checksum, with_checksum
 
 CHAIN = "queries"
 BLOCK_CHAIN = "block_resolver"
-DNS_PORT = 53
 _NFPROTO = {4: 2, 6: 10}
 _HOOK_NUMBERS = {"input": 1, "output": 3}
 _NFT_MSG_DELCHAIN = 5
@@ -57,7 +57,6 @@ _REGISTER = 1
 _NETWORK_HEADER = 1
 _TRANSPORT_HEADER = 2
 _META_L4PROTO = 16
-_UDP = 17
 _SOURCE_AT = {4: 12, 6: 8}
 _DESTINATION_AT = {4: 16, 6: 24}
 _BYPASS = 1
@@ -145,7 +144,7 @@ def _dns_match_expressions(name_server: IPAddress | None, address_offset: int, p
     """Return nftables expressions that match UDP packets from or to a name server, depending on the header offsets."""
     expressions = [
         _pack_expression("meta", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(_META_L4PROTO))),
-        _cmp_eq_expression(bytes([_UDP])),
+        _cmp_eq_expression(bytes([IPPROTO_UDP])),
         _payload_expression(_TRANSPORT_HEADER, port_offset, 2),
         _cmp_eq_expression(_PORT.pack(DNS_PORT)),
     ]
@@ -205,7 +204,7 @@ def _find_udp_header(packet: bytes) -> int | None:
     if len(packet) < _IPV4.size:
         return None
     offset, protocol = (_IPV6.size, packet[6]) if packet[0] >> 4 == 6 else ((packet[0] & 15) * 4, packet[9])
-    return offset if protocol == _UDP and _IPV4.size <= offset <= len(packet) - _UDP_HEADER.size else None
+    return offset if protocol == IPPROTO_UDP and _IPV4.size <= offset <= len(packet) - _UDP_HEADER.size else None
 
 
 def extract_query(packet: bytes) -> bytes:
@@ -226,10 +225,12 @@ def build_reply_packet(packet: bytes, reply: bytes) -> bytes:
     source_port, port, _, _ = _UDP_HEADER.unpack_from(packet, offset)
     length = _UDP_HEADER.size + len(reply)
     if packet[0] >> 4 == 4:
-        head = _IPV4.pack(0x45, 0, _IPV4.size + length, 0, _DONT_FRAGMENT, _TTL, _UDP, 0, packet[16:20], packet[12:16])
+        head = _IPV4.pack(
+            0x45, 0, _IPV4.size + length, 0, _DONT_FRAGMENT, _TTL, IPPROTO_UDP, 0, packet[16:20], packet[12:16]
+        )
         return with_checksum(head, offset=_CHECKSUM_AT) + _UDP_HEADER.pack(port, source_port, length, 0) + reply
     *_, client, server = _IPV6.unpack_from(packet)
-    pseudo_header = _IPV6_PSEUDO_HEADER.pack(server, client, length, _UDP)
+    pseudo_header = _IPV6_PSEUDO_HEADER.pack(server, client, length, IPPROTO_UDP)
     padded = _UDP_HEADER.pack(port, source_port, length, 0) + reply + bytes(length % 2)
     udp_header = _UDP_HEADER.pack(port, source_port, length, checksum(pseudo_header + padded) or 0xFFFF)
-    return _IPV6.pack(6 << 28, length, _UDP, _TTL, server, client) + udp_header + reply
+    return _IPV6.pack(6 << 28, length, IPPROTO_UDP, _TTL, server, client) + udp_header + reply

@@ -24,13 +24,13 @@ from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.dns.resolv_conf import parse_name_servers
 from weave.model.addresses import IPAddress, int_to_address, ip_address, is_address
 from weave.model.labels import COMPOSE_PROJECT
+from weave.model.protocols import DNS_PORT
 from weave.nft.foreign.evaluator import TracedPacket
 from weave.nft.foreign.ruleset import FirewallRuleset
 
 DEFAULT_NDOTS = 1
 DEFAULT_NAMESERVER = "127.0.0.1"
 """The server that glibc, musl and Go query if resolv.conf lists none."""
-DNS_PORT = 53
 SLOW_UPSTREAM_S = 1.0
 """The threshold for a slow upstream server. A recursive lookup may normally take several hundred milliseconds."""
 

@@ -18,10 +18,10 @@ from weave.diagnosis.facts import SpoofedSource
 from weave.diagnosis.findings.packets import ANSWERED, REFUSED
 from weave.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts
 from weave.model.addresses import IPAddress, ip_address
+from weave.model.protocols import ETHERNET_BYTES
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, Instruction, attach_filter
 
 ETH_P_ALL = 3
-ETHERNET_BYTES = 14
 MAX_BYTES = 256
 """The snap length: an Ethernet header, the longest IPv4 header, and the start of the payload."""
 _PROTOCOLS = {("icmp", 4): 1, ("icmp", 6): 58, ("tcp", 4): 6, ("tcp", 6): 6, ("udp", 4): 17, ("udp", 6): 17}

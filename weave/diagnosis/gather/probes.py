@@ -18,9 +18,9 @@ from struct import Struct, pack
 
 import trio
 
-from weave.diagnosis.findings.names import DNS_PORT
 from weave.diagnosis.findings.packets import ANSWERED, REFUSED, STALLED, UNROUTABLE
 from weave.model.addresses import IPAddress, ip_address
+from weave.model.protocols import DNS_PORT
 from weave.netlink.conntrack import FiveTuple
 from weave.nft.hooks import PROBE_TTLS
 from weave.nft.marks import LAN_PROBE

@@ -14,7 +14,6 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.api.virtual_servers import VirtualServer
 from weave.diagnosis.address_check import AddressChecker, flows_for_service_ports
-from weave.diagnosis.findings.names import DNS_PORT
 from weave.diagnosis.firewall.owners import has_foreign_policy_controller
 from weave.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.diagnosis.judge.check_result import build_check_result
@@ -30,6 +29,7 @@ from weave.diagnosis.trace.path import ANY_FLOW, TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import WeaveError
 from weave.model.labels import pod_key_of
+from weave.model.protocols import DNS_PORT
 from weave.nft.foreign.reader import read_ruleset
 from weave.system.concurrency import gather
 

@@ -153,16 +153,17 @@ def _build_clusters_controller(
     from weave.features.clusters.controller import ClusterController, ClusterDependencies
     from weave.features.clusters.exchange import GossipImportSinks
 
-    def endpoints_changed() -> None:
-        links.schedule_reconcile()
-        watch.increment()
-        services.tables.endpoints_changed()
-
     settings = core.settings
     links = core.link_manager
     networks = core.networks.registry
     assert settings.cluster is not None
     assert core.inter_cluster is not None
+
+    def endpoints_changed() -> None:
+        links.schedule_reconcile()
+        watch.increment()
+        services.tables.endpoints_changed()
+
     controller = ClusterController(
         settings.cluster,
         settings.network_range,

@@ -16,7 +16,8 @@ from weave.api.flows import COUNTED_S, FlowEndpointReport, FlowQuery, FlowReport
 from weave.api.services import ServiceReport, backend_addresses, find_service, parse_port
 from weave.defaults import MAX_PORT
 from weave.features.flows.endpoints import EndpointNameResolver
-from weave.features.flows.ruleset import PROTOCOLS, UDP, Totals, decode_flow_key, encode_flow_key
+from weave.features.flows.ruleset import PROTOCOLS, Totals, decode_flow_key, encode_flow_key
+from weave.model.protocols import IPPROTO_UDP
 from weave.netlink.conntrack import FiveTuple
 
 SLOT_S = 60
@@ -193,7 +194,7 @@ class FlowStore:
             flow = None
         if flow is None:
             flow = self.flows[key] = CountedFlow(*endpoints, key, has_external_client=set_name == "served")
-        connections = int(is_new) if protocol == UDP else number
+        connections = int(is_new) if protocol == IPPROTO_UDP else number
         flow.add_counts(now, *((0, number) if set_name == "carried" else (connections, 0)))
 
     def _expire_flows(self, now: float) -> None:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.foreign_interfaces import PROXY_PORT_PREFIX
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.netlink.set_elements import ElementWithCounters
@@ -39,12 +40,10 @@ BYTES_TIMEOUT = "1d"
 MAX_PROBES = 4096
 PROBE_TIMEOUT = "5s"
 """How long the replies to a probe are not counted. `weave check` waits 1.5 s for a reply."""
-TCP = 6
-UDP = 17
-PROTOCOLS = {TCP: "tcp", UDP: "udp"}
+PROTOCOLS = {IPPROTO_TCP: "tcp", IPPROTO_UDP: "udp"}
 
-_ACCEPTED = f"meta l4proto {TCP} tcp flags & (syn | ack) == (syn | ack)"
-_IS_UDP = f"meta l4proto {UDP}"
+_ACCEPTED = f"meta l4proto {IPPROTO_TCP} tcp flags & (syn | ack) == (syn | ack)"
+_IS_UDP = f"meta l4proto {IPPROTO_UDP}"
 _TOO_MANY = "limit rate over 300/second burst 3000 packets accept"
 _PROBE = "{probe_ttl} update @probes{version} {{ {sender} }} accept"
 _PROBE_REPLY = "{receiver} @probes{version} accept"

@@ -15,6 +15,7 @@ from struct import Struct
 
 from weave.model.addresses import IPNetwork, mac_bytes
 from weave.model.names import PeerName
+from weave.model.protocols import IPPROTO_UDP
 from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VERIFIED, VxlanProbe
 from weave.system.checksum import with_checksum
 from weave.wire import WireError
@@ -30,7 +31,6 @@ _UDP = Struct(">HHHH")
 _BODY = Struct(">BB8s6s")
 _DONT_FRAGMENT = 0x4000
 _TTL = 64
-_PROTOCOL_UDP = 17
 _IP_BYTES = {4: _IPV4.size, 6: _IPV6.size}
 _CHECKSUM_AT = {4: 10, 6: 6}
 """The offset of the checksum in the IPv4 header, and in the UDP header over IPv6, which requires a checksum."""
@@ -49,13 +49,13 @@ def encode(probe: VxlanProbe, target: PeerName, source: PeerName, network: IPNet
     udp = _UDP.pack(DISCARD, DISCARD, size, 0) + body
     ends = network.network_address.packed, network.broadcast_address.packed
     if network.version == 4:
-        header = _IPV4.pack(0x45, 0, _IPV4.size + size, 0, _DONT_FRAGMENT, _TTL, _PROTOCOL_UDP, 0, *ends)
+        header = _IPV4.pack(0x45, 0, _IPV4.size + size, 0, _DONT_FRAGMENT, _TTL, IPPROTO_UDP, 0, *ends)
         packed = with_checksum(header, offset=_CHECKSUM_AT[4]) + udp
     else:
-        pseudo = b"".join(ends) + size.to_bytes(4) + _PROTOCOL_UDP.to_bytes(4)
+        pseudo = b"".join(ends) + size.to_bytes(4) + IPPROTO_UDP.to_bytes(4)
         padding = b"\0" * (size % 2)
         packed = (
-            _IPV6.pack(6 << 28, size, _PROTOCOL_UDP, _TTL, *ends)
+            _IPV6.pack(6 << 28, size, IPPROTO_UDP, _TTL, *ends)
             + with_checksum(udp + padding, offset=_CHECKSUM_AT[6], pseudo_header=pseudo)[:size]
         )
     return _ETHERNET.pack(mac_bytes(target), mac_bytes(source), ETH_P[network.version]) + packed

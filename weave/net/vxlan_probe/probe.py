@@ -19,6 +19,7 @@ from struct import Struct
 
 from weave.model.addresses import mac_bytes
 from weave.model.names import PeerName
+from weave.model.protocols import ETHERNET_BYTES
 from weave.wire import WireError
 
 ETHERTYPE = 0x88B5
@@ -30,7 +31,6 @@ _HEADERS = Struct(">B3xI 6s6sH")
 _BODY = Struct("BB8s")
 _FRAME = Struct(">6s6sH BB8s")
 _VNI_PRESENT = 8
-_ETHERNET_BYTES = 14
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ def encapsulate_tunnel_probe(datagram: bytes, target: PeerName, source: PeerName
 
 def decapsulate_tunnel_probe(frame: bytes) -> bytes | None:
     """Return the probe of an encrypted tunnel from a frame; None if the frame has another body."""
-    body = frame[_ETHERNET_BYTES:]
+    body = frame[ETHERNET_BYTES:]
     return body.removeprefix(_TUNNEL_PROBE) if body.startswith(_TUNNEL_PROBE) else None
 
 

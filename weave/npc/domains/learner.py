@@ -22,6 +22,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress, ip_address
+from weave.model.protocols import IPPROTO_UDP
 from weave.netlink.codec import Message, read_attributes
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
@@ -31,7 +32,7 @@ from weave.nft.routing import NAME_REPLIES
 from weave.npc.domains.addresses import LearnedAddressCache, Patterns, collect_domain_patterns
 from weave.npc.domains.journal import LearnedAddressJournal, uptime
 from weave.npc.domains.message import DnsResolution, parse_dns_reply
-from weave.npc.domains.packets import UDP, ParsedPacket, parse_packet, prepare_for_reinjection
+from weave.npc.domains.packets import ParsedPacket, parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler
 from weave.npc.kernel.enforcer import RulesetEnforcer
 from weave.npc.kernel.reports import RECEIVE_BYTES, open_nflog_socket, parse_nflog_packets
@@ -278,7 +279,7 @@ class DomainLearner:
 
     def _forward_reply(self, packet: ParsedPacket, sender: DnsReplySender, nursery: trio.Nursery) -> None:
         """Forward a DNS reply after its addresses are in the nftables sets, preserving the order of replies."""
-        messages = [packet.payload] if packet.protocol == UDP else self._tcp_reassembler.feed(packet)
+        messages = [packet.payload] if packet.protocol == IPPROTO_UDP else self._tcp_reassembler.feed(packet)
         fresh = self._learn(filter(None, map(parse_dns_reply, messages)))
         self._has_unreported_addresses = self._has_unreported_addresses or bool(fresh)
         if (not fresh and not self._pending_dns_reply_count) or self._pending_dns_reply_count >= MAX_WAITING:

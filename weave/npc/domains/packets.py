@@ -8,16 +8,15 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import NamedTuple
 
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.system.checksum import MOST, checksum
 
-TCP = 6
-UDP = 17
 IPV6_HEADER = 40
 UDP_HEADER = 8
 _PORTS = Struct(">HH")
 _SHORT = Struct(">H")
 _LONG = Struct(">I")
-_CHECKSUM_AT = {TCP: 16, UDP: 6}
+_CHECKSUM_AT = {IPPROTO_TCP: 16, IPPROTO_UDP: 6}
 _FIN = 0x01
 _SYN = 0x02
 _PSH = 0x08
@@ -73,7 +72,7 @@ def parse_packet(data: bytes) -> ParsedPacket | None:
         protocol, at = (data[9], (data[0] & 15) * 4) if version == 4 else (data[6], IPV6_HEADER)
         if protocol not in _CHECKSUM_AT:
             return None
-        size = UDP_HEADER if protocol == UDP else (data[at + 12] >> 4) * 4
+        size = UDP_HEADER if protocol == IPPROTO_UDP else (data[at + 12] >> 4) * 4
         if not len(data) >= at + size >= at + UDP_HEADER:
             return None
         return ParsedPacket(data, version, protocol, at, at + size)
@@ -88,7 +87,7 @@ def prepare_for_reinjection(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
     """
     if len(packet.data) <= mtu:
         yield _update_checksums(packet, bytearray(packet.data))
-    elif packet.protocol == UDP:
+    elif packet.protocol == IPPROTO_UDP:
         yield _truncate_reply(packet)
     else:
         yield from _split_into_segments(packet, mtu)
@@ -119,7 +118,7 @@ def _replace_payload(packet: ParsedPacket, payload: bytes, offset: int, *, is_la
         _SHORT.pack_into(data, 2, len(data))
     else:
         _SHORT.pack_into(data, 4, len(data) - IPV6_HEADER)
-    if packet.protocol == UDP:
+    if packet.protocol == IPPROTO_UDP:
         _SHORT.pack_into(data, at + 4, UDP_HEADER + len(payload))
     else:
         number: int = _LONG.unpack_from(data, at + 4)[0]

@@ -9,11 +9,12 @@ from dataclasses import replace
 from functools import cached_property
 
 from weave.model.addresses import IPAddress
+from weave.model.protocols import DNS_PORT
 from weave.npc.explain.identity import Workload
 from weave.npc.policy.evaluator import EvaluationStage, evaluate_direction
 from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
-from weave.npc.policy.model import DNS_PORT, Direction, Protocol, Tier
+from weave.npc.policy.model import Direction, Protocol, Tier
 from weave.npc.policy.requests import NOT_HTTP
 
 FAMILIES = (4, 6)

@@ -18,21 +18,13 @@ from itertools import count
 from weave.api.flows import FlowQuery, FlowReport, matches_client_or_server
 from weave.model.addresses import IPAddress
 from weave.model.labels import parse_labels
+from weave.model.protocols import DNS_PORT
 from weave.npc.explain.current_access import CurrentPolicyChecker
 from weave.npc.explain.identity import Workload, WorkloadIndex
 from weave.npc.explain.recorded import Owners, RecordedConnection, resolve_flows
 from weave.npc.policy.evaluator import evaluate, evaluate_direction
 from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.model import (
-    DNS_PORT,
-    ClusterSnapshot,
-    Direction,
-    NamespacedName,
-    Pod,
-    PolicyOrigin,
-    Protocol,
-    Selector,
-)
+from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Pod, PolicyOrigin, Protocol, Selector
 from weave.npc.policy.origins import select_origins
 from weave.npc.policy.selectors import select_by_labels, selector_matches
 

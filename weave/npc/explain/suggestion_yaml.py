@@ -5,10 +5,11 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from weave.api.text.formatting import abbreviate_list, format_age
+from weave.model.protocols import DNS_PORT
 from weave.npc.explain.identity import Workload
 from weave.npc.explain.suggestion import PolicySuggestions, SuggestedPolicy, SuggestedRule
 from weave.npc.policy.manifests import NAME_LABEL
-from weave.npc.policy.model import DNS_PORT, Direction, Operator, Protocol, Selector
+from weave.npc.policy.model import Direction, Operator, Protocol, Selector
 
 Manifest = Mapping[str, object]
 PEERS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}

@@ -5,13 +5,13 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
+from weave.model.protocols import DNS_PORT
 from weave.npc.explain.connection import PREPOSITIONS, describe_peer
 from weave.npc.policy.cilium import original_cilium_policy_name
 from weave.npc.policy.cilium_peers import CONTROL_PLANE
 from weave.npc.policy.joined import unresolved_cluster_selector_reason
 from weave.npc.policy.matching import PolicyIndex, rules_of, tier_rules_of
 from weave.npc.policy.model import (
-    DNS_PORT,
     CidrPeer,
     ClusterPolicy,
     ClusterSnapshot,

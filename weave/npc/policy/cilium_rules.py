@@ -7,12 +7,12 @@ deny rule, unsupported peers stand for all peers, and unsupported ports stand fo
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from weave.model.protocols import DNS_PORT
 from weave.npc.policy.cilium_icmp import parse_icmp_rule
 from weave.npc.policy.cilium_peers import ALL_PEERS, PEER_FIELDS, parse_endpoint_selector, parse_peers
 from weave.npc.policy.cilium_ports import lint_request_patterns, parse_l4_ports, parse_ports
 from weave.npc.policy.fields import Fields, ManifestError, expect_list, expect_object, quote
 from weave.npc.policy.model import (
-    DNS_PORT,
     AnyPort,
     CidrPeer,
     ExternalPeer,

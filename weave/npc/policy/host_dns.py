@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import TypeVar
 
 from weave.model.addresses import IPAddress, ip_network
+from weave.model.protocols import DNS_PORT
 from weave.npc.policy.model import (
-    DNS_PORT,
     CidrPeer,
     ClusterPolicy,
     DomainPeer,

@@ -17,10 +17,10 @@ from weave.defaults import MAX_PORT
 from weave.model.addresses import ip_network, is_address
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, is_label_value
 from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES, read_policy_labels
+from weave.model.protocols import DNS_PORT
 from weave.npc.policy.domains import parse_domain
 from weave.npc.policy.fields import ManifestError, quote
 from weave.npc.policy.model import (
-    DNS_PORT,
     CidrPeer,
     ClusterSnapshot,
     DomainPeer,

@@ -29,7 +29,6 @@ LOCAL_LABEL_PREFIX = "local:"
 ICMP_TYPES = {4: (1, 127), 6: (128, 255)}
 """The range of ICMP types that can start a connection, by IP family. The ranges are disjoint."""
 ECHO_REQUEST = {4: 8, 6: 128}
-DNS_PORT = 53
 RUNTIME_ID_CHARACTERS = 64
 
 

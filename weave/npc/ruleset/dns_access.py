@@ -7,8 +7,9 @@ the router blocks Docker's resolver inside the containers that `weave-npc` lists
 from collections.abc import Mapping
 
 from weave.model.addresses import ip_address
+from weave.model.protocols import DNS_PORT
 from weave.nft.hooks import DNS_DENIED_SETS
-from weave.npc.policy.model import DNS_PORT, Direction, HostDns, Protocol
+from weave.npc.policy.model import Direction, HostDns, Protocol
 from weave.npc.ruleset.interpreter import NewConnectionPacket, is_allowed_by_chain
 from weave.npc.ruleset.model import ADDRESS, PolicyChain, PolicyRuleset, PolicySet, dispatch_map_name
 

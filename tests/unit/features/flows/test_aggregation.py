@@ -8,14 +8,14 @@ from weave.api.report import EndpointReport
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
 from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNameResolver
-from weave.features.flows.ruleset import TCP, UDP
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
 from weave.model.addresses import IPAddress
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 
 WEB, DB, HOST, OUTSIDE = "10.32.0.1", "10.32.0.2", "10.32.0.9", "198.51.100.7"
 
 
-def key(client: str, server: str, protocol: int = TCP, port: int = 80) -> bytes:
+def key(client: str, server: str, protocol: int = IPPROTO_TCP, port: int = 80) -> bytes:
     return (
         ip_address(client).packed + ip_address(server).packed + bytes([protocol, 0, 0, 0]) + port.to_bytes(2) + bytes(2)
     )
@@ -84,8 +84,8 @@ def test_a_recent_period_is_summed_up_to_the_minute(store: FlowStore) -> None:
 
 
 def test_a_udp_flow_is_one_connection_however_many_packets_began_it(store: FlowStore) -> None:
-    store.add_counter_deltas({"opened4": {key(WEB, DB, UDP): 3}}, 0)
-    store.add_counter_deltas({"opened4": {key(WEB, DB, UDP): 5}}, 10)
+    store.add_counter_deltas({"opened4": {key(WEB, DB, IPPROTO_UDP): 3}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB, IPPROTO_UDP): 5}}, 10)
     assert seen(store) == [("web", "b" * 12, 1, 0)]
 
 
@@ -199,6 +199,11 @@ def test_cached_bytes_of_both_directions_count_for_their_connection(store: FlowS
     web, db = ip_address(WEB).packed, ip_address(DB).packed
     store.add_counter_deltas({"opened4": {key(WEB, DB): 1}, "carried4": {key(WEB, DB): 100}}, 100.0)
     store.add_flow_cache_bytes(
-        {(web, db, TCP, 40000, 80): 20, (db, web, TCP, 80, 40000): 3, (db, web, TCP, 40000, 81): 9}, 100.0
+        {
+            (web, db, IPPROTO_TCP, 40000, 80): 20,
+            (db, web, IPPROTO_TCP, 80, 40000): 3,
+            (db, web, IPPROTO_TCP, 40000, 81): 9,
+        },
+        100.0,
     )
     assert [row[2:] for row in seen(store)] == [(1, 123)]

@@ -13,7 +13,7 @@ from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history import FORMAT, MAX_PAIRS, FlowHistory, HistoryEntry, decode_history, encode_history
 from weave.features.flows.history_file import FlowHistoryFile, history_path
-from weave.features.flows.ruleset import TCP
+from weave.model.protocols import IPPROTO_TCP
 
 DAY_S = 86400.0
 
@@ -87,7 +87,9 @@ def test_a_file_that_makes_no_sense_is_reported_and_replaced(
 
 def test_history_survives_a_reboot(tmp_path: Path) -> None:
     store = FlowStore(EndpointNameResolver([ip_network("10.32.0.0/12")], "weave.local.", None))
-    key = ip_address("198.51.100.7").packed + ip_address("10.32.0.2").packed + bytes([TCP, 0, 0, 0, 0, 80, 0, 0])
+    key = (
+        ip_address("198.51.100.7").packed + ip_address("10.32.0.2").packed + bytes([IPPROTO_TCP, 0, 0, 0, 0, 80, 0, 0])
+    )
     store.add_counter_deltas({"served4": {key: 3}}, time.monotonic())
     before, after = (FlowHistoryFile(tmp_path / "flows", "h1") for _ in range(2))
     before.merge_new_flows(store)

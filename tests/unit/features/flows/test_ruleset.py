@@ -4,14 +4,13 @@ from ipaddress import ip_address
 
 from weave.features.flows.ruleset import (
     HIGH_WATER,
-    TCP,
-    UDP,
     FlowKey,
     build_flow_counter_table,
     decode_flow_key,
     read_counter_totals,
     select_counters_to_evict,
 )
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.netlink.codec import attribute, nested
 from weave.netlink.nftables import GENERIC, NFTA_DATA_VALUE, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_LIST_ELEMENTS
 from weave.netlink.set_elements import (
@@ -23,8 +22,8 @@ from weave.netlink.set_elements import (
     read_elements,
 )
 
-KEY = bytes([10, 32, 0, 1, 10, 32, 0, 2, UDP, 0, 0, 0, 0, 53, 0, 0])
-KEY6 = ip_address("fd00::1").packed + ip_address("fd00::2").packed + bytes([TCP, 0, 0, 0, 0x1F, 0x90, 0, 0])
+KEY = bytes([10, 32, 0, 1, 10, 32, 0, 2, IPPROTO_UDP, 0, 0, 0, 0, 53, 0, 0])
+KEY6 = ip_address("fd00::1").packed + ip_address("fd00::2").packed + bytes([IPPROTO_TCP, 0, 0, 0, 0x1F, 0x90, 0, 0])
 
 
 def element(key: bytes, packets: int, octets: int) -> bytes:
@@ -55,8 +54,8 @@ def test_a_flow_in_two_sets_has_one_key_object() -> None:
 
 
 def test_keys_are_decoded() -> None:
-    assert decode_flow_key(KEY) == FlowKey(ip_address("10.32.0.1"), ip_address("10.32.0.2"), UDP, 53)
-    assert decode_flow_key(KEY6) == FlowKey(ip_address("fd00::1"), ip_address("fd00::2"), TCP, 8080)
+    assert decode_flow_key(KEY) == FlowKey(ip_address("10.32.0.1"), ip_address("10.32.0.2"), IPPROTO_UDP, 53)
+    assert decode_flow_key(KEY6) == FlowKey(ip_address("fd00::1"), ip_address("fd00::2"), IPPROTO_TCP, 8080)
 
 
 def test_each_datagram_from_outside_renews_its_flow() -> None:

@@ -14,7 +14,8 @@ import errno
 from collections.abc import Sequence
 from pathlib import Path
 
-from weave.features.flows.cache.state import TCP, BridgedFlow
+from weave.features.flows.cache.state import BridgedFlow
+from weave.model.protocols import IPPROTO_TCP
 from weave.netlink import conntrack
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -25,7 +26,9 @@ _PURPOSE = "update the conntrack entry of a cached connection"
 
 def require_conntrack_netlink(netfilter: Netlink) -> None:
     """Raise `NetlinkFailure` if the kernel has no netlink interface for conntrack."""
-    _get_entry(netfilter, (bytes(4), bytes(4), TCP, 0, 0), "use conntrack over netlink (module nf_conntrack_netlink)")
+    _get_entry(
+        netfilter, (bytes(4), bytes(4), IPPROTO_TCP, 0, 0), "use conntrack over netlink (module nf_conntrack_netlink)"
+    )
 
 
 def set_tcp_liberal(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
@@ -33,7 +36,9 @@ def set_tcp_liberal(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
 
     Also clear the "highest ACK" and "unacknowledged data" flags of their conntrack entries.
     """
-    _update_entries(netfilter, [conntrack.set_tcp_liberal(flow.five_tuple) for flow in flows if flow.protocol == TCP])
+    _update_entries(
+        netfilter, [conntrack.set_tcp_liberal(flow.five_tuple) for flow in flows if flow.protocol == IPPROTO_TCP]
+    )
 
 
 def restore_conntrack_timeouts(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
@@ -41,7 +46,8 @@ def restore_conntrack_timeouts(netfilter: Netlink, flows: Sequence[BridgedFlow])
     established = [
         flow
         for flow in flows
-        if flow.protocol == TCP and conntrack.is_tcp_established(_get_entry(netfilter, flow.five_tuple, _PURPOSE))
+        if flow.protocol == IPPROTO_TCP
+        and conntrack.is_tcp_established(_get_entry(netfilter, flow.five_tuple, _PURPOSE))
     ]
     if established:
         seconds = int(ESTABLISHED_TIMEOUT.read_text(encoding="ascii"))

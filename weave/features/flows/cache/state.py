@@ -20,7 +20,6 @@ MAX_FLOWS = 1024
 """The maximum number of cached flows. The router reads each entry once a second."""
 MAX_ADMISSIONS = 256
 """The maximum number of admissions per second. The limit bounds the router's CPU time."""
-TCP = 6
 
 FLOW = Struct("=I6s6s16s16s2s2sBB2x")
 PROPOSAL = Struct(f"={FLOW.size}sQ")

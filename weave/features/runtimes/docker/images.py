@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from store import Store
 from store.changes import Delete, Put
 from weave.features.runtimes.docker.engine import DockerApiClient, NoSuchObject, container_name_in_list
-from weave.image_labels import (
+from weave.model.image_labels import (
     find_inherited_namespace_keys,
     has_compose_name,
     has_own_compose_labels,

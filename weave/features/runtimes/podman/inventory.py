@@ -16,7 +16,7 @@ from weave.features.runtimes.podman.processes import (
     find_image_config,
     list_podman_processes,
 )
-from weave.image_labels import find_inherited_namespace_keys, list_namespace_keys
+from weave.model.image_labels import find_inherited_namespace_keys, list_namespace_keys
 from weave.model.labels import Labels
 from weave.model.runtime_containers import RuntimeContainer
 from weave.system.procfs import PROC

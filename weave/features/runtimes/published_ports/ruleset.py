@@ -17,7 +17,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from weave.cni.netavark import PROTOCOLS, PortMapping
 from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.model.foreign_interfaces import DOCKER_GATEWAY
-from weave.netlink.conntrack import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP, NatEntry
+from weave.model.protocols import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP
+from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import PUBLISHED
 from weave.nft.host_snat import host_snat
 from weave.nft.marks import VIA_PUBLISHED_PORT

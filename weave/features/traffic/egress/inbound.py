@@ -17,9 +17,10 @@ from weave.features.traffic.egress.ruleset import EgressTableContents, inbound_s
 from weave.features.traffic.vip.nat_entries import is_masqueraded, is_udp_or_open_tcp
 from weave.logs import fields
 from weave.model.addresses import IPAddress
+from weave.model.protocols import IPPROTO_TCP
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
+from weave.netlink.conntrack import FiveTuple, NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import NftSetElement, element_transaction
 from weave.nft.conntrack import read_entries

@@ -32,14 +32,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import collapse_addresses
 
-from weave.controllers.networks.dns_ruleset import DNS_PORT
 from weave.features.traffic.egress.gossip import VIA_KEYS
 from weave.features.traffic.egress.state import SourceRoute
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
 from weave.model.foreign_interfaces import DOCKER_GATEWAY
 from weave.model.networks import outermost_subnets
+from weave.model.protocols import DNS_PORT, IPPROTO_TCP
 from weave.net.naming import HOST_PREFIX
-from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
+from weave.netlink.conntrack import FiveTuple, NatEntry
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft import egress_probes
 from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT

@@ -14,12 +14,13 @@ from weave.errors import EnvironmentFailure
 from weave.features.traffic.vip import nat_entries
 from weave.features.traffic.vip.nat_entries import MAX_TIMEOUT_S, MAX_TRANSIENT_ENTRIES, TCP_CONNECTIONS, EntryClass
 from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.protocols import IPPROTO_TCP
 from weave.net.host import inspection
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import conntrack
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
+from weave.netlink.conntrack import FiveTuple, NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.messages import get_route
 from weave.netlink.replies import read_route

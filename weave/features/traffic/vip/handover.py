@@ -46,7 +46,8 @@ from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.names import PeerName
-from weave.netlink.conntrack import IPPROTO_UDP, FiveTuple, NatEntry
+from weave.model.protocols import IPPROTO_UDP
+from weave.netlink.conntrack import FiveTuple, NatEntry
 from weave.system.concurrency import gather
 from weave.system.reconciler import Reconciler
 from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_int, expect_list, expect_str

@@ -9,7 +9,8 @@ from math import inf
 from struct import Struct
 
 from weave.model.addresses import IPAddress, IPNetwork, ip_address
-from weave.netlink.conntrack import IPPROTO_TCP, IPPROTO_UDP, TCP_CONNTRACK_ESTABLISHED, FiveTuple, NatEntry
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
+from weave.netlink.conntrack import TCP_CONNTRACK_ESTABLISHED, FiveTuple, NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
 from weave.system.checksum import with_checksum
 from weave.wire import WireError

@@ -13,6 +13,7 @@ Layout of a frame in a frame batch, with each field shown as `offset name (size 
 from collections.abc import Iterator, Sequence
 from struct import Struct
 
+from weave.model.protocols import ETHERNET_BYTES, IPPROTO_UDP
 from weave.net.sleeve.limits import MAX_SEGMENTS, TAP_HEADER
 from weave.net.sleeve.protocol.wire import RECORD_HEAD, frame_end_offset
 from weave.system.checksum import checksum, ones_complement_sum
@@ -22,9 +23,7 @@ _VIRTIO = Struct("<BBHHHH")
 _NEEDS_CHECKSUM = 1
 _GSO_UDP = 5
 _CHECKSUM_AT = 6
-_UDP = 17
 _UDP_BYTES = 8
-_ETHERNET_BYTES = 14
 _TYPE = slice(12, 14)
 _V4_PLAIN = 0x45
 """The first byte of an IPv4 header without options."""
@@ -44,7 +43,7 @@ class _UdpLayout:
         self.header_struct = fields
         self.ip_header_bytes = ip_bytes
         self.ethertype = ethertype
-        self.udp_offset = _ETHERNET_BYTES + ip_bytes
+        self.udp_offset = ETHERNET_BYTES + ip_bytes
         self.payload_offset = RECORD_HEAD + TAP_HEADER + self.udp_offset + _UDP_BYTES
         self.non_gso_virtio_header = _VIRTIO.pack(_NEEDS_CHECKSUM, 0, 0, 0, self.udp_offset, _CHECKSUM_AT)
         """The virtio header of a single frame with an offloaded checksum."""
@@ -103,12 +102,12 @@ def _is_coalescible_udp(family: _UdpLayout, fields: tuple[bytes, ...], size: int
     if first[_TYPE] != family.ethertype or udp_length != _pack_u16(size + _UDP_BYTES):
         return False
     if family is _V6:
-        return length == udp_length and second[0] == _UDP
+        return length == udp_length and second[0] == IPPROTO_UDP
     return (
         length == _pack_u16(size + _UDP_BYTES + family.ip_header_bytes)
-        and first[_ETHERNET_BYTES] == _V4_PLAIN
+        and first[ETHERNET_BYTES] == _V4_PLAIN
         and second[:2] in _WHOLE
-        and second[3] == _UDP
+        and second[3] == IPPROTO_UDP
     )
 
 
@@ -124,7 +123,7 @@ def _coalesced_header(family: _UdpLayout, header: memoryview, size: int, count: 
     if family is _V6:
         return b"".join((virtio, first, length, second, udp))
     before: bytes = first + _pack_u16(data + family.ip_header_bytes) + bytes(header[_ID]) + second
-    return b"".join((virtio, before, _pack_u16(checksum(before[_ETHERNET_BYTES:] + ends[:8])), udp))
+    return b"".join((virtio, before, _pack_u16(checksum(before[ETHERNET_BYTES:] + ends[:8])), udp))
 
 
 def _pack_u16(number: int) -> bytes:

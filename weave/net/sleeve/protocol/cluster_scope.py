@@ -5,12 +5,12 @@ clusters do not need them: each cluster has its own querier, and group membershi
 idle link, the bridge takes over as the querier.
 """
 
+from weave.model.protocols import ETHERNET_BYTES
 from weave.net.sleeve import limits
 from weave.net.sleeve.protocol.wire import frames_of
 
 _IPV4 = b"\x08\x00"
 _IPV6 = b"\x86\xdd"
-_ETHERNET_BYTES = 14
 _IPV6_BYTES = 40
 _ROUTER_ALERT_BYTES = 8
 _HOP_BY_HOP = b"\x00"
@@ -19,7 +19,7 @@ _ICMPV6 = b"\x3a"
 _MLD_TYPES = (b"\x82", b"\x83", b"\x84", b"\x8f")
 """Query, report and done (RFC 2710), and the version 2 report (RFC 3810)."""
 _ROUTER_SOLICITATION = b"\x85"
-_INSPECTED_BYTES = _ETHERNET_BYTES + _IPV6_BYTES + _ROUTER_ALERT_BYTES + 1
+_INSPECTED_BYTES = ETHERNET_BYTES + _IPV6_BYTES + _ROUTER_ALERT_BYTES + 1
 
 
 def is_cluster_local_batch(batch: memoryview) -> bool:
@@ -28,8 +28,8 @@ def is_cluster_local_batch(batch: memoryview) -> bool:
 
 
 def _is_igmp_mld_or_rs(frame: bytes) -> bool:
-    ethertype = frame[12:_ETHERNET_BYTES]
-    packet = frame[_ETHERNET_BYTES:]
+    ethertype = frame[12:ETHERNET_BYTES]
+    packet = frame[ETHERNET_BYTES:]
     if ethertype == _IPV4:
         return packet[9:10] == _IGMP
     if ethertype != _IPV6:

@@ -8,6 +8,7 @@ import pytest
 from weave.features.flows.cache import state
 from weave.features.flows.cache.activity import BUSY_PACKETS
 from weave.features.flows.cache.state import BridgedFlow, CachedFlow, FlowUsage, ForwardTarget, QdiscSnapshot
+from weave.model.protocols import IPPROTO_TCP
 from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.containers.registry import VethRecord
 from weave.net.model import SLEEVE, Attachment
@@ -28,7 +29,9 @@ def address(number: int) -> bytes:
 
 
 def flow(port: int, source: int, destination: int) -> BridgedFlow:
-    return BridgedFlow(port, mac(source), mac(destination), address(source), address(destination), state.TCP, 40000, 80)
+    return BridgedFlow(
+        port, mac(source), mac(destination), address(source), address(destination), IPPROTO_TCP, 40000, 80
+    )
 
 
 PORTS = BridgeForwardingView(

@@ -6,7 +6,8 @@ import pytest
 
 from weave.features.traffic.egress.inbound import filter_accepted_sockets, find_inbound_connections
 from weave.features.traffic.egress.ruleset import EgressTableContents
-from weave.netlink.conntrack import IPPROTO_TCP, IPPROTO_UDP, NatEntry
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
+from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
 from weave.system.tcp_sockets import TCP_ESTABLISHED, TCP_LISTEN, TCP_TIME_WAIT, TcpSocket
 

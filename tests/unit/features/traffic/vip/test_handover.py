@@ -22,7 +22,8 @@ from weave.features.traffic.vip.handover import (
 from weave.features.traffic.vip.nat_entries import EntryClass
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.netlink.conntrack import IPPROTO_UDP, NatEntry
+from weave.model.protocols import IPPROTO_UDP
+from weave.netlink.conntrack import NatEntry
 
 H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 

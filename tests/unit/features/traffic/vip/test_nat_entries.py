@@ -17,7 +17,8 @@ from weave.features.traffic.vip.nat_entries import (
     tcp_tuples_and_zones,
     vip_of,
 )
-from weave.netlink.conntrack import IPPROTO_TCP, IPPROTO_UDP, TCP_CONNTRACK_ESTABLISHED, NatEntry
+from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
+from weave.netlink.conntrack import TCP_CONNTRACK_ESTABLISHED, NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
 from weave.wire import WireError
 

@@ -46,8 +46,9 @@ from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.names import PeerName
+from weave.model.protocols import IPPROTO_UDP
 from weave.net.host import sysctl
-from weave.netlink.conntrack import IPPROTO_UDP, NatEntry
+from weave.netlink.conntrack import NatEntry
 from weave.nft.conntrack import StaleEntryFilter, delete_stale_on_host
 from weave.system.concurrency import poll_until
 from weave.system.reconciler import Reconciler
