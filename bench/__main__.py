@@ -5,8 +5,8 @@ import os
 import sys
 from collections.abc import Sequence
 
-from bench import against, results, suite, tables
-from bench.registry import benches
+from bench.framework import against, results, suite, tables
+from bench.framework.registry import benches
 from tests.programs import UNPACKED
 
 USAGE = "usage: python -m bench list [--json] | all [NAME ...] [--again] | tables | NAME [--against COMMIT] [options]"

@@ -18,7 +18,7 @@ from itertools import product
 
 import pytest
 
-from bench.without_decap_flag import without_decap_flag
+from bench.datapath.without_decap_flag import without_decap_flag
 from tests.lab.cached_flows import ETHTOOL_SGRO, ETHTOOL_STSO, UDP_SEGMENT, Sockets, family_of
 from tests.lab.world import LAB, TRUSTED, World, world
 from weave.api.report import MODE_VXLAN

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 import pytest
 from dnslib import RCODE, RR, A, DNSRecord
 
-from bench.dns import HOST, NAMES, NOT_SATURATED, Clients, Sample, compare
-from bench.harness import CannotMeasure
+from bench.dns.server import HOST, NAMES, NOT_SATURATED, Clients, Sample, compare
+from bench.framework.harness import CannotMeasure
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("cc", "taskset")]
 

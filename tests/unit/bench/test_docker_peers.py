@@ -1,7 +1,7 @@
 import pytest
 
-from bench.docker_peers import START, STREAM, SWARM, UNENCRYPTED, WEAVE, Round, summarize
-from bench.harness import CannotMeasure
+from bench.containers.docker_peers import START, STREAM, SWARM, UNENCRYPTED, WEAVE, Round, summarize
+from bench.framework.harness import CannotMeasure
 
 
 def fail():

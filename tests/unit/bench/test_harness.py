@@ -2,16 +2,16 @@ import json
 
 import pytest
 
-from bench.harness import CannotMeasure, exclusive, run, scratch
-from bench.registry import benches
-from bench.report import Result, Verdict
+from bench.framework.harness import CannotMeasure, exclusive, run, scratch
+from bench.framework.registry import benches
+from bench.framework.report import Result, Verdict
 
 GOOD = Result("unit-test", verdicts=[Verdict("ratio", 1, 0.5)])
 
 
 @pytest.fixture(autouse=True)
 def _locks(tmp_path, monkeypatch):
-    monkeypatch.setattr("bench.harness.LOCK_DIR", tmp_path / "locks")
+    monkeypatch.setattr("bench.framework.harness.LOCK_DIR", tmp_path / "locks")
 
 
 def test_a_goal_not_reached_is_still_a_measurement(capsys):

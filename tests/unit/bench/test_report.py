@@ -2,7 +2,7 @@ import json
 
 import pytest
 
-from bench.report import AT_MOST, Result, Row, Verdict, markdown_table, number, table
+from bench.framework.report import AT_MOST, Result, Row, Verdict, markdown_table, number, table
 
 MET = Verdict("ratio", 0.97, 0.95)
 SHORT = Verdict("attach", 4.125, 3, AT_MOST, "ms")

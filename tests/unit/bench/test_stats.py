@@ -1,6 +1,6 @@
 import pytest
 
-from bench.stats import interleaved, paired_ratio, percentile
+from bench.framework.stats import interleaved, paired_ratio, percentile
 
 
 def test_sides_take_turns_and_turn_round():

@@ -2,11 +2,11 @@ from dataclasses import replace
 
 import pytest
 
-from bench import against, results, suite
-from bench.harness import CannotMeasure
-from bench.registry import Bench
-from bench.report import AT_MOST, Result, Row, Verdict
-from bench.summary import verdict_series
+from bench.framework import against, results, suite
+from bench.framework.harness import CannotMeasure
+from bench.framework.registry import Bench
+from bench.framework.report import AT_MOST, Result, Row, Verdict
+from bench.framework.summary import verdict_series
 
 PROVENANCE = results.Provenance("abc", "source", "2 cores", "2026-01-01")
 BENCHES = [

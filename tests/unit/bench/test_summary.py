@@ -1,5 +1,5 @@
-from bench.report import AT_MOST, Result, Row, Verdict
-from bench.summary import combine_notes, combine_rows, verdict_series
+from bench.framework.report import AT_MOST, Result, Row, Verdict
+from bench.framework.summary import combine_notes, combine_rows, verdict_series
 
 
 def run(*rows, verdicts=(), notes=()):

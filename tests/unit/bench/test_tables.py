@@ -1,8 +1,8 @@
 import pytest
 
-from bench import results, tables
-from bench.registry import benches
-from bench.report import Row
+from bench.framework import results, tables
+from bench.framework.registry import benches
+from bench.framework.report import Row
 
 
 @pytest.mark.parametrize("page", tables.PAGES, ids=lambda page: page.name)

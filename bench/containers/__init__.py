@@ -1,0 +1,1 @@
+"""Benches of attaching containers, and of Docker networks."""

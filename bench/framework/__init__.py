@@ -1,0 +1,1 @@
+"""Run benches, combine their results, and publish them."""

@@ -1,0 +1,1 @@
+"""Benches of the mesh: convergence, recovery and gossip traffic."""

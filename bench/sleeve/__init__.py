@@ -1,0 +1,1 @@
+"""Benches of the sleeve, beside other userspace tunnels."""

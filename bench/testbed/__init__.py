@@ -1,0 +1,1 @@
+"""The baselines, load generators and process measurements that several benches share."""
