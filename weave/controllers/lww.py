@@ -18,6 +18,7 @@ from functools import reduce
 from typing import Generic, TypeVar
 
 from weave.model.names import PeerName
+from weave.schema import Codec, Key, Record, integer
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -39,8 +40,13 @@ class VersionedValue(Generic[V]):
     """One peer's entry for a key of an `LwwMap`."""
 
     version: int
-    value: V | None
+    value: V | None = None
     """None is a tombstone."""
+
+
+def versioned(key: str, codec: Codec[V]) -> Record[VersionedValue[V]]:
+    """Declare the entry {"v": version, KEY: value}. A tombstone lacks the key."""
+    return Record(VersionedValue, version=Key("v", integer(1)), value=Key(key, codec, omits_default=True))
 
 
 Write = tuple[PeerName, VersionedValue[V]]

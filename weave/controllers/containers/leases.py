@@ -13,25 +13,24 @@ from dataclasses import dataclass
 import trio
 
 from store import Store
-from store.changes import Delete, Put
 from weave.api.address_request import AddressRequest
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.records import ipam_owner_id
+from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
 from weave.model.addresses import IPInterface
+from weave.schema import TEXT, Key, Record
 from weave.system.reconciler import Reconciler
-from weave.wire import expect_map, expect_str, pack, unpack
 
 log = logging.getLogger("weave.cni")
 
-TABLE = "router.leases"
 GC_INTERVAL_S = 15.0
 GRACE_S = 60.0
 """How long a lease is kept after its namespace is deleted. A slow runtime may still call DEL."""
 
-Key = tuple[str, str]
+LeaseKey = tuple[str, str]
 """Container and interface."""
 
 
@@ -47,7 +46,7 @@ class IpamLease:
     """Device and inode of the namespace, because its path may be used again."""
 
     @property
-    def key(self) -> Key:
+    def key(self) -> LeaseKey:
         """Return the container ID and the interface name, which together identify the lease on this host."""
         return self.container, self.interface
 
@@ -55,6 +54,18 @@ class IpamLease:
     def is_netns_deleted(self) -> bool:
         """Return whether the container's namespace was deleted."""
         return bool(self.netns) and read_netns_inode(self.netns) != self.netns_inode
+
+
+_LEASE = Record(
+    IpamLease,
+    container=Key("container", TEXT),
+    interface=Key("interface", TEXT),
+    network=Key("network", TEXT),
+    netns=Key("netns", TEXT),
+    netns_inode=Key("namespace", TEXT),
+)
+LEASES = StoredTable("router.leases", INTERFACE_KEY, _LEASE.pack, _LEASE.unpack, InvalidRow.SKIP)
+"""The IPs of a skipped lease stay allocated until CNI DEL."""
 
 
 def read_netns_inode(path: str) -> str:
@@ -72,8 +83,8 @@ class IpamLeases:
     def __init__(self, store: Store, address_manager: AddressManager) -> None:
         self._store = store
         self._address_manager = address_manager
-        self._leases: dict[Key, IpamLease] = {}
-        self._netns_missing_since: dict[Key, float] = {}
+        self._leases: dict[LeaseKey, IpamLease] = {}
+        self._netns_missing_since: dict[LeaseKey, float] = {}
         self.garbage_collector = Reconciler(
             "leases",
             self._collect_garbage,
@@ -91,34 +102,13 @@ class IpamLeases:
 
     async def load_stored_leases(self) -> None:
         """Load the stored leases after a restart."""
-        for value in (await self._store.read(TABLE)).values():
-            row = expect_map(unpack(value), "a lease")
-            lease = IpamLease(
-                *(expect_str(row.get(key), key) for key in ("container", "interface", "network", "netns", "namespace"))
-            )
-            self._leases[lease.key] = lease
+        self._leases = await LEASES.read(self._store)
 
     async def acquire(self, lease: IpamLease, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         """Allocate the requested IPs for a lease, and roll back on failure. The call is idempotent."""
         is_new = lease.key not in self._leases
         owner_id = ipam_owner_id(lease.container, lease.interface)
-        await self._store.commit(
-            [
-                Put(
-                    TABLE,
-                    _row_key(lease.key),
-                    pack(
-                        {
-                            "container": lease.container,
-                            "interface": lease.interface,
-                            "network": lease.network,
-                            "netns": lease.netns,
-                            "namespace": lease.netns_inode,
-                        }
-                    ),
-                )
-            ]
-        )
+        await self._store.commit([LEASES.put(lease.key, lease)])
         self._leases[lease.key] = lease
         try:
             return [await self._address_manager.allocate(owner_id, request) for request in requests]
@@ -137,7 +127,7 @@ class IpamLeases:
         key = (container, interface)
         self._netns_missing_since.pop(key, None)
         if self._leases.pop(key, None) is not None:
-            await self._store.commit([Delete(TABLE, _row_key(key))])
+            await self._store.commit([LEASES.delete(key)])
 
     async def _collect_garbage(self) -> None:
         """Release the expired leases. One failure does not stop the other releases."""
@@ -151,12 +141,8 @@ class IpamLeases:
         if failures:
             raise EnvironmentFailure(str(failures[0])) from failures[0]
 
-    def _find_expired_leases(self, now: float) -> list[Key]:
+    def _find_expired_leases(self, now: float) -> list[LeaseKey]:
         """Return the leases whose namespace was deleted at least `GRACE_S` ago."""
         dead = {key for key, lease in self._leases.items() if lease.is_netns_deleted}
         self._netns_missing_since = {key: self._netns_missing_since.get(key, now) for key in sorted(dead)}
         return [key for key, since in self._netns_missing_since.items() if now - since >= GRACE_S]
-
-
-def _row_key(key: Key) -> bytes:
-    return "\0".join(key).encode()

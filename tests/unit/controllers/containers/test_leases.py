@@ -1,5 +1,6 @@
 """Leases of addresses outlive a restart, end some time after their namespace, and are not held when taking fails."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -7,10 +8,11 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from store import MemoryStore
+from store import MemoryStore, Put
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.errors import Conflict, NotFound
-from weave.controllers.containers.leases import GC_INTERVAL_S, GRACE_S, IpamLease, IpamLeases, read_netns_inode
+from weave.controllers.containers.leases import GC_INTERVAL_S, GRACE_S, LEASES, IpamLease, IpamLeases, read_netns_inode
+from weave.errors import LocalError
 from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 
 ADDRESS = parse_ip_interface("10.32.0.5/12")
@@ -77,3 +79,20 @@ async def test_nothing_is_leased_where_no_address_is_had(tmp_path: Path, autojum
         await leases.acquire(lease(tmp_path), [DynamicIpRequest()])
     assert not leases.has_lease("c1", "eth0")
     assert await store.read("router.leases") == {}
+
+
+async def test_a_namespace_path_of_256_characters_is_refused_before_anything_is_stored() -> None:
+    store, address_manager = MemoryStore(), FakeAddressing()
+    leases = IpamLeases(store, address_manager)  # type: ignore[arg-type]
+    with pytest.raises(LocalError, match="netns should be printable text of up to 255 characters"):
+        await leases.acquire(lease(Path("/" + "n" * 255)), [DynamicIpRequest()])
+    assert (await store.read("router.leases"), address_manager.held, leases.list_by_network("pods")) == ({}, {}, [])
+
+
+async def test_a_namespace_path_of_256_characters_from_an_earlier_release_does_not_prevent_the_start() -> None:
+    store, longest = MemoryStore(), lease(Path("/" + "n" * 254))
+    too_long = replace(longest, container="c2", netns=longest.netns + "n")
+    await store.commit([LEASES.put(longest.key, longest), Put("router.leases", b"c2\0eth0", LEASES.encode(too_long))])
+    leases = IpamLeases(store, FakeAddressing())  # type: ignore[arg-type]
+    await leases.load_stored_leases()
+    assert leases.list_by_network("pods") == [longest]

@@ -1,12 +1,7 @@
 """The wire formats of sites. Unknown map keys are skipped.
 
-channel `sites` (durable)    key    KIND NAME; see `SettingKind`
-                             value  map {"v": version, "a": arguments}, or {"v": version} for a tombstone
-channel `site_containers`    key    the container's id
-                             value  map {"n": name, "p": project, "s": Compose service, "t": creation time, "h": state,
-                                    "a": [address, network] rows, "e": lowest exposed port, "l": [key, value] rows,
-                                    "x": whether the labels exceed the limit, "o": true for an outdated proxy,
-                                    "r": true while the container waits for a restart}
+channel `sites` (durable)    key: KIND NAME, see `SettingKind`; value: the version and the arguments
+channel `site_containers`    key: the container's id; value: a `SiteContainer`
 """
 
 import re
@@ -14,22 +9,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from weave.api.sites import BackendState, ProxyType, normalise_host_name
-from weave.controllers.lww import ChannelCodec, VersionedValue
-from weave.errors import LocalError
+from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.mesh import channels
-from weave.model.addresses import IPInterface, parse_address, parse_ip_interface, parse_network
-from weave.wire import (
-    Plain,
-    WireError,
-    expect_bool,
-    expect_bytes,
-    expect_int,
-    expect_list,
-    expect_map,
-    expect_str,
-    pack,
-    unpack,
-)
+from weave.model.addresses import IPInterface, parse_address, parse_network
+from weave.schema import BOOL, BYTES, COUNT, IP_INTERFACE, PORT, TEXT, Key, Record, list_of, row
+from weave.wire import WireError, expect_str, unpack
 
 MAX_LABELS = 256
 MAX_LABEL_BYTES = 16 << 10
@@ -97,6 +81,28 @@ class SiteContainer:
         return f"{self.project}/{self.service}" if self.service else self.name
 
 
+_LABEL_TEXT = BYTES.convert(lambda raw: raw.decode(errors="replace"), lambda label: label.encode(errors="replace"))
+_CONTAINER = Record(
+    SiteContainer,
+    name=Key("n", TEXT),
+    project=Key("p", TEXT),
+    service=Key("s", TEXT),
+    created_at=Key("t", COUNT),
+    state=Key("h", TEXT.convert(BackendState, str)),
+    addresses=Key("a", list_of(row(IP_INTERFACE, TEXT), MAX_ADDRESSES)),
+    lowest_port=Key("e", PORT),
+    labels=Key("l", list_of(row(_LABEL_TEXT, _LABEL_TEXT), MAX_LABELS)),
+    has_too_many_labels=Key("x", BOOL),
+    is_outdated=Key("o", BOOL, omits_default=True),
+    lacks_web_ports=Key("c", BOOL, omits_default=True),
+    is_restarting=Key("r", BOOL, omits_default=True),
+)
+_SETTING = versioned("a", list_of(TEXT, MAX_ARGUMENTS))
+_SUBNETS = versioned("a", list_of(TEXT.convert(lambda subnet: str(parse_network(subnet)), str), MAX_ARGUMENTS))
+_SERVERS = versioned("a", list_of(TEXT.convert(lambda server: str(parse_address(server)), str), MAX_ARGUMENTS))
+_SETTING_BY_KIND = {SettingKind.DOMAIN.value: _SUBNETS, SettingKind.UPSTREAM.value: _SERVERS}
+
+
 def _decode_setting_key(key: bytes) -> SettingKey:
     kind, _, name = key.decode().partition(" ")
     if kind in (SettingKind.PROXY, SettingKind.ALLOW) and not re.fullmatch(_WORKLOAD, name, re.ASCII):
@@ -108,90 +114,26 @@ def _decode_setting_key(key: bytes) -> SettingKey:
     return expect_str(kind, "the kind of a setting"), expect_str(name, "the name of a setting", max_len=2 * MAX_NAME)
 
 
-def _encode_setting(entry: VersionedValue[Arguments]) -> bytes:
-    return pack({"v": entry.version} if entry.value is None else {"v": entry.version, "a": entry.value})
-
-
 def _decode_setting(key: SettingKey, value: bytes) -> VersionedValue[Arguments]:
-    body = expect_map(unpack(value), "a setting of sites")
-    version = expect_int(body.get("v"), "the version of a setting", 1)
-    if "a" not in body:
-        return VersionedValue(version, None)
-    size = 1 if key[0] in (SettingKind.PROXY, SettingKind.CLAIM) else None
-    texts = expect_list(body["a"], "the arguments", size=size, max_len=MAX_ARGUMENTS)
-    arguments = tuple(expect_str(text, "an argument") for text in texts)
+    entry = _SETTING_BY_KIND.get(key[0], _SETTING).unpack(value)
+    if (arguments := entry.value) is None:
+        return entry
+    if key[0] in (SettingKind.PROXY, SettingKind.CLAIM) and len(arguments) != 1:
+        raise WireError(f"a setting of the kind {key[0]} should have one argument")
     if key[0] == SettingKind.PROXY and arguments[0] not in tuple(ProxyType):
         raise WireError(f"the type of a proxy must be one of {', '.join(ProxyType)}")
     if key[0] == SettingKind.SHARE and (len(set(arguments)) < 2 or not all(map(_PROJECT.fullmatch, arguments))):
         raise WireError("name at least two projects, without their services; to list them, run `weave sites`")
-    try:
-        if key[0] == SettingKind.UPSTREAM:
-            arguments = tuple(str(parse_address(text)) for text in arguments)
-        return VersionedValue(
-            version, tuple(map(str, map(parse_network, arguments))) if key[0] == SettingKind.DOMAIN else arguments
-        )
-    except LocalError as exc:
-        raise WireError(str(exc)) from exc
-
-
-def _encode_container(container: SiteContainer) -> bytes:
-    body: dict[str, Plain] = {
-        "n": container.name,
-        "p": container.project,
-        "s": container.service,
-        "t": container.created_at,
-        "h": container.state.value,
-        "a": [[str(address), network] for address, network in container.addresses],
-        "e": container.lowest_port,
-        "l": [[text.encode(errors="replace") for text in label] for label in container.labels],
-        "x": container.has_too_many_labels,
-    }
-    if container.is_outdated:
-        body["o"] = True
-    if container.lacks_web_ports:
-        body["c"] = True
-    if container.is_restarting:
-        body["r"] = True
-    return pack(body)
+    return entry
 
 
 def _decode_container(container_id: str, value: bytes) -> SiteContainer:
-    body = expect_map(unpack(value), "a container of a site")
-    try:
-        return SiteContainer(
-            expect_str(container_id, "a container's id"),
-            expect_str(body.get("n"), "a container's name"),
-            expect_str(body.get("p"), "a project"),
-            expect_str(body.get("s"), "a Compose service"),
-            expect_int(body.get("t"), "a creation time"),
-            BackendState(expect_str(body.get("h"), "a state")),
-            tuple(map(_decode_address, expect_list(body.get("a"), "addresses", max_len=MAX_ADDRESSES))),
-            expect_int(body.get("e"), "a port", 0, 65535),
-            tuple(map(_decode_label, expect_list(body.get("l"), "labels", max_len=MAX_LABELS))),
-            expect_bool(body.get("x"), "the mark of too many labels"),
-            is_outdated=expect_bool(body.get("o", False), "the mark of an outdated proxy"),
-            lacks_web_ports=expect_bool(body.get("c", False), "the mark of a proxy without ports"),
-            is_restarting=expect_bool(body.get("r", False), "the mark of a restarting container"),
-        )
-    except (LocalError, ValueError) as exc:
-        raise WireError(f"a container of a site is invalid: {exc}") from exc
-
-
-def _decode_address(row: object) -> tuple[IPInterface, str]:
-    address, network = expect_list(row, "an address and its network", size=2)
-    return parse_ip_interface(expect_str(address, "an address")), expect_str(network, "a network")
-
-
-def _decode_label(row: object) -> tuple[str, str]:
-    key, value = (
-        expect_bytes(text, "a label").decode(errors="replace") for text in expect_list(row, "a label", size=2)
-    )
-    return key, value
+    return _CONTAINER.from_map(unpack(value), container_id=expect_str(container_id, "a container's id"))
 
 
 SETTINGS: ChannelCodec[SettingKey, VersionedValue[Arguments]] = ChannelCodec(
-    channels.SITES, lambda key: " ".join(key).encode(), _decode_setting_key, _encode_setting, _decode_setting
+    channels.SITES, lambda key: " ".join(key).encode(), _decode_setting_key, _SETTING.pack, _decode_setting
 )
 CONTAINERS: ChannelCodec[str, SiteContainer] = ChannelCodec(
-    channels.SITE_CONTAINERS, str.encode, bytes.decode, _encode_container, _decode_container
+    channels.SITE_CONTAINERS, str.encode, bytes.decode, _CONTAINER.pack, _decode_container
 )

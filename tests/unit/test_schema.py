@@ -1,0 +1,105 @@
+"""A declared codec enforces its limits, skips unknown keys, and raises only `WireError`."""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from weave.errors import LocalError
+from weave.schema import (
+    BOOL,
+    FLAG,
+    IP,
+    PACKED_IP,
+    PORT,
+    TEXT,
+    Codec,
+    Key,
+    Record,
+    binary,
+    integer,
+    list_of,
+    map_of,
+    nullable,
+    row,
+    row_of,
+    text,
+)
+from weave.wire import WireError, pack
+
+
+@dataclass(frozen=True)
+class Listener:
+    protocol: str
+    port: int
+
+    def __post_init__(self) -> None:
+        if self.protocol == "icmp":
+            raise LocalError("ICMP has no ports")
+
+
+@dataclass(frozen=True)
+class Server:
+    listener: Listener
+    name: str = "web"
+    is_ready: bool = False
+    labels: dict[str, str] = field(default_factory=dict)
+
+
+SERVER = Record(
+    Server,
+    listener=Record(Listener, protocol=Key("t", TEXT), port=Key("p", PORT)),
+    name=Key("n", TEXT, is_optional=True),
+    is_ready=Key("r", BOOL, omits_default=True),
+    labels=Key("l", map_of(TEXT), omits_default=True),
+)
+HTTP = Listener("tcp", 80)
+
+
+def test_a_record_writes_its_keys_in_order_and_omits_only_the_declared_defaults() -> None:
+    assert SERVER.pack(Server(HTTP)) == pack({"t": "tcp", "p": 80, "n": "web"})
+    assert SERVER.to_map(Server(HTTP, "a", True, {"k": "v"})) == {
+        "t": "tcp",
+        "p": 80,
+        "n": "a",
+        "r": True,
+        "l": {"k": "v"},
+    }
+
+
+def test_a_record_skips_unknown_keys_and_gives_missing_optional_keys_their_defaults() -> None:
+    assert SERVER.unpack(pack({"t": "tcp", "p": 80, "future": [1]})) == Server(HTTP)
+
+
+@pytest.mark.parametrize(
+    ("codec", "value", "message"),
+    [
+        (SERVER, [], "Server should be a map"),
+        (SERVER, {"t": "tcp"}, "port should be an integer from 0 to 65535"),
+        (SERVER, {"t": "tcp", "p": 80, "r": None}, "is_ready should be true or false"),
+        (SERVER, {"t": "tcp", "p": 80, "l": {"k": 1}}, "labels should be printable text"),
+        (SERVER, {"t": "icmp", "p": 80}, "ICMP has no ports"),
+        (integer(1, 3), 4, "from 1 to 3"),
+        (text(2), "abc", "up to 2 characters"),
+        (binary(size=2), b"a", "2 bytes"),
+        (list_of(PORT, 1), [1, 2], "up to 1 items"),
+        (row(TEXT, PORT), ["a", 1, 2], "a list of 2 items"),
+        (row_of(Listener, protocol=TEXT, port=PORT), ["icmp", 1], "ICMP has no ports"),
+        (nullable(PORT), "", "an integer"),
+        (PORT.require(lambda port: port != 22, "another port than 22"), 22, "should be another port than 22"),
+        (IP, "fd00::1%eth0", "zone identifiers"),
+        (PACKED_IP, b"abc", "IPv4 or IPv6"),
+    ],
+)
+def test_an_invalid_value_is_rejected(codec: Codec[Any], value: Any, message: str) -> None:
+    with pytest.raises(WireError, match=message):
+        codec.unpack(pack(value))
+
+
+def test_only_a_truncating_codec_drops_what_is_over_the_limit() -> None:
+    assert list_of(text(2, truncates=True), 1, truncates=True).encode(("abc", "d")) == ["ab"]
+    assert list_of(text(2), 1).encode(("abc", "d")) == ["abc", "d"]
+
+
+def test_a_flag_is_set_only_by_true() -> None:
+    assert [FLAG.unpack(pack(value)) for value in (True, 1, None, "yes")] == [True, False, False, False]

@@ -1,0 +1,193 @@
+"""Declare the keys and limits of a message or a stored row once; its encoder and its decoder follow from that.
+
+    LEASE = Record(Lease, owner=Key("o", TEXT), ports=Key("p", list_of(PORT, 16), omits_default=True))
+    LEASE.unpack(LEASE.pack(lease)) == lease
+
+A `Codec` converts between a value and the plain values of `weave.wire`, which bounds the input before it is allocated.
+Decoding skips unknown keys, and raises only `WireError`. Encoding checks nothing: `GossipTable` and `StoredTable`
+decode each value before they write it.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import MISSING, fields
+from itertools import islice
+from operator import attrgetter
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from weave import wire
+from weave.defaults import MAX_PORT
+from weave.errors import LocalError
+from weave.model.addresses import ip_address, parse_address, parse_ip_interface
+from weave.wire import Plain, WireError
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+class Codec(Generic[T]):
+    """The encoder and the decoder of one type. The decoder's second argument names the value in an error message."""
+
+    def __init__(self, encode: Callable[[T], Plain], decode: Callable[[object, str], T]) -> None:
+        self.encode = encode
+        self.decode = decode
+
+    def pack(self, value: T) -> bytes:
+        """Encode a value as msgpack."""
+        return wire.pack(self.encode(value))
+
+    def unpack(self, data: bytes) -> T:
+        """Decode msgpack within the default limits of `wire.unpack`."""
+        return self.decode(wire.unpack(data), "the value")
+
+    def convert(self, parse: Callable[[T], U], render: Callable[[U], T]) -> "Codec[U]":
+        """Return the codec of a derived type. `parse` rejects a value with `LocalError` or `ValueError`."""
+
+        def decode(value: object, subject: str) -> U:
+            try:
+                return parse(self.decode(value, subject))
+            except (LocalError, ValueError) as exc:
+                raise WireError(str(exc)) from exc
+
+        return Codec(lambda value: self.encode(render(value)), decode)
+
+    def require(self, is_valid: Callable[[T], object], requirement: str) -> "Codec[T]":
+        """Return a codec that also rejects a value with the message "SUBJECT should be REQUIREMENT"."""
+
+        def decode(value: object, subject: str) -> T:
+            if not is_valid(decoded := self.decode(value, subject)):
+                raise WireError(f"{subject} should be {requirement}")
+            return decoded
+
+        return Codec(self.encode, decode)
+
+
+def _unchanged(value: T) -> T:
+    return value
+
+
+def integer(low: int = 0, high: int = (1 << 63) - 1) -> Codec[int]:
+    """Declare an integer within bounds."""
+    return Codec(_unchanged, lambda value, subject: wire.expect_int(value, subject, low, high))
+
+
+def text(max_len: int = 255, *, truncates: bool = False) -> Codec[str]:
+    """Declare printable text. With `truncates`, the encoder drops the characters over the limit."""
+    return Codec(
+        lambda value: value[:max_len] if truncates else value,
+        lambda value, subject: wire.expect_str(value, subject, max_len=max_len),
+    )
+
+
+def binary(*, size: int | None = None, max_len: int = wire.MAX_MESSAGE_BYTES) -> Codec[bytes]:
+    """Declare bytes of one size, or up to a limit."""
+    return Codec(_unchanged, lambda value, subject: wire.expect_bytes(value, subject, size=size, max_len=max_len))
+
+
+def lenient(kind: type, fallback: Plain) -> Codec[Any]:
+    """Declare a plain value that is never rejected: a missing value, or one of another type, means `fallback`."""
+    return Codec(_unchanged, lambda value, _subject: value if isinstance(value, kind) else fallback)
+
+
+def nullable(codec: Codec[T]) -> Codec[T | None]:
+    """Declare a value that may be nil. A missing key counts as nil."""
+    return Codec(
+        lambda value: None if value is None else codec.encode(value),
+        lambda value, subject: None if value is None else codec.decode(value, subject),
+    )
+
+
+def list_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS, *, truncates: bool = False) -> Codec[tuple[T, ...]]:
+    """Declare a list. With `truncates`, the encoder drops the items over the limit."""
+
+    def decode(value: object, subject: str) -> tuple[T, ...]:
+        return tuple([codec.decode(element, subject) for element in wire.expect_list(value, subject, max_len=max_len)])
+
+    return Codec(lambda values: [*map(codec.encode, islice(values, max_len if truncates else None))], decode)
+
+
+def map_of(codec: Codec[T]) -> Codec[Mapping[str, T]]:
+    """Declare a map from any text to values of one type."""
+    return Codec(
+        lambda values: {key: codec.encode(value) for key, value in values.items()},
+        lambda body, subject: {key: codec.decode(raw, subject) for key, raw in wire.expect_map(body, subject).items()},
+    )
+
+
+def row(*columns: Codec[Any]) -> Codec[Any]:
+    """Declare a tuple, which is encoded as a list with exactly these columns."""
+
+    def encode(values: Iterable[object]) -> Plain:
+        return [column.encode(value) for column, value in zip(columns, values, strict=True)]
+
+    def decode(value: object, subject: str) -> tuple[object, ...]:
+        cells = wire.expect_list(value, subject, size=len(columns))
+        return tuple([column.decode(cell, subject) for column, cell in zip(columns, cells, strict=True)])
+
+    return Codec(encode, decode)
+
+
+def row_of(cls: Callable[..., T], /, **columns: Codec[Any]) -> Codec[T]:
+    """Declare a value with several fields, which is encoded as a list of the fields in this order."""
+    return row(*columns.values()).convert(
+        lambda cells: cls(**dict(zip(columns, cells, strict=True))), attrgetter(*columns)
+    )
+
+
+class Key(NamedTuple):
+    """The key and the type of one field of a `Record`."""
+
+    name: str
+    codec: Codec[Any]
+    is_optional: bool = False
+    """The key is always written, but a missing key means the field's default, because earlier releases lack it."""
+    omits_default: bool = False
+    """The key is not written for the field's default, and a missing key means the default."""
+
+
+class Record(Codec[T]):
+    """A dataclass that is encoded as a map, with the keys in the order of their declaration."""
+
+    def __init__(self, cls: type[T], /, **keys: "Key | Record[Any]") -> None:
+        """Declare the key of each field. A field that is given a `Record` adds that record's keys to the same map."""
+        super().__init__(self.to_map, lambda value, _subject: self.from_map(value))
+        self._cls = cls
+        self._keys = keys
+        self._defaults = {
+            field.name: field.default if field.default_factory is MISSING else field.default_factory()
+            for field in fields(cls)  # type: ignore[arg-type]
+        }
+
+    def to_map(self, value: T) -> dict[str, Plain]:
+        """Encode a value as a map."""
+        body: dict[str, Plain] = {}
+        for field, key in self._keys.items():
+            field_value = getattr(value, field)
+            if isinstance(key, Record):
+                body |= key.to_map(field_value)
+            elif not key.omits_default or field_value != self._defaults[field]:
+                body[key.name] = key.codec.encode(field_value)
+        return body
+
+    def from_map(self, value: object, /, **values: object) -> T:
+        """Decode a map. `values` are the fields that have no key, such as those in the key of a gossip entry."""
+        body = wire.expect_map(value, self._cls.__name__)
+        for field, key in self._keys.items():
+            if isinstance(key, Record):
+                values[field] = key.from_map(body)
+            elif key.name in body or not (key.is_optional or key.omits_default):
+                values[field] = key.codec.decode(body.get(key.name), field)
+        try:
+            return self._cls(**values)
+        except LocalError as exc:
+            raise WireError(str(exc)) from exc
+
+
+BOOL = Codec[bool](_unchanged, wire.expect_bool)
+FLAG = lenient(bool, False)
+COUNT = integer()
+PORT = integer(0, MAX_PORT)
+TEXT = text()
+BYTES = binary()
+IP = TEXT.convert(parse_address, str)
+IP_INTERFACE = TEXT.convert(parse_ip_interface, str)
+PACKED_IP = BYTES.convert(ip_address, attrgetter("packed"))
