@@ -2,6 +2,9 @@
 
 from weave.cni.request import RawCniRequest
 
+CONTAINERD_BANDWIDTH = {"IngressRate": 1000000, "IngressBurst": 4294967295, "EgressRate": 0, "EgressBurst": 0}
+"""`runtimeConfig.bandwidth` as containerd sends it for the annotation `kubernetes.io/ingress-bandwidth: 1M`."""
+
 
 def encode_request(request: RawCniRequest) -> bytes:
     """Return the bytes that `decode_request` reads as this request."""

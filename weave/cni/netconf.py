@@ -22,6 +22,11 @@ _IPAM_KEYS = frozenset({"type", "subnet", "subnet6", "gateway", "gateway6", "rou
 MAX_MTU = 65535
 MAX_RATE_BITS = (1 << 63) - 1
 """The maximum bandwidth value of the reference CNI plugin. The kubelet passes this value for `no limit`."""
+UNSET_BURST_BITS = (1 << 31) - 1
+"""Pod annotations have no burst size, so runtimes pass at least this value. The first 256 MiB would not be limited."""
+BURST_S = 0.1
+"""The default burst size is this much time at the configured rate, but at least `LEAST_BURST_BITS`."""
+LEAST_BURST_BITS = 1 << 20
 MAX_ATTACHMENTS = 16 * 1024
 """The maximum number of attachments in a CNI GC request. A configuration of 1 MiB holds about 10,000."""
 _KEPT = 8
@@ -29,7 +34,7 @@ _KEPT = 8
 _MAX_KEPT_BYTES = 16 * 1024
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*", re.ASCII)
 _BARE_NAME = re.compile(r"[^/\s]{1,255}")
-_VERSION = re.compile(rb'"cniVersion"\s*:\s*"([0-9.]{1,15})"')
+_VERSION = re.compile(rb'"cniVersion"\s*:\s*"([0-9.]{1,15})"', re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,9 +139,9 @@ def read_netconf_for_del(data: bytes) -> NetConf:
         top = decode_cni_config(data)
     except CniError:
         return NetConf(read_cni_version(data), "")
-    name = top.values.get("name")
-    ipam = top.values.get("ipam")
-    plugin = ipam.get("type") if isinstance(ipam, dict) else None
+    name = top.get("name")
+    ipam = top.get("ipam")
+    plugin = JsonFields(ipam).get("type") if isinstance(ipam, dict) else None
     return NetConf(
         read_cni_version(data),
         name if isinstance(name, str) else "",
@@ -200,7 +205,7 @@ def _read_ipam(fields: JsonFields) -> IpamConf:
         if gateway is not None
     ]
     routes = tuple(read_route(route) for route in fields.get_objects("routes")) if fields.has("routes") else None
-    unused = tuple(sorted(fields.key_path(key)[:80] for key in fields.values.keys() - _IPAM_KEYS))
+    unused = tuple(sorted(fields.key_path(key)[:80] for key in fields.values if key.lower() not in _IPAM_KEYS))
     return IpamConf(kind, subnets, tuple(gateways), routes, _read_addresses(fields, "ips"), unused)
 
 
@@ -256,13 +261,18 @@ def _read_rate_limit(fields: JsonFields, direction: str) -> RateLimitConf:
         raise invalid_config_error(
             f"{fields.key_path(f'{direction}Rate')} and {fields.key_path(f'{direction}Burst')} should be given together"
         )
-    return RateLimitConf(rate, burst)
+    return RateLimitConf(rate, burst if burst < UNSET_BURST_BITS else default_burst_bits(rate))
+
+
+def default_burst_bits(rate_bps: int) -> int:
+    """Return the burst size for a limit that specifies only a rate."""
+    return max(int(rate_bps * BURST_S), LEAST_BURST_BITS)
 
 
 def _read_aliases(runtime: JsonFields, network: str) -> tuple[str, ...]:
     """Parse a container's DNS aliases: a single list from CNI, or one list per network from Podman."""
-    if isinstance(runtime.values.get("aliases"), dict):
-        return runtime.get_object("aliases").get_strings(network)
+    if isinstance(aliases := runtime.get("aliases"), dict):  # the names of networks are case-sensitive
+        return JsonFields({network: aliases.get(network)}, runtime.key_path("aliases")).get_strings(network)
     return runtime.get_strings("aliases")
 
 

@@ -33,6 +33,5 @@ def read_cni_configs_by_file(directory: Path) -> Iterator[tuple[str, JsonFields 
 def find_cni_config(directory: Path, name: str) -> JsonFields | None:
     """Return the configuration of the network with this name."""
     return next(
-        (configuration for configuration in read_cni_configs(directory) if configuration.values.get("name") == name),
-        None,
+        (configuration for configuration in read_cni_configs(directory) if configuration.get("name") == name), None
     )

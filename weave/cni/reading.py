@@ -1,7 +1,7 @@
 """Read and type-check JSON values. Error messages include the JSON key.
 
-`null` counts as absent, as in the CNI reference library. Unknown keys are ignored: a configuration also holds the keys
-of other plugins in the chain.
+As in Go, in which runtimes and other plugins are written, `null` counts as absent, keys are case-insensitive, and the
+last of several spellings applies. Unknown keys are ignored: a configuration also holds the keys of other plugins.
 """
 
 import json
@@ -43,15 +43,20 @@ class JsonFields:
 
     def __init__(self, values: Mapping[str, object], field_path: str = "") -> None:
         self.values = values
+        self._values_by_lower_key = {key.lower(): value for key, value in values.items() if value is not None}
         self._field_path = field_path
 
     def key_path(self, key: str) -> str:
         """Return the full path of a JSON key, such as `ipam.type`, for error messages."""
         return f"{self._field_path}.{key}" if self._field_path else key
 
+    def get(self, key: str) -> object:
+        """Return the unchecked value of a JSON key; None if the key is absent."""
+        return self._values_by_lower_key.get(key.lower())
+
     def has(self, key: str) -> bool:
         """Return whether the key has a value."""
-        return self.values.get(key) is not None
+        return self.get(key) is not None
 
     def without_key(self, key: str) -> "JsonFields":
         """Return a copy of this object that lacks a key."""
@@ -59,7 +64,7 @@ class JsonFields:
 
     def get_string(self, key: str) -> str:
         """Return the string value of a JSON key; empty if the key is absent."""
-        value = self.values.get(key)
+        value = self.get(key)
         if value is None:
             return ""
         if not isinstance(value, str) or len(value) > MAX_TEXT_CHARACTERS or not value.isprintable():
@@ -70,14 +75,14 @@ class JsonFields:
 
     def get_bool(self, key: str) -> bool | None:
         """Return the boolean value of a JSON key; None if the key is absent."""
-        value = self.values.get(key)
+        value = self.get(key)
         if value is not None and not isinstance(value, bool):
             raise invalid_config_error(f"{self.key_path(key)} should be true or false")
         return value
 
     def get_int(self, key: str, maximum: int) -> int | None:
         """Return a whole number from 0 to `maximum`, None if the key is absent."""
-        value = self.values.get(key)
+        value = self.get(key)
         if value is None:
             return None
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= maximum:
@@ -86,7 +91,7 @@ class JsonFields:
 
     def get_object(self, key: str) -> "JsonFields":
         """Return the JSON object under a key; empty if the key is absent."""
-        value = self.values.get(key)
+        value = self.get(key)
         if value is None:
             return JsonFields({}, self.key_path(key))
         if not isinstance(value, dict):
@@ -131,7 +136,7 @@ class JsonFields:
             raise invalid_config_error(f"{self.key_path(key)}: {exc}") from exc
 
     def _read_list(self, key: str, maximum: int = MAX_ITEMS) -> Sequence[object]:
-        value = self.values.get(key)
+        value = self.get(key)
         if value is None:
             return ()
         if not isinstance(value, list) or len(value) > maximum:

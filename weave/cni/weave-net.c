@@ -84,11 +84,11 @@ static bool write_all(int descriptor, const char *bytes, size_t size)
 	return true;
 }
 
-/* Return the cniVersion of the configuration without parsing the rest of it. */
+/* Return the cniVersion of the configuration without parsing the rest of it. Keys are case-insensitive. */
 static const char *version_or(const char *otherwise)
 {
 	static char found[16];
-	const char *at = memmem(input, input_size, "\"cniVersion\"", 12);
+	const char *at = strcasestr(input, "\"cniVersion\"");
 	if (!at)
 		return otherwise;
 	at += 12;

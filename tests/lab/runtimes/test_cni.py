@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 
+from tests.cni_requests import CONTAINERD_BANDWIDTH
 from tests.conformance.cni.plugin import Container, Plugin, container, nothing_leaks, sweep_namespaces
 from tests.conformance.cni.plugins import REFERENCE, SHIM, install_program
 from tests.lab.world import LAB, Box, World, world
@@ -156,14 +157,14 @@ def test_mtu_gateway_and_routes_are_those_of_the_configuration(plugin: Plugin) -
 
 
 def test_bandwidth_is_limited_in_both_directions_or_refused(plugin: Plugin, hosts: World) -> None:
-    rates = {"ingressRate": 8_000_000, "ingressBurst": 800_000, "egressRate": 16_000_000, "egressBurst": 2_147_483_647}
+    rates = CONTAINERD_BANDWIDTH | {"EgressRate": 16_000_000, "EgressBurst": CONTAINERD_BANDWIDTH["IngressBurst"]}
     with added(plugin, runtimeConfig={"bandwidth": rates}) as made:
         inside = json.loads(made.ip("-j", "-d", "link", "show", "eth0"))[0]
         assert inside["qdisc"] == "tbf"
         host = namespace(hosts.lab.name, "h1")
         near = made.result["interfaces"][1]["name"]
         shown = json.loads(kernel.run("tc", "-n", host, "-j", "qdisc", "show", "dev", near))[0]
-        assert (shown["kind"], shown["options"]["rate"], shown["options"]["burst"]) == ("tbf", 1_000_000, 100_000)
+        assert (shown["kind"], shown["options"]["rate"], shown["options"]["burst"]) == ("tbf", 125_000, 1 << 17)
     with container(plugin, VERSION, extra={"runtimeConfig": {"bandwidth": {"ingressRate": 1000}}}) as half:
         assert "ingressBurst" in half.call("ADD").check_failure(7).value["msg"]
 

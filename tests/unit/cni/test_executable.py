@@ -99,6 +99,7 @@ def test_version_needs_no_router(program: Path, tmp_path: Path) -> None:
         {"cniVersion": "0.4.0", "supportedVersions": list(VERSIONS)},
     )
     assert json.loads(run(program, tmp_path, "VERSION", b"").stdout)["cniVersion"] == "1.1.0"
+    assert json.loads(run(program, tmp_path, "VERSION", CONF.upper()).stdout)["cniVersion"] == "0.4.0"
 
 
 @pytest.mark.slow

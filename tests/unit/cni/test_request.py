@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.cni_requests import encode_request
+from tests.cni_requests import CONTAINERD_BANDWIDTH, encode_request
 from weave.cni.errors import CniError
-from weave.cni.netconf import read_cni_version
+from weave.cni.netconf import BandwidthConf, RateLimitConf, read_cni_version
 from weave.cni.request import CniCall, CniCommand, RawCniRequest, decode_request, parse_cni_call
 from weave.errors import LocalError
 
@@ -35,6 +35,26 @@ def refused(conf: Any = None, **changes: str | None) -> CniError:
     with pytest.raises(CniError) as refusal:
         call(conf, **changes)
     return refusal.value
+
+
+def test_the_bandwidth_annotation_of_a_pod_is_read_as_containerd_sends_it() -> None:
+    conf = call({"runtimeConfig": {"bandwidth": CONTAINERD_BANDWIDTH}}).conf
+    assert conf.bandwidth == BandwidthConf(ingress=RateLimitConf(rate_bps=1_000_000, burst_bits=1 << 20))
+
+
+@pytest.mark.parametrize("command", ["ADD", "DEL"])
+def test_keys_are_case_insensitive(command: str) -> None:
+    conf = call(b'{"CNIVersion": "1.0.0", "Name": "pods", "IPAM": {"Type": "dhcp"}}', CNI_COMMAND=command).conf
+    assert (conf.cni_version, conf.name, conf.ipam.type) == ("1.0.0", "pods", "dhcp")
+
+
+def test_the_last_spelling_of_a_key_applies() -> None:
+    conf = call({"mtu": 1300, "MTU": 1400, "Mtu": None, "ipam": {"Subnet": "10.32.1.0/24"}}).conf
+    assert (conf.mtu, len(conf.ipam.subnets), conf.ipam.ignored_keys) == (1400, 1, ())
+
+
+def test_the_network_names_in_aliases_are_case_sensitive() -> None:
+    assert call({"runtimeConfig": {"aliases": {"pods": ["web"], "Pods": ["db"]}}}).conf.aliases == ("web",)
 
 
 def test_a_whole_request_is_understood() -> None:

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 
 from weave.api.egress import LABEL as EGRESS
 from weave.api.egress import encode_egress_label
+from weave.cni.netconf import default_burst_bits
 from weave.errors import LocalError
 from weave.kube.resource import as_mapping, as_text, metadata
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
@@ -26,9 +27,6 @@ _UNITS: Mapping[str, int] = {
     **{unit: 1000**power for power, unit in enumerate("kMGT", 1)},
     **{f"{unit}i": 1024**power for power, unit in enumerate("KMGT", 1)},
 }
-BURST_S = 0.1
-"""The burst size is this much time at the configured rate, but at least `LEAST_BURST_BITS`."""
-LEAST_BURST_BITS = 1 << 20
 
 
 def annotations_to_cni_config(pod: object, namespace: object) -> Mapping[str, object]:
@@ -83,7 +81,7 @@ def _parse_bandwidth(values: list[str]) -> dict[str, int]:
     return {
         f"{direction}{part}": value
         for direction, rate in zip(("ingress", "egress"), (rates * 2)[:2], strict=True)
-        for part, value in (("Rate", rate), ("Burst", max(int(rate * BURST_S), LEAST_BURST_BITS)))
+        for part, value in (("Rate", rate), ("Burst", default_burst_bits(rate)))
     }
 
 

@@ -2,8 +2,9 @@
 
 import pytest
 
+from weave.cni.netconf import LEAST_BURST_BITS
 from weave.errors import LocalError
-from weave.kube.networks.weave_interface import LEAST_BURST_BITS, annotations_to_cni_config
+from weave.kube.networks.weave_interface import annotations_to_cni_config
 
 
 def annotated(**annotations):
