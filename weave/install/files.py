@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import secrets
 import shutil
 import subprocess
@@ -48,6 +49,8 @@ SYSTEM_DIRECTORIES = (LOCAL / "bin", LOCAL / "lib", LOCAL / "share", LOCAL / "sh
 SYSTEMD = Path(starting.SYSTEMD)
 SELINUX = Path("/sys/fs/selinux/enforce")
 """This file contains 1 if SELinux is enforcing."""
+WEAVE_NET_COMMAND = re.compile(rb"^[ \t]*Exec\w+ *=.*(weave launch|docker attach weave)", re.MULTILINE)
+"""Matches a command of the unit that Weave Net documents. weave's unit runs `weave router`."""
 
 
 def installed_package() -> PackageLayout:
@@ -70,6 +73,7 @@ def install(
     is generated, because it would not match the peers' password. If `keep_peers` is false, `peers` replace the
     configured peers instead of being added to them. `router_options` replace the options of the same names.
     """
+    _refuse_weave_net_unit(root)
     with _translating_os_errors("write"):
         options = _updated_options_text(
             root, peers, network, router_options, keep_peers=keep_peers
@@ -127,11 +131,25 @@ def can_reconfigure_router(root: Path, *, is_running: bool) -> bool:
 
 def check_service_can_start(package: PackageLayout) -> None:
     """Raise `EnvironmentFailure` if the service could not start on this host."""
+    _refuse_weave_net_unit(Path("/"))
     check_platform()
     check_selinux_allows_exec(
         (package.programs_dir / "weave", Path(sys.executable).resolve()),
         has_selinux=SELINUX.exists() and SELINUX.read_text(encoding="ascii").strip() == "1",
     )
+
+
+def _refuse_weave_net_unit(root: Path) -> None:
+    """Refuse a unit or drop-in of Weave Net. It would override weave's unit, or be overwritten and lost."""
+    directory = _path_under_root(root, UNIT_DIRECTORY)
+    for path in (directory / "weave.service", *sorted(directory.glob("weave.service.d/*.conf"))):
+        with _translating_os_errors("read"):
+            is_weave_net = path.is_file() and WEAVE_NET_COMMAND.search(read_file(path, MAX_OPTIONS_BYTES))
+        if is_weave_net:
+            raise EnvironmentFailure(
+                f"{path} starts Weave Net, and conflicts with weave's unit of the same name; run `systemctl disable "
+                "--now weave`, move the file to another directory, and try again (see docs/from-weave-net.md)"
+            )
 
 
 def router_arguments(root: Path) -> list[str]:

@@ -7,6 +7,12 @@ DIRECTORY = Path(__file__).parent
 CONFLIST = """{"cniVersion": "0.3.0", "name": "weave", "plugins": [
     {"name": "weave", "type": "weave-net", "hairpinMode": true},
     {"type": "portmap", "capabilities": {"portMappings": true}, "snat": true}]}"""
+UNIT = """[Service]
+ExecStartPre=/usr/local/bin/weave launch --no-restart $PEERS
+ExecStart=/usr/bin/docker attach weave
+ExecStop=/usr/local/bin/weave stop
+"""
+"""The commands of Weave Net's systemd unit."""
 WEAVER = ("sh", "-c", "printf weaver > /proc/$$/comm; echo started; while sleep 1; do :; done")
 """A process with the name of Weave Net's router."""
 

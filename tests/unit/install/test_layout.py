@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from weave.errors import LocalError
+from tests.testbed.weave_net import UNIT
+from weave.errors import EnvironmentFailure, LocalError
 from weave.install import files
 from weave.install.layout import PackageLayout, post_install_instructions, start_command
 from weave.mesh.invitations import JoinSettings
@@ -46,6 +47,16 @@ def test_writes_a_service_for_the_place_where_weave_is_installed(package: Packag
     assert f"ExecStart={package.programs_dir}/weave router" in (root / "etc/systemd/system/weave.service").read_text()
     assert (root / "etc/weave/password").stat().st_mode & 0o777 == 0o600
     assert len((root / "etc/weave/password").read_text().splitlines()[0]) >= 32
+
+
+@pytest.mark.parametrize("name", ["weave.service", "weave.service.d/override.conf"])
+def test_a_unit_of_weave_net_is_named_before_anything_changes(package: PackageLayout, root: Path, name: str) -> None:
+    unit = root / "etc/systemd/system" / name
+    unit.parent.mkdir(parents=True)
+    unit.write_text(UNIT)
+    with pytest.raises(EnvironmentFailure, match=f"/etc/systemd/system/{name} starts Weave Net"):
+        list(files.install(package, root, []))
+    assert (_files(root), unit.read_text()) == ([f"etc/systemd/system/{name}"], UNIT)
 
 
 def test_an_update_leaves_options_and_password_alone(package: PackageLayout, root: Path) -> None:
