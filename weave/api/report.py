@@ -67,13 +67,15 @@ class ConnectionReport(TypedDict):
     State: str
     """established, pending, connecting, retrying, failed or waiting."""
     Info: str
-    """The cause of the state and the time of the next retry; may be empty."""
+    """The encryption, link mode and peer of an open connection; otherwise the error and the time of the next retry."""
+    Reason: NotRequired[str]
+    """Why an open connection has no data link, or empty. Older routers have the reason in `Info`."""
     Failure: NotRequired[ConnectionFailureReport]
     """The error that `Info` describes."""
     Name: str | None
     NickName: str | None
     Attrs: Mapping[str, object]
-    """`encrypted`, `mode` (of the data link) and `mtu` among others."""
+    """`encrypted`, `mode` (of the data link; also as `name`) and `mtu` among others."""
 
 
 class TopologyConnectionReport(TypedDict):

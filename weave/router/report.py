@@ -162,17 +162,23 @@ def _active_connection_row(
     settings: Settings, view: ConnectionView, link: LinkDecision | None, mtu: int
 ) -> ConnectionReport:
     mode = link.mode if link is not None else MODE_NONE
-    attributes: dict[str, object] = {"mode": mode, "mtu": mtu}
+    attributes: dict[str, object] = {"mode": mode, "name": mode, "mtu": mtu}
     is_sealed = is_link_encrypted(mode, has_password=bool(settings.passwords))
     if is_sealed is not None:
         attributes["encrypted"] = is_sealed
     if view.rtt_s is not None:
         attributes["rtt_ms"] = round(view.rtt_s * 1000, 2)
+    reason = link.reason if link is not None and link.mode == MODE_NONE else ""
+    info = f"{mode:<6} {view.peer}({view.nickname}) {reason}".rstrip()  # Weave Net's format, which scripts parse
+    if settings.passwords:
+        encryption = "unencrypted" if is_sealed is False else "encrypted"
+        info = f"{encryption:<11} {info}"
     return {
         "Address": view.address,
         "Outbound": view.outbound,
         "State": "established" if view.established else "pending",
-        "Info": link.reason if link is not None and link.mode == MODE_NONE else "",
+        "Info": info,
+        "Reason": reason,
         "Name": view.peer,
         "NickName": view.nickname,
         "Attrs": attributes,

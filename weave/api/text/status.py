@@ -183,8 +183,8 @@ def _connection_details(connection: ConnectionReport) -> str:
         words.append(f"{mode!s:<{MODE_WIDTH}}")
     if connection["Name"] is not None:
         words.append(f"{connection['Name']}({connection['NickName'] or ''})")
-    if connection["Info"]:
-        words.append(connection["Info"])
+    if reason := connection.get("Reason", connection["Info"]):
+        words.append(reason)
     words += [
         f"{key}={_format_connection_attribute(value)}"
         for key, value in sorted(attributes.items())

@@ -192,7 +192,8 @@ def _render_connections(report: Report, screen: Terminal) -> Iterable[str]:
     yield from screen.render_table(
         ("HOST", "ADDRESS", "STATE", "BY", "PATH", "RTT"), [_connection_table_row(row) for row in rows]
     )
-    yield from _render_footnotes(((row["NickName"] or row["Address"], row["Info"]) for row in rows), screen)
+    reasons = ((row["NickName"] or row["Address"], row.get("Reason", row["Info"])) for row in rows)
+    yield from _render_footnotes(reasons, screen)
 
 
 def _connection_table_row(row: ConnectionReport) -> Sequence[Value]:
