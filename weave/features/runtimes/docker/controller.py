@@ -41,6 +41,7 @@ from weave.features.runtimes.docker.images import LabelOriginRecord
 from weave.features.runtimes.docker.inventory import DockerInventory
 from weave.features.runtimes.docker.late_start import start_failed_containers
 from weave.features.runtimes.docker.names import DockerDnsController
+from weave.features.runtimes.docker.process import DaemonProcess
 from weave.features.runtimes.docker.reattach import ContainerReattacher
 from weave.features.runtimes.docker.removal import remove_gateway_network, remove_networks
 from weave.features.runtimes.docker.service_labels import ServiceLabelController
@@ -190,7 +191,7 @@ def build_docker_integration(
     build_connectivity: Callable[[DockerDaemon], ConnectivityController],
 ) -> DockerIntegration:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
-    engine = DockerApiClient(api_socket)
+    engine = DockerApiClient(api_socket, DaemonProcess(api_socket).is_accepting)
     watcher = DockerEventWatcher(engine)
     hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
     daemon = DockerDaemon(engine, lambda: watcher.is_connected)

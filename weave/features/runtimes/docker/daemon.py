@@ -23,7 +23,7 @@ from weave.features.runtimes.docker.engine import (
     translate_parse_errors,
 )
 from weave.hooks import Hook
-from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
+from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_ip_interface, parse_network
 
 TIMEOUT_S = 1.0
 """The query timeout for a daemon that may be starting. Queries normally take milliseconds."""
@@ -220,7 +220,7 @@ class DockerDaemon:
         info = await self.request_if_responsive("GET", "info")
         with translate_parse_errors("its address pools"):
             named = info.get("DefaultAddressPools") or () if isinstance(info, dict) else ()
-            configured = [DefaultAddressPool(parse_network(str(pool["Base"])), int(pool["Size"])) for pool in named]
+            configured = [_parse_address_pool(pool) for pool in named]
         return () if info is None else (*(configured or DEFAULT_POOLS), UNIQUE_LOCAL)
 
     async def list_containers(self) -> list[DockerContainerInfo] | None:
@@ -279,6 +279,11 @@ def parse_network_info(description: Mapping[str, Any]) -> DockerNetworkInfo:
         ip_versions=frozenset(version for version, on in enabled.items() if on),
         raw_json=description,
     )
+
+
+def _parse_address_pool(pool: Mapping[str, Any]) -> DefaultAddressPool:
+    """Parse a pool. Docker ignores the host bits of its base, and lists them before version 27."""
+    return DefaultAddressPool(parse_ip_interface(str(pool["Base"])).network, int(pool["Size"]))
 
 
 def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo:

@@ -8,7 +8,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -53,8 +53,10 @@ class JoiningContainer:
 class DockerApiClient:
     """Sends requests to one Docker daemon, each on a new connection."""
 
-    def __init__(self, socket_path: Path) -> None:
+    def __init__(self, socket_path: Path, is_accepting: Callable[[], bool] = lambda: True) -> None:
+        """No connection is opened unless `is_accepting` returns true, because systemd would start a stopped Docker."""
         self.socket = socket_path
+        self._is_accepting = is_accepting
         self._api_version = ""
         self.daemon_pid = 0
         """The process id of the daemon; 0 before the first request."""
@@ -140,6 +142,12 @@ class DockerApiClient:
         response = await self._send_request("GET", "/_ping", b"", deadline_s)
         return response.headers.get("api-version", "1.24")
 
+    async def connect(self) -> trio.SocketStream:
+        """Open a connection to the daemon; raise `OSError` if it does not run."""
+        if not self._is_accepting():
+            raise ConnectionRefusedError("dockerd is not running")
+        return await trio.open_unix_socket(os.fspath(self.socket))
+
     async def _send_request(self, method: str, path: str, body: bytes, deadline_s: float) -> HttpResponse:
         request = encode_request(
             method, path, accept="application/json", body=body, content_type="application/json" if body else None
@@ -147,7 +155,7 @@ class DockerApiClient:
         reader = ResponseReader()
         try:
             with trio.fail_after(deadline_s):
-                async with await trio.open_unix_socket(os.fspath(self.socket)) as stream:
+                async with await self.connect() as stream:
                     self.daemon_pid = _socket_peer_pid(stream)
                     await stream.send_all(request)
                     while (response := reader.feed(bytes(await stream.receive_some(CHUNK)))) is None:

@@ -6,12 +6,10 @@ subscriber resyncs all containers whenever the watch connects.
 
 import json
 import logging
-import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
-from pathlib import Path
 from typing import TypeVar
 
 import h11
@@ -76,7 +74,7 @@ class DockerEventWatcher:
 
     async def _watch(self) -> None:
         version = await self._engine.negotiate_api_version()
-        async with open_event_stream(self._engine.socket, version) as events:
+        async with open_event_stream(self._engine, version) as events:
             self.is_connected = True
             self.on_changed()
             for resync in self.on_connected:
@@ -100,14 +98,14 @@ async def _call_subscriber(call: Callable[..., Awaitable[None]], *arguments: obj
 
 
 @asynccontextmanager
-async def open_event_stream(socket: Path, version: str) -> AsyncIterator[AsyncIterator[ContainerEvent]]:
+async def open_event_stream(engine: DockerApiClient, version: str) -> AsyncIterator[AsyncIterator[ContainerEvent]]:
     """Open the daemon's event stream. Raise `EnvironmentFailure` when the stream ends."""
     filters = json.dumps({"type": ["container", "network"], "event": list(KINDS)})
     target = request_path(f"v{version}", "events", query={"filters": filters})
     http = h11.Connection(h11.CLIENT)
     request = h11.Request(method="GET", target=target, headers=[("Host", "weave"), ("Connection", "close")])
     try:
-        async with await trio.open_unix_socket(os.fspath(socket)) as stream:
+        async with await engine.connect() as stream:
             await stream.send_all(http.send(request) + http.send(h11.EndOfMessage()))
             with trio.fail_after(DEADLINE_S):
                 response = await _receive_http_event(stream, http, h11.Response)
@@ -116,7 +114,7 @@ async def open_event_stream(socket: Path, version: str) -> AsyncIterator[AsyncIt
             async with aclosing(_read_events(stream, http)) as events:
                 yield events
     except (OSError, trio.BrokenResourceError, trio.TooSlowError, h11.RemoteProtocolError) as exc:
-        raise EnvironmentFailure(f"cannot watch Docker events at {socket}: {str(exc) or 'timed out'}") from exc
+        raise EnvironmentFailure(f"cannot watch Docker events at {engine.socket}: {str(exc) or 'timed out'}") from exc
 
 
 async def _read_events(stream: trio.SocketStream, http: h11.Connection) -> AsyncGenerator[ContainerEvent]:

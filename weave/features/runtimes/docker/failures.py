@@ -70,7 +70,7 @@ class DockerFailures:
 
     async def list_findings(self) -> list[Finding]:
         """Return the findings; raise `EnvironmentFailure` if Docker runs, but does not respond."""
-        if not self._daemon.is_serving_api():  # a request would start Docker through socket activation
+        if not self._daemon.is_serving_api():
             return []
         networks, containers = await self._daemon.list_networks(), await self._daemon.list_containers()
         if networks is None or containers is None:

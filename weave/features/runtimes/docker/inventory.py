@@ -117,7 +117,7 @@ class DockerInventory:
 
     async def _list_entries(self, query: Mapping[str, str] | None = None) -> list[Mapping[str, Any]]:
         """Return Docker's list of containers, and drop the cached data of all other containers."""
-        if not self._is_connected():  # a request would start Docker through socket activation
+        if not self._is_connected():
             return []
         entries = cast("list[Mapping[str, Any]]", await self._engine.call("GET", "containers", "json", query=query))
         with translate_parse_errors("the list of containers"):

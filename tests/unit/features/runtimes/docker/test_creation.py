@@ -105,6 +105,7 @@ async def test_a_network_keeps_the_name_of_its_driver(
         ([], "192.168.4.0/24", True),
         ([{"Base": "10.200.0.0/16", "Size": 24}], "10.200.7.0/24", False),
         ([{"Base": "10.200.0.0/16", "Size": 24}], "172.19.0.0/16", True),
+        ([{"Base": "172.17.0.0/12", "Size": 24}], "172.16.1.0/24", False),
     ],
 )
 async def test_a_foreign_subnet_that_docker_cannot_have_chosen_is_refused(

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import FakeHost, fake_host, spec
 from tests.unit.features.runtimes.docker.test_driver import names_of
 from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.engine import DockerApiClient
 from weave.features.runtimes.docker.events import ContainerEvent, open_event_stream, parse_event
 from weave.features.runtimes.docker.names import DockerDnsController, list_container_names
 
@@ -95,7 +96,7 @@ async def test_events_are_read_as_they_come(tmp_path: Path) -> None:
     received = []
 
     async def receive() -> None:
-        async with open_event_stream(tmp_path / "docker.sock", "1.41") as events:
+        async with open_event_stream(DockerApiClient(tmp_path / "docker.sock"), "1.41") as events:
             async for event in events:
                 received.append(event)  # noqa: PERF401 - what came before the end counts
 
