@@ -1,5 +1,6 @@
 """The router's end of the sleeve with stand-ins for the process, which takes its time."""
 
+import mmap
 import os
 import shlex
 import sys
@@ -12,7 +13,7 @@ from tests.scripts import read_script
 from tests.unit.mesh.loopback import until
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.client import SleeveClient, SleeveConfig
-from weave.net.sleeve.control.messages import VERSION, Keys, ProcessInfo, SleeveStatus, encode_with_length
+from weave.net.sleeve.control.messages import VERSION, Keys, ProcessInfo, Quit, SleeveStatus, encode_with_length
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.protocol.wire import Key
 
@@ -123,3 +124,29 @@ async def test_standalone_sleeve_is_neither_started_nor_stopped(tmp_path: Path, 
     assert says in str(client.failure)
     assert client.starts == 0
     assert not output
+
+
+@pytest.mark.parametrize("is_updated", [False, True])
+async def test_running_sleeve_is_replaced_after_an_openssl_update(tmp_path: Path, is_updated: bool) -> None:
+    config = SleeveConfig(tmp_path / "s", "weave-sleeve", None, 6783, 1472, Keys(b"s" * 32, ()))
+    client = SleeveClient(config)
+    client.configure([PeerConfig("h2", Key(b"p" * 32), ())], {})
+    library = tmp_path / "libcrypto.so.3"
+    library.write_bytes(b"old")
+    with (
+        library.open("r+b") as file,
+        mmap.mmap(file.fileno(), 0),
+        trio.socket.socket(trio.socket.AF_UNIX) as listener,
+        trio.fail_after(DEADLINE_S),
+    ):
+        if is_updated:
+            library.unlink()
+        await listener.bind(str(config.socket))
+        listener.listen()
+        async with trio.open_nursery() as nursery:
+            await nursery.start(client.run)
+            async with await trio.SocketListener(listener).accept() as stream:
+                await stream.send_all(encode_with_length(ProcessInfo(VERSION, os.getpid())))
+                received = await stream.receive_some()
+                nursery.cancel_scope.cancel()
+    assert received.startswith(encode_with_length(Quit() if is_updated else config.keys))

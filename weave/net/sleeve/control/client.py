@@ -1,8 +1,9 @@
 """The router's client for the sleeve process: keeps the process running, configures it, and receives its status.
 
 The client keeps the desired configuration. It sends the full configuration after connecting, and only differences
-afterwards. A running sleeve is adopted with its sessions, or replaced if it has another version. A sleeve that exits is
-restarted with backoff. The sleeve keeps running when the router exits, so containers stay connected.
+afterwards. A running sleeve is adopted with its sessions, or replaced if it has another version or an outdated
+OpenSSL. A sleeve that exits is restarted with backoff. The sleeve keeps running when the router exits, so containers
+stay connected.
 """
 
 import logging
@@ -34,6 +35,7 @@ from weave.net.sleeve.control.messages import (
     encode_with_length,
 )
 from weave.net.sleeve.model import PeerConfig, PeerStatus
+from weave.system.procfs import read_process_file
 
 log = logging.getLogger("weave.net")
 
@@ -205,7 +207,10 @@ class SleeveClient:
                 except BaseException:
                     await trio.aclose_forcefully(stream)
                     raise
-                if hello.version == VERSION:
+                is_adopted = not (self._config.is_apart or self._is_awaiting_first_hello)
+                if is_adopted and _has_outdated_openssl(hello.pid):
+                    log.info("restarting the sleeve process, because OpenSSL has been updated")
+                elif hello.version == VERSION:
                     log.info("sleeve connected", extra=fields(pid=hello.pid, started=self._is_awaiting_first_hello))
                     self._is_awaiting_first_hello = False
                     self.sends_nat_keepalives = hello.sends_nat_keepalives
@@ -215,7 +220,8 @@ class SleeveClient:
                     raise EnvironmentFailure(
                         "the sleeve process runs a different version than the router; restart weave-sleeve"
                     )
-                await _quit_and_wait(stream)
+                async with stream:
+                    await _quit_and_wait(stream)
                 stream = None
 
     async def _connect_to_standalone(self) -> trio.SocketStream:
@@ -343,6 +349,15 @@ async def end_sleeve(socket: Path) -> None:
     with trio.move_on_after(limits.QUIT_DEADLINE_S):
         async with stream:
             await _quit_and_wait(stream)
+
+
+def _has_outdated_openssl(pid: int) -> bool:
+    """Return whether the libcrypto that a process has loaded has since been replaced on disk."""
+    try:
+        mappings = read_process_file(pid, "maps").splitlines()
+    except OSError:  # the sleeve has exited, or is in another PID namespace
+        return False
+    return any(b"/libcrypto.so" in mapping and mapping.endswith(b" (deleted)") for mapping in mappings)
 
 
 async def _try_connect(path: Path) -> trio.SocketStream | None:
