@@ -71,10 +71,14 @@ has_glibc_before() {
     [ "${minor:-$1}" -lt "$1" ]
 }
 
-# The package needs the glibc and the default Python of Debian 12. Ubuntu 22.04 has apt, but neither of those.
+# default_python_is CONDITION: is the condition true for `version`? Without Python, apt installs a suitable version.
+default_python_is() {
+    ! has python3 || python3 -c "import sys; version = sys.version_info; sys.exit(not $1)"
+}
+
+# The package needs the glibc of Debian 12, and a default Python within the limits of deb.sh. Ubuntu 22.04 has neither.
 can_run_deb() {
-    has apt-get && has dpkg && ! has_glibc_before 36 &&
-        { ! has python3 || python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))'; }
+    has apt-get && has dpkg && ! has_glibc_before 36 && default_python_is '(3, 11) <= version < (3, 15)'
 }
 
 # Distributions with an old default Python offer a newer one under a versioned name.
@@ -87,7 +91,7 @@ find_python() {
     done
     problem="weave needs Python 3.11 or newer with the module venv"
     if has apt-get; then
-        if can_run_deb; then python=python3; else python=python3.11; fi
+        if ! has_glibc_before 36 && default_python_is 'version >= (3, 11)'; then python=python3; else python=python3.11; fi
         commands="apt-get update && apt-get install $python-venv nftables"
     elif has dnf; then
         commands="dnf install python3.12 nftables"

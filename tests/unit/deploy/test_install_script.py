@@ -1,8 +1,10 @@
 """install.sh with a local release, and with stand-ins for the host's package manager."""
 
 import hashlib
+import re
 import shutil
 import subprocess
+import sys
 
 import pytest
 
@@ -120,6 +122,18 @@ def test_an_old_system_gets_the_fix_for_its_distribution(release, manager, glibc
 def test_a_newer_python_of_the_distribution_is_used(release, manager, python):
     stand_in = '[ "$1" = -c ] || { echo "${0##*/} $1 $2" >> "$LOG"; exit 1; }'
     assert install_with_old_python(release, manager, "2.35", **{python: stand_in})[1] == f"{python} -m venv\n"
+
+
+@pytest.mark.parametrize("is_too_new", [False, True])
+def test_the_package_is_chosen_only_for_a_python_that_it_accepts(release, is_too_new):
+    [limit] = re.findall(r"python3 \(<< 3\.(\d+)\)", (PROJECT / "deploy/deb.sh").read_text())
+    version = f"import sys; sys.version_info = (3, {int(limit) - (not is_too_new)}, 0)"
+    python = release.parent / "python3"
+    python.write_text(
+        f'#!/bin/sh\n[ "$1" = -c ] && exec {sys.executable} -c "{version}; $2"\necho "$2" >> "$LOG"; exit 1'
+    )
+    python.chmod(0o755)
+    assert install(release)[1].endswith("venv\n" if is_too_new else f"/{PACKAGE}\n")
 
 
 WORKING_APT = """echo "chatter of apt"
