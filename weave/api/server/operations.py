@@ -1,13 +1,15 @@
 """The description of one API operation: path, handler, arguments and documentation.
 
-`weave.api.server.app` makes the routes from these descriptions, `weave.api.server.arguments` checks requests against
-their fields, and `weave.api.server.openapi` writes the OpenAPI document. So the routes, the validation and the
-documentation always agree.
+A module declares each operation at its handler, with `OperationTable.route`. `weave.api.server.app` makes the routes
+from these descriptions, `weave.api.server.arguments` checks requests against their fields, and
+`weave.api.server.openapi` writes the OpenAPI document. So the routes, the validation and the documentation agree.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
+from typing import Generic, TypeVarTuple
 
 from weave.api.samples import Metric
 from weave.api.server.replies import ApiReply
@@ -44,6 +46,8 @@ class ArgumentSpec:
 
 Value = str | int | bool | tuple[str, ...]
 Handler = Callable[["ApiCall"], Awaitable["ApiReply"]]
+Dependencies = TypeVarTuple("Dependencies")
+UnboundHandler = Callable[[*Dependencies, "ApiCall"], Awaitable["ApiReply"]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +134,58 @@ class ApiCall:
     def subnet_from_url_path(self) -> IPNetwork:
         """Parse the subnet in the request's URL path."""
         return parse_network(f"{self.path_parameters['address']}/{self.path_parameters['length']}")
+
+
+class OperationTable(Generic[*Dependencies]):
+    """The operations whose handlers take the same dependencies, followed by the `ApiCall`."""
+
+    def __init__(self, openapi_tag: str, *, timeout_s: float = DEFAULT_DEADLINE_S) -> None:
+        self._openapi_tag = openapi_tag
+        self._timeout_s = timeout_s
+        self._declarations: list[tuple[partial[Operation], UnboundHandler[*Dependencies]]] = []
+
+    def route(
+        self,
+        method: str,
+        path: str,
+        summary: str,
+        response_description: str,
+        *argument_specs: ArgumentSpec,
+        timeout_s: float | None = None,
+        may_wait_for_peers: bool = False,
+        takes_raw_body: bool = False,
+        is_on_metrics_port: bool = False,
+    ) -> Callable[[UnboundHandler[*Dependencies]], UnboundHandler[*Dependencies]]:
+        """Return a decorator that declares an `Operation` at its handler. A handler may have several.
+
+        The default deadline is `WAIT_DEADLINE_S` if the operation may wait for peers, and otherwise that of the table.
+        """
+        default_timeout_s = WAIT_DEADLINE_S if may_wait_for_peers else self._timeout_s
+        build_operation = partial(
+            Operation,
+            method=method,
+            path=path,
+            summary=summary,
+            response_description=response_description,
+            argument_specs=argument_specs,
+            openapi_tag=self._openapi_tag,
+            timeout_s=timeout_s or default_timeout_s,
+            may_wait_for_peers=may_wait_for_peers,
+            takes_raw_body=takes_raw_body,
+            is_on_metrics_port=is_on_metrics_port,
+        )
+        # Python applies stacked decorators from the bottom up, but the OpenAPI document lists them in source order.
+        index = len(self._declarations)
+
+        def declare(handler: UnboundHandler[*Dependencies]) -> UnboundHandler[*Dependencies]:
+            self._declarations.insert(index, (build_operation, handler))
+            return handler
+
+        return declare
+
+    def bind(self, *dependencies: *Dependencies) -> tuple[Operation, ...]:
+        """Return the declared operations, with the dependencies bound to their handlers."""
+        return tuple(build(handler=partial(handler, *dependencies)) for build, handler in self._declarations)
 
 
 TIMEOUT = ArgumentSpec(

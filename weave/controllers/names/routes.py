@@ -1,8 +1,6 @@
 """The API operations on the names outside the weave domain."""
 
-from functools import partial
-
-from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.controllers.names.external_names import ExternalNameController
 
@@ -10,28 +8,24 @@ _NAME = ArgumentSpec("fqdn", ArgumentType.TEXT, "A name or a wildcard.", "*.home
 _TARGET_TEXT = "An address, or the name of a container or a service."
 _TARGET = ArgumentSpec("target", ArgumentType.TEXT, _TARGET_TEXT, "192.168.1.50", required=True)
 _ONLY_TARGET = ArgumentSpec("target", ArgumentType.TEXT, "Only this target.", "192.168.1.50")
+_api = OperationTable[ExternalNameController]("names")
 
 
+@_api.route("GET", "/own-name", "List the names in other domains", "the names and their targets")
 async def _list(controller: ExternalNameController, _call: ApiCall) -> ApiReply:
     return ApiReply(json_value=[{"Name": name, "Target": target} for name, target in controller.list_own_names()])
 
 
+@_api.route("PUT", "/own-name", "Add a name in another domain", "nothing", _NAME, _TARGET)
 async def _add(controller: ExternalNameController, call: ApiCall) -> ApiReply:
     await controller.add_own_name(call.text_argument("fqdn") or "", call.text_argument("target") or "")
     return DONE
 
 
+@_api.route("DELETE", "/own-name", "Remove a name in another domain", "nothing", _NAME, _ONLY_TARGET)
 async def _remove(controller: ExternalNameController, call: ApiCall) -> ApiReply:
     await controller.remove_own_name(call.text_argument("fqdn") or "", call.text_argument("target"))
     return DONE
 
 
-def api_operations(controller: ExternalNameController) -> tuple[Operation, ...]:
-    """Return the API operations."""
-    operation = partial(Operation, openapi_tag="names")
-    list_names, add, remove = (partial(handler, controller) for handler in (_list, _add, _remove))
-    return (
-        operation("GET", "/own-name", "List the names in other domains", list_names, "the names and their targets"),
-        operation("PUT", "/own-name", "Add a name in another domain", add, "nothing", (_NAME, _TARGET)),
-        operation("DELETE", "/own-name", "Remove a name in another domain", remove, "nothing", (_NAME, _ONLY_TARGET)),
-    )
+api_operations = _api.bind

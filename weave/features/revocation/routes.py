@@ -1,6 +1,5 @@
 """The API operations that revoke hosts and invitations."""
 
-from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import trio
@@ -8,7 +7,7 @@ import trio
 from weave.api.clusters import LEFT, UNNAMED, UNREACHABLE, ClusterReport
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.api.revocation import UnusedInvitation, render_invitations, render_revocation
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
 from weave.mesh.invitations import InvitationStore
@@ -36,6 +35,11 @@ class JoinedClusterOperations(Protocol):
         """Remove a cluster from the network."""
 
 
+_api = OperationTable["RevocationController | None", JoinedClusterOperations | None]("mesh")
+_password_api = OperationTable["RevocationController | None"]("mesh")
+_invitation_api = OperationTable[InvitationStore]("mesh")
+
+
 def _cluster_hosts(clusters: JoinedClusterOperations | None, name: str) -> list[PeerName]:
     """Return the known hosts of a cluster, even if the cluster has left the network."""
     if clusters is None:
@@ -49,6 +53,17 @@ def _resolve_peers(controller: "RevocationController", call: ApiCall, name: str)
     return {controller.resolve_peer(selector) for text in call.list_argument(name) for selector in text.split(",")}
 
 
+@_api.route(
+    "POST",
+    "/revoke",
+    "Revoke hosts",
+    "the revoked, remaining, offline and unconfirmed hosts",
+    ArgumentSpec("peer", ArgumentType.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
+    ArgumentSpec("cluster", ArgumentType.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"),
+    ArgumentSpec("keep", ArgumentType.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)),
+    ArgumentSpec("dry_run", ArgumentType.FLAG, "Only report what would happen.", example=True),
+    timeout_s=WAIT_DEADLINE_S,
+)
 async def _revoke(
     controller: "RevocationController | None", clusters: JoinedClusterOperations | None, call: ApiCall
 ) -> ApiReply:
@@ -81,12 +96,20 @@ async def _revoke(
     return ApiReply(render_revocation(report), report)
 
 
+@_password_api.route("GET", "/password", "Read the password in use", "the password, which is a secret")
 async def _read_password(controller: "RevocationController | None", _call: ApiCall) -> ApiReply:
     if controller is None:
         raise NotFound("this network has no password; --password-file sets one", router_option="--password-file")
     return ApiReply(controller.accepted_passwords[0], {"password": controller.accepted_passwords[0]})
 
 
+@_password_api.route(
+    "POST",
+    "/password/check",
+    "Check whether a password is revoked",
+    "whether a revocation has retired the password",
+    ArgumentSpec("password", ArgumentType.TEXT, "The password to check.", "secret"),
+)
 async def _check_password(controller: "RevocationController | None", call: ApiCall) -> ApiReply:
     password = call.text_argument("password")
     if not password:
@@ -95,6 +118,9 @@ async def _check_password(controller: "RevocationController | None", call: ApiCa
     return ApiReply("revoked\n" if is_revoked else "not revoked\n", {"revoked": is_revoked})
 
 
+@_invitation_api.route(
+    "GET", "/invite", "List the open invitations of this host", "the ID and the remaining lifetime of each invitation"
+)
 async def _list_invitations(invitations: InvitationStore, _call: ApiCall) -> ApiReply:
     rows: list[UnusedInvitation] = [
         {"id": id_, "valid_s": round(valid_s)}
@@ -103,6 +129,8 @@ async def _list_invitations(invitations: InvitationStore, _call: ApiCall) -> Api
     return ApiReply(render_invitations(rows), rows)
 
 
+@_invitation_api.route("DELETE", "/invite", "Revoke all open invitations of this host", "nothing")
+@_invitation_api.route("DELETE", "/invite/{invitation}", "Revoke an open invitation", "nothing")
 async def _revoke_invitations(invitations: InvitationStore, call: ApiCall) -> ApiReply:
     id_ = call.path_parameters.get("invitation")
     if id_ is None:
@@ -116,66 +144,4 @@ def api_operations(
     controller: "RevocationController | None", invitations: InvitationStore, clusters: JoinedClusterOperations | None
 ) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without a password."""
-    revoke_invitations = partial(_revoke_invitations, invitations)
-    return (
-        Operation(
-            "POST",
-            "/revoke",
-            "Revoke hosts",
-            partial(_revoke, controller, clusters),
-            "the revoked, remaining, offline and unconfirmed hosts",
-            openapi_tag="mesh",
-            timeout_s=WAIT_DEADLINE_S,
-            argument_specs=(
-                ArgumentSpec("peer", ArgumentType.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
-                ArgumentSpec(
-                    "cluster", ArgumentType.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"
-                ),
-                ArgumentSpec(
-                    "keep", ArgumentType.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)
-                ),
-                ArgumentSpec("dry_run", ArgumentType.FLAG, "Only report what would happen.", example=True),
-            ),
-        ),
-        Operation(
-            "GET",
-            "/password",
-            "Read the password in use",
-            partial(_read_password, controller),
-            "the password, which is a secret",
-            openapi_tag="mesh",
-        ),
-        Operation(
-            "POST",
-            "/password/check",
-            "Check whether a password is revoked",
-            partial(_check_password, controller),
-            "whether a revocation has retired the password",
-            openapi_tag="mesh",
-            argument_specs=(ArgumentSpec("password", ArgumentType.TEXT, "The password to check.", "secret"),),
-        ),
-        Operation(
-            "GET",
-            "/invite",
-            "List the open invitations of this host",
-            partial(_list_invitations, invitations),
-            "the ID and the remaining lifetime of each invitation",
-            openapi_tag="mesh",
-        ),
-        Operation(
-            "DELETE",
-            "/invite",
-            "Revoke all open invitations of this host",
-            revoke_invitations,
-            "nothing",
-            openapi_tag="mesh",
-        ),
-        Operation(
-            "DELETE",
-            "/invite/{invitation}",
-            "Revoke an open invitation",
-            revoke_invitations,
-            "nothing",
-            openapi_tag="mesh",
-        ),
-    )
+    return (*_api.bind(controller, clusters), *_password_api.bind(controller), *_invitation_api.bind(invitations))

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 
 import trio
@@ -17,9 +16,10 @@ from weave.api.control import (
 )
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
+from weave.model.addresses import IPInterface
 from weave.model.bridge_services import bridge_services_to_json
 from weave.model.foreign_interfaces import foreign_interface_to_json
 from weave.model.labels import split_labels
@@ -45,15 +45,32 @@ _REQUESTS = ArgumentSpec(
     ("net:default",),
 )
 _ADDRESSES_ANSWER = "the addresses, as text without prefix lengths"
-
-
-async def _handle_cni_request(control: RouterControl, call: ApiCall) -> ApiReply:
-    status, stdout = await control.components.cni.handle_request(call.path_parameters["plugin"], call.body)
-    return ApiReply(f"{status}\n{stdout}")
-
-
-async def _update_pod_networks(control: RouterControl, call: ApiCall) -> ApiReply:
-    return ApiReply(json_value={"complete": await control.components.pod_interfaces.apply_agent_update(call.body)})
+_NETNS_FIELDS = (
+    ArgumentSpec("netns", ArgumentType.TEXT, "Path of the container's network namespace.", "/run/netns/blue"),
+    ArgumentSpec(
+        "pid",
+        ArgumentType.NUMBER,
+        "A process in that namespace, instead of its path.",
+        4711,
+        minimum=1,
+        maximum=MAX_PID,
+    ),
+)
+_ATTACH_FIELDS = (
+    *_NETNS_FIELDS,
+    ArgumentSpec("interface", ArgumentType.TEXT, f"Name inside the container; {DEFAULT_INTERFACE} by default.", "eth0"),
+    _REQUESTS,
+    ArgumentSpec("fqdns", ArgumentType.TEXTS, "Names to register with its addresses.", ("c1.weave.local.",)),
+    ArgumentSpec("own_fqdn", ArgumentType.TEXT, "The default DNS name, used if `fqdns` is empty.", "c1.weave.local."),
+    ArgumentSpec("mac", ArgumentType.TEXT, "Its MAC address; derived by default.", "02:42:ac:11:00:02"),
+    ArgumentSpec(
+        "mtu", ArgumentType.NUMBER, "Its MTU; the bridge MTU by default.", 1400, minimum=MIN_MTU, maximum=MAX_MTU
+    ),
+    ArgumentSpec("default_route", ArgumentType.FLAG, "Make the bridge its default gateway.", example=False),
+    ArgumentSpec("multicast_route", ArgumentType.FLAG, "Send its multicast over this network (default).", example=True),
+    ArgumentSpec("labels", ArgumentType.TEXTS, "Labels for selectors, each as key=value.", ("app=web",)),
+)
+_api = OperationTable[RouterControl]("containers")
 
 
 def _attachment_to_json(attachment: ContainerAttachment) -> dict[str, object]:
@@ -71,8 +88,35 @@ def _attachment_to_json(attachment: ContainerAttachment) -> dict[str, object]:
     }
 
 
+@_api.route("GET", "/attachments", "List the attached containers", "a list of attachments")
+async def _list_all_attachments(control: RouterControl, _call: ApiCall) -> ApiReply:
+    attachments = control.components.core.containers.attachments()
+    return ApiReply(json_value=[_attachment_to_json(attachment) for attachment in attachments])
+
+
+@_api.route("GET", "/attachment/{container}", "List the attachments of one container", "a list of attachments")
+async def _list_container_attachments(control: RouterControl, call: ApiCall) -> ApiReply:
+    container = call.path_parameters["container"]
+    attachments = [
+        _attachment_to_json(attachment)
+        for attachment in control.components.core.containers.attachments()
+        if attachment.container == container
+    ]
+    if not attachments:
+        raise NotFound(f"{container} is not attached on this host; `weave ps` lists the attached containers")
+    return ApiReply(json_value=attachments)
+
+
+@_api.route(
+    "PUT",
+    "/attachment/{container}",
+    "Attach a container",
+    "the attachment, with the requested addresses",
+    *_ATTACH_FIELDS,
+    may_wait_for_peers=True,
+)
 async def _attach(control: RouterControl, call: ApiCall) -> ApiReply:
-    done = await control.attach(
+    attachment = await control.attach(
         AttachSpec(
             container=call.path_parameters["container"],
             netns=_parse_netns(call.text_argument("netns"), call.int_argument("pid")),
@@ -87,7 +131,7 @@ async def _attach(control: RouterControl, call: ApiCall) -> ApiReply:
             labels=check_container_labels(encode_policy_labels(split_labels(call.list_argument("labels")))),
         )
     )
-    return ApiReply(json_value=_attachment_to_json(done))
+    return ApiReply(json_value=_attachment_to_json(attachment))
 
 
 def _parse_netns(path: str | None, pid: int | None) -> Path:
@@ -117,6 +161,15 @@ def _parse_mac(text: str | None) -> str | None:
     return mac
 
 
+@_api.route(
+    "DELETE",
+    "/attachment/{container}",
+    "Detach a container or remove its addresses",
+    _ADDRESSES_ANSWER,
+    ArgumentSpec("interface", ArgumentType.TEXT, "One of its interfaces; all by default.", "eth0"),
+    _REQUESTS,
+    timeout_s=WAIT_DEADLINE_S,
+)
 async def _detach(control: RouterControl, call: ApiCall) -> ApiReply:
     interface = call.text_argument("interface")
     removed = await control.detach(
@@ -129,44 +182,14 @@ async def _detach(control: RouterControl, call: ApiCall) -> ApiReply:
     return _addresses_reply(removed)
 
 
-def _addresses_reply(addresses: object) -> ApiReply:
-    assert isinstance(addresses, list | tuple)
+def _addresses_reply(addresses: Sequence[IPInterface]) -> ApiReply:
     return ApiReply(" ".join(str(address.ip) for address in addresses), {"addresses": [str(a) for a in addresses]})
 
 
-async def _list_all_attachments(control: RouterControl, _call: ApiCall) -> ApiReply:
-    return ApiReply(
-        json_value=[_attachment_to_json(attachment) for attachment in control.components.core.containers.attachments()]
-    )
-
-
-async def _list_container_attachments(control: RouterControl, call: ApiCall) -> ApiReply:
-    container = call.path_parameters["container"]
-    attachments = [
-        _attachment_to_json(attachment)
-        for attachment in control.components.core.containers.attachments()
-        if attachment.container == container
-    ]
-    if not attachments:
-        raise NotFound(f"{container} is not attached on this host; `weave ps` lists the attached containers")
-    return ApiReply(json_value=attachments)
-
-
-async def _attach_secondary_interface(control: RouterControl, call: ApiCall) -> ApiReply:
-    netns = _parse_netns(call.text_argument("netns"), call.int_argument("pid"))
-    return ApiReply(
-        json_value=_secondary_attachment_to_json(
-            await control.components.secondary_interfaces.attach(call.path_parameters["container"], netns, call.body)
-        )
-    )
-
-
+@_api.route("GET", "/extras", "List the secondary interfaces of this host's containers", "a list of interfaces")
 async def _list_secondary_interfaces(control: RouterControl, _call: ApiCall) -> ApiReply:
-    return ApiReply(
-        json_value=[
-            _secondary_attachment_to_json(extra) for extra in control.components.secondary_interfaces.attachments()
-        ]
-    )
+    attachments = control.components.secondary_interfaces.attachments()
+    return ApiReply(json_value=[_secondary_attachment_to_json(attachment) for attachment in attachments])
 
 
 def _secondary_attachment_to_json(attachment: SecondaryInterfaceAttachment) -> dict[str, object]:
@@ -180,6 +203,52 @@ def _secondary_attachment_to_json(attachment: SecondaryInterfaceAttachment) -> d
     }
 
 
+@_api.route(
+    "PUT",
+    "/extra/{container}",
+    "Add a secondary interface to a container",
+    "the interface",
+    *_NETNS_FIELDS,
+    takes_raw_body=True,
+    may_wait_for_peers=True,
+)
+async def _attach_secondary_interface(control: RouterControl, call: ApiCall) -> ApiReply:
+    netns = _parse_netns(call.text_argument("netns"), call.int_argument("pid"))
+    container = call.path_parameters["container"]
+    attachment = await control.components.secondary_interfaces.attach(container, netns, call.body)
+    return ApiReply(json_value=_secondary_attachment_to_json(attachment))
+
+
+@_api.route(
+    "PUT",
+    "/endpoints/selector-keys",
+    "Publish the Traefik labels that policies select on",
+    "the keys",
+    ArgumentSpec("keys", ArgumentType.TEXTS, "The label keys.", ("traefik.http.routers.admin.entrypoints",)),
+)
+async def _set_selector_keys(control: RouterControl, call: ApiCall) -> ApiReply:
+    control.set_policy_selector_keys(call.list_argument("keys"))
+    return ApiReply(json_value={"keys": list(call.list_argument("keys"))})
+
+
+@_api.route(
+    "GET",
+    "/endpoints",
+    "Watch the endpoints of the network",
+    f"`generation`, `endpoints` and `hosts`; unchanged after {WATCH_S:g} s without a change",
+    ArgumentSpec(
+        "after", ArgumentType.NUMBER, "Wait until the generation differs from this value.", 1, maximum=MAX_GENERATION
+    ),
+    ArgumentSpec(
+        "joined_after",
+        ArgumentType.NUMBER,
+        "Also stop waiting when `joined_generation` differs from "
+        "this value, and then list the endpoints of other clusters.",
+        1,
+        maximum=MAX_GENERATION,
+    ),
+    may_wait_for_peers=True,
+)
 async def _list_endpoints(control: RouterControl, call: ApiCall) -> ApiReply:
     after = call.int_argument("after")
     joined_after = call.int_argument("joined_after")
@@ -225,11 +294,6 @@ async def _read_endpoints(
     return generation, endpoints, control.policy_selector_keys()
 
 
-async def _set_selector_keys(control: RouterControl, call: ApiCall) -> ApiReply:
-    control.set_policy_selector_keys(call.list_argument("keys"))
-    return ApiReply(json_value={"keys": list(call.list_argument("keys"))})
-
-
 async def _cancel_on_joined_cluster_change(
     control: RouterControl, joined_after: int, waiting: trio.CancelScope
 ) -> None:
@@ -268,245 +332,77 @@ def _endpoint_to_json(endpoint: EndpointReport) -> dict[str, object]:
     }
 
 
+@_api.route(
+    "POST",
+    "/expose",
+    "Expose the host on the network",
+    _ADDRESSES_ANSWER,
+    _REQUESTS,
+    ArgumentSpec("fqdn", ArgumentType.TEXT, "Name to register with them.", "h1.weave.local."),
+    ArgumentSpec(
+        "masquerade",
+        ArgumentType.FLAG,
+        "Let containers reach other networks through the host's address (default).",
+        example=True,
+    ),
+    may_wait_for_peers=True,
+)
 async def _expose_host(control: RouterControl, call: ApiCall) -> ApiReply:
     requests = parse_address_requests(call.list_argument("addresses")) or (DEFAULT_REQUEST,)
     masquerade = call.bool_argument("masquerade", default=True)
-    return _addresses_reply(
-        await control.components.core.exposure.expose(requests, call.text_argument("fqdn"), masquerade=masquerade)
-    )
+    exposed = await control.components.core.exposure.expose(requests, call.text_argument("fqdn"), masquerade=masquerade)
+    return _addresses_reply(exposed)
 
 
+@_api.route(
+    "POST",
+    "/expose/{address}/{length}",
+    "Expose the host with one address",
+    "nothing",
+    ArgumentSpec("skipNAT", ArgumentType.FLAG, "Do not masquerade.", example=False),
+    may_wait_for_peers=True,
+)
 async def _expose_address(control: RouterControl, call: ApiCall) -> ApiReply:
     requests = parse_address_requests([str(call.cidr_from_url_path())])
     await control.components.core.exposure.expose(requests, None, masquerade=not call.bool_argument("skipNAT"))
     return DONE
 
 
-async def _unexpose_host(control: RouterControl, call: ApiCall) -> ApiReply:
-    return _addresses_reply(
-        await control.components.core.exposure.unexpose(parse_address_requests(call.list_argument("addresses")))
-    )
-
-
-_NETNS_FIELDS = (
-    ArgumentSpec("netns", ArgumentType.TEXT, "Path of the container's network namespace.", "/run/netns/blue"),
-    ArgumentSpec(
-        "pid",
-        ArgumentType.NUMBER,
-        "A process in that namespace, instead of its path.",
-        4711,
-        minimum=1,
-        maximum=MAX_PID,
-    ),
-)
-_ATTACH_FIELDS = (
-    *_NETNS_FIELDS,
-    ArgumentSpec("interface", ArgumentType.TEXT, f"Name inside the container; {DEFAULT_INTERFACE} by default.", "eth0"),
+@_api.route(
+    "DELETE",
+    "/expose",
+    "Remove the given host addresses, or all",
+    _ADDRESSES_ANSWER,
     _REQUESTS,
-    ArgumentSpec("fqdns", ArgumentType.TEXTS, "Names to register with its addresses.", ("c1.weave.local.",)),
-    ArgumentSpec("own_fqdn", ArgumentType.TEXT, "The default DNS name, used if `fqdns` is empty.", "c1.weave.local."),
-    ArgumentSpec("mac", ArgumentType.TEXT, "Its MAC address; derived by default.", "02:42:ac:11:00:02"),
-    ArgumentSpec(
-        "mtu", ArgumentType.NUMBER, "Its MTU; the bridge MTU by default.", 1400, minimum=MIN_MTU, maximum=MAX_MTU
-    ),
-    ArgumentSpec("default_route", ArgumentType.FLAG, "Make the bridge its default gateway.", example=False),
-    ArgumentSpec("multicast_route", ArgumentType.FLAG, "Send its multicast over this network (default).", example=True),
-    ArgumentSpec("labels", ArgumentType.TEXTS, "Labels for selectors, each as key=value.", ("app=web",)),
+    timeout_s=WAIT_DEADLINE_S,
 )
+async def _unexpose_host(control: RouterControl, call: ApiCall) -> ApiReply:
+    requests = parse_address_requests(call.list_argument("addresses"))
+    return _addresses_reply(await control.components.core.exposure.unexpose(requests))
 
 
-def api_operations(control: RouterControl) -> tuple[Operation, ...]:
-    """Return the operations on containers and on the host's own addresses."""
-    return (
-        *_attachment_operations(control),
-        *_secondary_interface_operations(control),
-        *_endpoint_operations(control),
-        *_exposure_operations(control),
-        *_runtime_operations(control),
-    )
+@_api.route(
+    "POST",
+    "/pods",
+    "Sync the secondary networks that the pods of this node select",
+    "whether every pod of the node is known",
+    takes_raw_body=True,
+)
+async def _update_pod_networks(control: RouterControl, call: ApiCall) -> ApiReply:
+    return ApiReply(json_value={"complete": await control.components.pod_interfaces.apply_agent_update(call.body)})
 
 
-def _attachment_operations(control: RouterControl) -> tuple[Operation, ...]:
-    return (
-        Operation(
-            "GET",
-            "/attachments",
-            "List the attached containers",
-            partial(_list_all_attachments, control),
-            "a list of attachments",
-            openapi_tag="containers",
-        ),
-        Operation(
-            "GET",
-            "/attachment/{container}",
-            "List the attachments of one container",
-            partial(_list_container_attachments, control),
-            "a list of attachments",
-            openapi_tag="containers",
-        ),
-        Operation(
-            "PUT",
-            "/attachment/{container}",
-            "Attach a container",
-            partial(_attach, control),
-            "the attachment, with the requested addresses",
-            argument_specs=_ATTACH_FIELDS,
-            openapi_tag="containers",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-        ),
-        Operation(
-            "DELETE",
-            "/attachment/{container}",
-            "Detach a container or remove its addresses",
-            partial(_detach, control),
-            _ADDRESSES_ANSWER,
-            openapi_tag="containers",
-            timeout_s=WAIT_DEADLINE_S,
-            argument_specs=(
-                ArgumentSpec("interface", ArgumentType.TEXT, "One of its interfaces; all by default.", "eth0"),
-                _REQUESTS,
-            ),
-        ),
-    )
+@_api.route(
+    "POST",
+    "/cni/{plugin}",
+    "Handle a CNI request",
+    "the exit status, a line feed, and what the plugin prints",
+    may_wait_for_peers=True,
+    takes_raw_body=True,
+)
+async def _handle_cni_request(control: RouterControl, call: ApiCall) -> ApiReply:
+    status, stdout = await control.components.cni.handle_request(call.path_parameters["plugin"], call.body)
+    return ApiReply(f"{status}\n{stdout}")
 
 
-def _secondary_interface_operations(control: RouterControl) -> tuple[Operation, ...]:
-    return (
-        Operation(
-            "GET",
-            "/extras",
-            "List the secondary interfaces of this host's containers",
-            partial(_list_secondary_interfaces, control),
-            "a list of interfaces",
-            openapi_tag="containers",
-        ),
-        Operation(
-            "PUT",
-            "/extra/{container}",
-            "Add a secondary interface to a container",
-            partial(_attach_secondary_interface, control),
-            "the interface",
-            argument_specs=_NETNS_FIELDS,
-            openapi_tag="containers",
-            takes_raw_body=True,
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-        ),
-    )
-
-
-def _endpoint_operations(control: RouterControl) -> tuple[Operation, ...]:
-    return (
-        Operation(
-            "PUT",
-            "/endpoints/selector-keys",
-            "Publish the Traefik labels that policies select on",
-            partial(_set_selector_keys, control),
-            "the keys",
-            openapi_tag="containers",
-            argument_specs=(
-                ArgumentSpec(
-                    "keys", ArgumentType.TEXTS, "The label keys.", ("traefik.http.routers.admin.entrypoints",)
-                ),
-            ),
-        ),
-        Operation(
-            "GET",
-            "/endpoints",
-            "Watch the endpoints of the network",
-            partial(_list_endpoints, control),
-            f"`generation`, `endpoints` and `hosts`; unchanged after {WATCH_S:g} s without a change",
-            openapi_tag="containers",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            argument_specs=(
-                ArgumentSpec(
-                    "after",
-                    ArgumentType.NUMBER,
-                    "Wait until the generation differs from this value.",
-                    1,
-                    maximum=MAX_GENERATION,
-                ),
-                ArgumentSpec(
-                    "joined_after",
-                    ArgumentType.NUMBER,
-                    "Also stop waiting when `joined_generation` differs from "
-                    "this value, and then list the endpoints of other clusters.",
-                    1,
-                    maximum=MAX_GENERATION,
-                ),
-            ),
-        ),
-    )
-
-
-def _exposure_operations(control: RouterControl) -> tuple[Operation, ...]:
-    return (
-        Operation(
-            "POST",
-            "/expose",
-            "Expose the host on the network",
-            partial(_expose_host, control),
-            _ADDRESSES_ANSWER,
-            openapi_tag="containers",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            argument_specs=(
-                _REQUESTS,
-                ArgumentSpec("fqdn", ArgumentType.TEXT, "Name to register with them.", "h1.weave.local."),
-                ArgumentSpec(
-                    "masquerade",
-                    ArgumentType.FLAG,
-                    "Let containers reach other networks through the host's address (default).",
-                    example=True,
-                ),
-            ),
-        ),
-        Operation(
-            "POST",
-            "/expose/{address}/{length}",
-            "Expose the host with one address",
-            partial(_expose_address, control),
-            "nothing",
-            openapi_tag="containers",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            argument_specs=(ArgumentSpec("skipNAT", ArgumentType.FLAG, "Do not masquerade.", example=False),),
-        ),
-        Operation(
-            "DELETE",
-            "/expose",
-            "Remove the given host addresses, or all",
-            partial(_unexpose_host, control),
-            _ADDRESSES_ANSWER,
-            openapi_tag="containers",
-            argument_specs=(_REQUESTS,),
-            timeout_s=WAIT_DEADLINE_S,
-        ),
-    )
-
-
-def _runtime_operations(control: RouterControl) -> tuple[Operation, ...]:
-    return (
-        Operation(
-            "POST",
-            "/pods",
-            "Sync the secondary networks that the pods of this node select",
-            partial(_update_pod_networks, control),
-            "whether every pod of the node is known",
-            openapi_tag="containers",
-            takes_raw_body=True,
-        ),
-        Operation(
-            "POST",
-            "/cni/{plugin}",
-            "Handle a CNI request",
-            partial(_handle_cni_request, control),
-            "the exit status, a line feed, and what the plugin prints",
-            openapi_tag="containers",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            takes_raw_body=True,
-        ),
-    )
+api_operations = _api.bind

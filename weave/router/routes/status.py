@@ -1,25 +1,47 @@
 """Operations that read a router's state: report, status pages, traces, checks and metrics."""
 
-from functools import partial
-
 from weave.api.errors import FeatureDisabled, NotFound
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import ApiReply
 from weave.api.text.check import render_check
 from weave.api.text.status import PARTS, render_overview, render_status_page, status_page_to_json
 from weave.api.trace import render_trace
 from weave.router.control import RouterControl
 
+_ENDPOINT = "An address, a name, a container id or its prefix, NAMESPACE/POD, a peer, or `host` for this host."
+_PORT = ArgumentSpec(
+    "port",
+    ArgumentType.TEXT,
+    "Protocol and port, or `icmp`; tcp/80 by default. The port does not have to be open.",
+    "tcp/80",
+)
+_api = OperationTable[RouterControl]("status")
 
+
+@_api.route("GET", "/report", "Get the report of this router", "the report", is_on_metrics_port=True)
 async def _get_report(control: RouterControl, _call: ApiCall) -> ApiReply:
     return ApiReply(json_value=control.report())
 
 
+@_api.route(
+    "GET",
+    "/status",
+    "Get the status overview",
+    "the overview as text, or the report as JSON; 503 with the same body until the router is ready",
+    is_on_metrics_port=True,
+)
 async def _get_status_overview(control: RouterControl, _call: ApiCall) -> ApiReply:
     report = control.report()
     return ApiReply(render_overview(report), report, status=200 if control.is_ready else 503)
 
 
+@_api.route(
+    "GET",
+    "/status/{part}",
+    "Get one status page",
+    "the part as text, or as JSON; 503 with the same body until the router is ready",
+    is_on_metrics_port=True,
+)
 async def _get_status_page(control: RouterControl, call: ApiCall) -> ApiReply:
     name = call.path_parameters["part"]
     if name not in PARTS:
@@ -31,6 +53,16 @@ async def _get_status_page(control: RouterControl, call: ApiCall) -> ApiReply:
     return ApiReply(render_status_page(report, name), value, status=200 if control.is_ready else 503)
 
 
+@_api.route(
+    "GET",
+    "/trace",
+    "Trace the path between two endpoints",
+    "the path in both directions, as text or as JSON",
+    ArgumentSpec("from", ArgumentType.TEXT, f"{_ENDPOINT} It must be on the network.", "10.32.0.1", required=True),
+    ArgumentSpec("to", ArgumentType.TEXT, _ENDPOINT, "web.weave.local", required=True),
+    _PORT,
+    may_wait_for_peers=True,
+)
 async def _run_trace(control: RouterControl, call: ApiCall) -> ApiReply:
     source = call.text_argument("from")
     destination = call.text_argument("to")
@@ -40,136 +72,52 @@ async def _run_trace(control: RouterControl, call: ApiCall) -> ApiReply:
     return ApiReply(render_trace(trace), trace)
 
 
+@_api.route(
+    "GET",
+    "/check",
+    "Check all hosts or the path between two endpoints",
+    "findings, the most serious first, as text or as JSON",
+    ArgumentSpec(
+        "from", ArgumentType.TEXT, f"{_ENDPOINT} If set, probes are sent; otherwise all hosts are checked.", "10.32.0.1"
+    ),
+    ArgumentSpec("to", ArgumentType.TEXT, _ENDPOINT, "web.weave.local"),
+    _PORT,
+    ArgumentSpec("site", ArgumentType.TEXT, "Only request this site through its proxies.", "a.example.com"),
+    ArgumentSpec("record", ArgumentType.FLAG, "Include the observations, for a support bundle.", "true"),
+    may_wait_for_peers=True,
+)
 async def _run_check(control: RouterControl, call: ApiCall) -> ApiReply:
+    diagnosis = control.components.diagnosis
+    record = call.bool_argument("record")
     if site := call.text_argument("site"):
-        check_report = await control.components.diagnosis.check_site(site, record=call.bool_argument("record"))
-        return ApiReply(render_check(check_report), check_report)
-    check_report = await control.components.diagnosis.check(
-        call.text_argument("from"),
-        call.text_argument("to"),
-        call.text_argument("port"),
-        record=call.bool_argument("record"),
-    )
+        check_report = await diagnosis.check_site(site, record=record)
+    else:
+        check_report = await diagnosis.check(
+            call.text_argument("from"), call.text_argument("to"), call.text_argument("port"), record=record
+        )
     return ApiReply(render_check(check_report), check_report)
 
 
+@_api.route(
+    "GET",
+    "/bundle",
+    "Collect a support bundle without secrets",
+    "reports, logs, kernel state and versions, by host and name of the file",
+    may_wait_for_peers=True,
+)
 async def _get_support_bundle(control: RouterControl, _call: ApiCall) -> ApiReply:
     return ApiReply(json_value=await control.components.diagnosis.support_bundles.collect_from_all_hosts())
 
 
+@_api.route(
+    "GET", "/metrics", "Get the Prometheus metrics", "metrics in Prometheus' text format", is_on_metrics_port=True
+)
 async def _get_metrics(control: RouterControl, call: ApiCall) -> ApiReply:
     # Imported at the first request: the Prometheus library is large, and many routers never need it.
     from weave.api.metrics import CONTENT_TYPE, render_metrics
 
-    return ApiReply(
-        render_metrics(control.report(), [*control.metrics(), *call.get_api_metrics()]), content_type=CONTENT_TYPE
-    )
+    text = render_metrics(control.report(), [*control.metrics(), *call.get_api_metrics()])
+    return ApiReply(text, content_type=CONTENT_TYPE)
 
 
-_END = "An address, a name, a container id or its prefix, NAMESPACE/POD, a peer, or `host` for this host."
-_PORT = ArgumentSpec(
-    "port",
-    ArgumentType.TEXT,
-    "Protocol and port, or `icmp`; tcp/80 by default. The port does not have to be open.",
-    "tcp/80",
-)
-
-
-def api_operations(control: RouterControl) -> tuple[Operation, ...]:
-    """Return the operations on the router's status."""
-    return (*_report_operations(control), *_diagnosis_operations(control))
-
-
-def _report_operations(control: RouterControl) -> tuple[Operation, ...]:
-    return (
-        Operation(
-            "GET",
-            "/report",
-            "Get the report of this router",
-            partial(_get_report, control),
-            "the report",
-            openapi_tag="status",
-            is_on_metrics_port=True,
-        ),
-        Operation(
-            "GET",
-            "/status",
-            "Get the status overview",
-            partial(_get_status_overview, control),
-            "the overview as text, or the report as JSON; 503 with the same body until the router is ready",
-            openapi_tag="status",
-            is_on_metrics_port=True,
-        ),
-        Operation(
-            "GET",
-            "/status/{part}",
-            "Get one status page",
-            partial(_get_status_page, control),
-            "the part as text, or as JSON; 503 with the same body until the router is ready",
-            openapi_tag="status",
-            is_on_metrics_port=True,
-        ),
-    )
-
-
-def _diagnosis_operations(control: RouterControl) -> tuple[Operation, ...]:
-    return (
-        Operation(
-            "GET",
-            "/trace",
-            "Trace the path between two endpoints",
-            partial(_run_trace, control),
-            "the path in both directions, as text or as JSON",
-            openapi_tag="status",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            argument_specs=(
-                ArgumentSpec(
-                    "from", ArgumentType.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True
-                ),
-                ArgumentSpec("to", ArgumentType.TEXT, _END, "web.weave.local", required=True),
-                _PORT,
-            ),
-        ),
-        Operation(
-            "GET",
-            "/check",
-            "Check all hosts or the path between two endpoints",
-            partial(_run_check, control),
-            "findings, the most serious first, as text or as JSON",
-            openapi_tag="status",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            argument_specs=(
-                ArgumentSpec(
-                    "from",
-                    ArgumentType.TEXT,
-                    f"{_END} If set, probes are sent; otherwise all hosts are checked.",
-                    "10.32.0.1",
-                ),
-                ArgumentSpec("to", ArgumentType.TEXT, _END, "web.weave.local"),
-                _PORT,
-                ArgumentSpec("site", ArgumentType.TEXT, "Only request this site through its proxies.", "a.example.com"),
-                ArgumentSpec("record", ArgumentType.FLAG, "Include the observations, for a support bundle.", "true"),
-            ),
-        ),
-        Operation(
-            "GET",
-            "/bundle",
-            "Collect a support bundle without secrets",
-            partial(_get_support_bundle, control),
-            "reports, logs, kernel state and versions, by host and name of the file",
-            openapi_tag="status",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-        ),
-        Operation(
-            "GET",
-            "/metrics",
-            "Get the Prometheus metrics",
-            partial(_get_metrics, control),
-            "metrics in Prometheus' text format",
-            openapi_tag="status",
-            is_on_metrics_port=True,
-        ),
-    )
+api_operations = _api.bind

@@ -1,9 +1,7 @@
 """The API operations on services."""
 
-from functools import partial
-
 from weave.api.address_request import parse_address_requests
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.api.services import (
     MAX_CHECK_INTERVAL_S,
@@ -78,106 +76,76 @@ _SERVICE_FIELDS = (
     ArgumentSpec("publish", ArgumentType.TEXTS, "The hosts that publish the ports on their own addresses.", ("vps",)),
     ArgumentSpec("outside", ArgumentType.TEXTS, "An older name of external_ips.", ("192.168.1.50",)),
 )
+_status_api = OperationTable[ServiceStatusReader]("services")
+_api = OperationTable[ServiceCommands]("services")
 
 
+@_status_api.route("GET", "/service", "List the services and their backends", "the services, as text or as JSON")
 async def _list_services(status: ServiceStatusReader, _call: ApiCall) -> ApiReply:
     services = status.reports()
     return ApiReply(render_services(services), services)
 
 
+@_api.route(
+    "PUT",
+    "/service/{service}",
+    "Add or change a service",
+    "the service IPs, which a change keeps, or the service as JSON",
+    *_SERVICE_FIELDS,
+    may_wait_for_peers=True,
+)
 async def _add_service(commands: ServiceCommands, call: ApiCall) -> ApiReply:
     name = call.path_parameters["service"]
     ports = tuple(map(parse_port, call.list_argument("ports")))
-    check = apply_health_check_options(
+    health_check = apply_health_check_options(
         parse_health_check(call.text_argument("check") or "", ports),
         call.text_argument("check_host"),
         call.int_argument("check_interval"),
         call.int_argument("check_timeout"),
     )
     targets = parse_targets(call.list_argument("to"))
-    service = await commands.add(
-        ServiceSpec(
-            name,
-            ports,
-            call.text_argument("of") or (forwarder_selector(name) if targets else name),
-            check,
-            call.bool_argument("sticky"),
-            call.bool_argument("near"),
-            parse_external_ips([*call.list_argument("external_ips"), *call.list_argument("outside")]),
-            read_owner_policy(call),
-            targets=targets,
-            via_hosts=parse_nicknames(call.list_argument("via"), "--via"),
-            site=(call.text_argument("site") or "").lower().removesuffix("."),
-            publish_hosts=parse_nicknames(call.list_argument("publish"), "--publish"),
-        ),
-        parse_address_requests(call.list_argument("addresses")),
+    spec = ServiceSpec(
+        name=name,
+        ports=ports,
+        selector=call.text_argument("of") or (forwarder_selector(name) if targets else name),
+        health_check=health_check,
+        is_sticky=call.bool_argument("sticky"),
+        prefers_local_backends=call.bool_argument("near"),
+        external_ips=parse_external_ips([*call.list_argument("external_ips"), *call.list_argument("outside")]),
+        owner_policy=read_owner_policy(call),
+        targets=targets,
+        via_hosts=parse_nicknames(call.list_argument("via"), "--via"),
+        site=(call.text_argument("site") or "").lower().removesuffix("."),
+        publish_hosts=parse_nicknames(call.list_argument("publish"), "--publish"),
     )
+    service = await commands.add(spec, parse_address_requests(call.list_argument("addresses")))
     return ApiReply("\n".join(service["Addresses"]) + "\n", service)
 
 
+@_api.route(
+    "POST",
+    "/service/{service}/drain",
+    "Drain a backend of a service",
+    "the service as JSON",
+    ArgumentSpec(
+        "container", ArgumentType.TEXT, "The backend: a container ID, name or IP address.", "web1", required=True
+    ),
+    ArgumentSpec("undo", ArgumentType.FLAG, "Send new connections to the backend again.", example=True),
+    may_wait_for_peers=True,
+)
+async def _drain_backend(commands: ServiceCommands, call: ApiCall) -> ApiReply:
+    container = call.text_argument("container") or ""
+    is_drained = not call.bool_argument("undo")
+    service = await commands.set_backend_drained(call.path_parameters["service"], container, is_drained=is_drained)
+    return ApiReply(json_value=service)
+
+
+@_api.route("DELETE", "/service/{service}", "Remove a service", "nothing")
 async def _remove_service(commands: ServiceCommands, call: ApiCall) -> ApiReply:
     await commands.remove(call.path_parameters["service"])
     return DONE
 
 
-async def _drain_backend(commands: ServiceCommands, call: ApiCall) -> ApiReply:
-    return ApiReply(
-        json_value=await commands.set_backend_drained(
-            call.path_parameters["service"],
-            call.text_argument("container") or "",
-            is_drained=not call.bool_argument("undo"),
-        )
-    )
-
-
 def api_operations(commands: ServiceCommands, status: ServiceStatusReader) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
-    return (
-        Operation(
-            "GET",
-            "/service",
-            "List the services and their backends",
-            partial(_list_services, status),
-            "the services, as text or as JSON",
-            openapi_tag="services",
-        ),
-        Operation(
-            "PUT",
-            "/service/{service}",
-            "Add or change a service",
-            partial(_add_service, commands),
-            "the service IPs, which a change keeps, or the service as JSON",
-            openapi_tag="services",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            argument_specs=_SERVICE_FIELDS,
-        ),
-        Operation(
-            "POST",
-            "/service/{service}/drain",
-            "Drain a backend of a service",
-            partial(_drain_backend, commands),
-            "the service as JSON",
-            openapi_tag="services",
-            timeout_s=WAIT_DEADLINE_S,
-            may_wait_for_peers=True,
-            argument_specs=(
-                ArgumentSpec(
-                    "container",
-                    ArgumentType.TEXT,
-                    "The backend: a container ID, name or IP address.",
-                    "web1",
-                    required=True,
-                ),
-                ArgumentSpec("undo", ArgumentType.FLAG, "Send new connections to the backend again.", example=True),
-            ),
-        ),
-        Operation(
-            "DELETE",
-            "/service/{service}",
-            "Remove a service",
-            partial(_remove_service, commands),
-            "nothing",
-            openapi_tag="services",
-        ),
-    )
+    return (*_status_api.bind(status), *_api.bind(commands))

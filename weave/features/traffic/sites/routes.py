@@ -1,9 +1,8 @@
 """The API operations on sites. A workload is an argument and not part of the path, because it has a slash."""
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.api.sites import NO_SITES, ProxyType
 from weave.features.traffic.sites.controller import SiteController
@@ -21,71 +20,91 @@ _UNDO = ArgumentSpec("undo", ArgumentType.FLAG, "Send requests to the container 
 _PROJECT = ArgumentSpec("name", ArgumentType.TEXT, "The project.", "photos", required=True)
 _HOST_NAME = ArgumentSpec("name", ArgumentType.TEXT, "The host name.", "app.example.com", required=True)
 _PROJECTS = ArgumentSpec("projects", ArgumentType.TEXTS, "The projects.", ("app", "login"), required=True)
+_status_api = OperationTable[Start, Callable[[], bool]]("sites", timeout_s=WAIT_DEADLINE_S)
+_api = OperationTable[Start]("sites", timeout_s=WAIT_DEADLINE_S)
 
 
 def _name(call: ApiCall) -> str:
     return call.text_argument("name") or ""
 
 
+@_status_api.route("GET", "/sites", "List the sites", "the sites and settings")
 async def _list_sites(start: Start, is_used: Callable[[], bool], _call: ApiCall) -> ApiReply:
-    return ApiReply(json_value=(await start()).report() if is_used() else NO_SITES)
+    if not is_used():
+        return ApiReply(json_value=NO_SITES)
+    controller = await start()
+    return ApiReply(json_value=controller.report())
 
 
+@_api.route("PUT", "/sites/proxy", "Add a proxy", "the proxy", _WORKLOAD, _TYPE)
 async def _add_proxy(start: Start, call: ApiCall) -> ApiReply:
     proxy_type = call.text_argument("type") or ProxyType.TRAEFIK.value
-    return ApiReply(json_value=await (await start()).add_proxy(_name(call), proxy_type))
+    controller = await start()
+    return ApiReply(json_value=await controller.add_proxy(_name(call), proxy_type))
 
 
+@_api.route("DELETE", "/sites/proxy", "Remove a proxy", "nothing", _WORKLOAD)
+async def _remove_proxy(start: Start, call: ApiCall) -> ApiReply:
+    controller = await start()
+    await controller.remove(SettingKind.PROXY, _name(call))
+    return DONE
+
+
+@_api.route("PUT", "/sites/allow", "Allow privileged labels", "nothing", _WORKLOAD)
 async def _allow(start: Start, call: ApiCall) -> ApiReply:
-    await (await start()).put(SettingKind.ALLOW, _name(call))
+    controller = await start()
+    await controller.put(SettingKind.ALLOW, _name(call))
     return DONE
 
 
-async def _share(start: Start, call: ApiCall) -> ApiReply:
-    await (await start()).share(_name(call), call.list_argument("projects"))
+@_api.route("DELETE", "/sites/allow", "Withdraw a permission", "nothing", _WORKLOAD)
+async def _disallow(start: Start, call: ApiCall) -> ApiReply:
+    controller = await start()
+    await controller.remove(SettingKind.ALLOW, _name(call))
     return DONE
 
 
+@_api.route("PUT", "/sites/domain", "Add a domain", "nothing", _DOMAIN, _LAN, _UPSTREAM)
 async def _add_domain(start: Start, call: ApiCall) -> ApiReply:
-    await (await start()).add_domain(_name(call), call.list_argument("lan"), call.list_argument("upstream"))
+    controller = await start()
+    await controller.add_domain(_name(call), call.list_argument("lan"), call.list_argument("upstream"))
     return DONE
 
 
+@_api.route("DELETE", "/sites/domain", "Remove a domain", "nothing", _DOMAIN)
 async def _remove_domain(start: Start, call: ApiCall) -> ApiReply:
-    await (await start()).remove_domain(_name(call))
+    controller = await start()
+    await controller.remove_domain(_name(call))
     return DONE
 
 
-async def _remove(kind: SettingKind, start: Start, call: ApiCall) -> ApiReply:
-    await (await start()).remove(kind, _name(call))
+@_api.route("PUT", "/sites/share", "Share a name", "nothing", _HOST_NAME, _PROJECTS)
+async def _share(start: Start, call: ApiCall) -> ApiReply:
+    controller = await start()
+    await controller.share(_name(call), call.list_argument("projects"))
     return DONE
 
 
+@_api.route("DELETE", "/sites/share", "Stop sharing a name", "nothing", _HOST_NAME)
+async def _unshare(start: Start, call: ApiCall) -> ApiReply:
+    controller = await start()
+    await controller.remove(SettingKind.SHARE, _name(call))
+    return DONE
+
+
+@_api.route("POST", "/sites/drain", "Drain a container", "its ID", _CONTAINER, _UNDO)
 async def _drain(start: Start, call: ApiCall) -> ApiReply:
-    container_id = await (await start()).set_drained(_name(call), is_drained=not call.bool_argument("undo"))
+    controller = await start()
+    container_id = await controller.set_drained(_name(call), is_drained=not call.bool_argument("undo"))
     return ApiReply(json_value={"ContainerID": container_id})
 
 
+@_api.route("POST", "/sites/release", "Release names", "the names", _PROJECT)
 async def _release(start: Start, call: ApiCall) -> ApiReply:
-    return ApiReply(json_value=await (await start()).release(_name(call)))
+    controller = await start()
+    return ApiReply(json_value=await controller.release(_name(call)))
 
 
 def api_operations(start: Start, is_used: Callable[[], bool]) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `start` loads it, and `is_used` says whether it has a setting."""
-    operation = partial(Operation, openapi_tag="sites", timeout_s=WAIT_DEADLINE_S)
-    add_domain, remove_domain = partial(_add_domain, start), partial(_remove_domain, start)
-    remove_proxy, disallow = (partial(_remove, kind, start) for kind in (SettingKind.PROXY, SettingKind.ALLOW))
-    unshare = partial(_remove, SettingKind.SHARE, start)
-    return (
-        operation("GET", "/sites", "List the sites", partial(_list_sites, start, is_used), "the sites and settings"),
-        operation("PUT", "/sites/proxy", "Add a proxy", partial(_add_proxy, start), "the proxy", (_WORKLOAD, _TYPE)),
-        operation("DELETE", "/sites/proxy", "Remove a proxy", remove_proxy, "nothing", (_WORKLOAD,)),
-        operation("PUT", "/sites/allow", "Allow privileged labels", partial(_allow, start), "nothing", (_WORKLOAD,)),
-        operation("DELETE", "/sites/allow", "Withdraw a permission", disallow, "nothing", (_WORKLOAD,)),
-        operation("PUT", "/sites/domain", "Add a domain", add_domain, "nothing", (_DOMAIN, _LAN, _UPSTREAM)),
-        operation("DELETE", "/sites/domain", "Remove a domain", remove_domain, "nothing", (_DOMAIN,)),
-        operation("PUT", "/sites/share", "Share a name", partial(_share, start), "nothing", (_HOST_NAME, _PROJECTS)),
-        operation("DELETE", "/sites/share", "Stop sharing a name", unshare, "nothing", (_HOST_NAME,)),
-        operation("POST", "/sites/drain", "Drain a container", partial(_drain, start), "its ID", (_CONTAINER, _UNDO)),
-        operation("POST", "/sites/release", "Release names", partial(_release, start), "the names", (_PROJECT,)),
-    )
+    return (*_status_api.bind(start, is_used), *_api.bind(start))
