@@ -38,7 +38,7 @@ rules:
   - apiGroups: [""] # to set the NetworkUnavailable condition
     resources: [nodes/status]
     verbs: [patch]
-  - apiGroups: [""] # for DNS_CLUSTER_DOMAIN, LoadBalancer services (EXTERNAL_RANGE) and toServices in policies
+  - apiGroups: [""] # for DNS, LoadBalancer services (EXTERNAL_RANGE) and toServices in policies
     resources: [services]
     verbs: [get, list, watch]
   - apiGroups: [discovery.k8s.io]

@@ -36,6 +36,8 @@ CORE = {
     "watch pods",
     "list namespaces",
     "watch namespaces",
+    "list services",
+    "watch services",
     "get nodes",
     "list nodes",
     "watch nodes",

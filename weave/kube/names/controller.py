@@ -24,7 +24,12 @@ from weave.kube.failure import DENIED, FORBIDDEN, ApiFailure
 from weave.kube.informer import Informer, identity_parser
 from weave.kube.names.cleanup import UninstallServiceAccount
 from weave.kube.names.corefile import StubZone
-from weave.kube.names.pod_names import desired_dns_records, registered_dns_records
+from weave.kube.names.pod_names import (
+    desired_dns_records,
+    governing_service_of,
+    publishes_unready_pods,
+    registered_dns_records,
+)
 from weave.kube.names.services import service_dns_json_chunks
 from weave.kube.names.stub_zone import StubZoneEditor
 from weave.kube.node.clients import RouterClient
@@ -151,15 +156,7 @@ async def run_dns_controllers(
     async with trio.open_nursery() as nursery:
         if options.dns.addresses:
             nursery.start_soon(StubZoneController(options, client, nodes, rng).run)
-        nursery.start_soon(
-            _make_router_reconciler(
-                "pod-names",
-                "cannot register the shared DNS names of pods",
-                router,
-                [pods],
-                partial(_sync_pod_dns_records, router, pods),
-            ).run
-        )
+        nursery.start_soon(PodNameSync(router, pods).run, client, rng)
         if options.dns.cluster_domain:
             nursery.start_soon(ClusterDnsSync(router).run, client, rng)
 
@@ -192,18 +189,44 @@ def _make_router_reconciler(
     return reconciler
 
 
-async def _sync_pod_dns_records(router: RouterClient, pods: Informer[Object]) -> None:
-    report = await router.status_report()
-    dns = report["DNS"]
-    if dns is None:
-        return
-    attachments = await router.attachments()
-    desired = desired_dns_records(pods.snapshot(), attachments, dns["Domain"])
-    actual = registered_dns_records(dns["Entries"], report["Router"]["Name"])
-    for name in sorted(actual - desired):
-        await router.remove_dns_name(name.owner_id, name.fqdn, name.address)
-    for name in sorted(desired - actual):
-        await router.add_dns_name(name.owner_id, name.fqdn, name.address)
+class PodNameSync:
+    """Syncs the shared names of the local pods to the router."""
+
+    def __init__(self, router: RouterClient, pods: Informer[Object]) -> None:
+        self._router = router
+        self._pods = pods
+        self._publishing_services = Informer(lambda service: publishes_unready_pods(service) or None)
+        self._needs_services = trio.Event()
+
+    async def run(self, client: KubeClient, rng: random.Random) -> None:
+        """Sync until cancelled. Watch the Services only after a local pod has needed its Service for a name."""
+        reconciler = _make_router_reconciler(
+            "pod-names", "cannot register the shared DNS names of pods", self._router, [self._pods], self._sync
+        )
+        self._publishing_services.subscribe(lambda _: reconciler.trigger())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(reconciler.run)
+            await self._needs_services.wait()
+            await list_and_watch(client, SERVICES, self._publishing_services.apply, rng=rng)
+
+    async def _sync(self) -> None:
+        report = await self._router.status_report()
+        dns = report["DNS"]
+        if dns is None:
+            return
+        attachments = await self._router.attachments()
+        pods = self._pods.snapshot()
+        services = set(filter(None, map(governing_service_of, pods.values())))
+        if services:
+            self._needs_services.set()
+        desired = desired_dns_records(pods, attachments, dns["Domain"], self._publishing_services.snapshot())
+        actual = registered_dns_records(dns["Entries"], report["Router"]["Name"])
+        if not self._publishing_services.is_synced:  # a restart of the agent must not remove the names of unready pods
+            desired |= actual & desired_dns_records(pods, attachments, dns["Domain"], services)
+        for name in sorted(actual - desired):
+            await self._router.remove_dns_name(name.owner_id, name.fqdn, name.address)
+        for name in sorted(desired - actual):
+            await self._router.add_dns_name(name.owner_id, name.fqdn, name.address)
 
 
 class ClusterDnsSync:

@@ -5,11 +5,14 @@
     hostname web-0 alone                              web-0.prod.weave.local
     annotation weave.network/name: api, v2.api        api.prod.weave.local, v2.api.prod.weave.local
 
+A pod has these names while it is ready. It has `web-0.shop` before that too, if the Service `shop` sets
+`publishNotReadyAddresses`: the members of a StatefulSet may need each other to become ready.
+
 Every name ends with the pod's namespace, so a pod cannot claim a name in another namespace. The router registers the
 pod's primary name, POD.NAMESPACE, when the pod joins the network; this module does not.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 
 from weave.kube.resource import as_list, as_mapping, as_text, metadata
@@ -59,22 +62,47 @@ def is_ready(pod: object) -> bool:
     )
 
 
-def desired_dns_records(pods: Mapping[str, object], attachments: Iterable[object], domain: str) -> set[PodDnsRecord]:
-    """Return the DNS records for the shared names of the ready pods on the weave bridge.
+def governing_service_of(pod: object) -> str | None:
+    """Return `namespace/name` of the Service under which a pod has a name of its own; None if it has no such name."""
+    spec = as_mapping(as_mapping(pod).get("spec"))
+    subdomain = as_text(spec.get("subdomain"))
+    return f"{as_text(metadata(pod).get('namespace'))}/{subdomain}" if subdomain and spec.get("hostname") else None
 
-    A shared name is a DNS name that several pods can have.
+
+def publishes_unready_pods(service: object) -> bool:
+    """Return whether a Service publishes the addresses of pods that are not ready."""
+    return as_mapping(as_mapping(service).get("spec")).get("publishNotReadyAddresses") is True
+
+
+def _current_names_of(pod: object, publishing_services: Container[str]) -> tuple[str, ...]:
+    if is_ready(pod):
+        return shared_dns_names_of(pod)
+    service = governing_service_of(pod)
+    if service is None or service not in publishing_services:
+        return ()
+    namespace, _, subdomain = service.partition("/")
+    hostname = as_text(as_mapping(as_mapping(pod).get("spec")).get("hostname"))
+    return (f"{hostname}.{subdomain}.{namespace}",)
+
+
+def desired_dns_records(
+    pods: Mapping[str, object], attachments: Iterable[object], domain: str, publishing_services: Container[str] = ()
+) -> set[PodDnsRecord]:
+    """Return the DNS records for the shared names of the pods on the weave bridge.
+
+    `publishing_services` has `namespace/name` of the Services that publish the addresses of unready pods.
     """
     names = set()
     for attachment in map(as_mapping, attachments):
         labels = as_mapping(attachment.get("labels"))
         pod = pods.get(f"{as_text(labels.get(POD_NAMESPACE))}/{as_text(labels.get(POD_NAME))}")
-        if pod is None or not is_ready(pod):
+        if pod is None:
             continue
         owner = as_text(attachment.get("container")) + OWNER_SUFFIX
         addresses = [as_text(address).partition("/")[0] for address in as_list(attachment.get("addresses"))]
         names |= {
             PodDnsRecord(owner, f"{name}.{domain}", address)
-            for name in shared_dns_names_of(pod)
+            for name in _current_names_of(pod, publishing_services)
             for address in addresses
         }
     return names

@@ -26,10 +26,10 @@ rules:
   - apiGroups: [""] # to set the NetworkUnavailable condition
     resources: [nodes/status]
     verbs: [patch]
-  {{- if or $policy $balancer .Values.dns.clusterDomain }}
-  - apiGroups: [""] # for DNS_CLUSTER_DOMAIN, LoadBalancer services (EXTERNAL_RANGE) and toServices in policies
+  - apiGroups: [""] # for DNS, LoadBalancer services (EXTERNAL_RANGE) and toServices in policies
     resources: [services]
     verbs: [{{ if $balancer }}get, {{ end }}list, watch]
+  {{- if or $policy $balancer .Values.dns.clusterDomain }}
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list, watch]

@@ -188,6 +188,17 @@ async def test_pods_get_their_shared_names(scene):
     assert scene.control.names[0] == ("c1:pod", "shop.prod.weave.local.", ip_address("10.32.0.9"))
 
 
+async def test_an_unready_pod_gets_its_own_name_if_its_service_publishes_unready_addresses(scene):
+    add_pod_of_shop(scene)
+    scene.cluster.others["/api/v1/pods"][0].update(spec={"hostname": "web-0", "subdomain": "db"}, status={})
+    metadata = {"name": "db", "namespace": "prod", "resourceVersion": "1"}
+    scene.cluster.others["/api/v1/services"] = [{"metadata": metadata, "spec": {"publishNotReadyAddresses": True}}]
+
+    async with scene.playing():
+        await until(lambda: scene.control.names)
+    assert set(scene.control.names) == {("c1:pod", "web-0.db.prod.weave.local.", ip_address("10.32.0.9"))}
+
+
 @pytest.mark.slow
 async def test_services_are_synced_if_the_router_serves_the_cluster_domain(scene):
     scene.configure(DNS_CLUSTER_DOMAIN="cluster.local")

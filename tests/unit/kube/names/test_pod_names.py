@@ -53,6 +53,21 @@ def test_pods_that_are_not_ready_are_left_out():
     assert desired_dns_records({"prod/web-0": pod({}, "shop")}, [attachment()], "weave.local.") == set()
 
 
+@pytest.mark.parametrize(
+    ("spec", "publishing_services", "expected"),
+    [
+        ({"hostname": "web-0", "subdomain": "db"}, ["prod/db"], ["web-0.db.prod.weave.local."]),
+        ({"hostname": "web-0", "subdomain": "db"}, ["test/db", "prod/web"], []),
+        ({"subdomain": "db"}, ["prod/db"], []),
+        ({"hostname": "db"}, ["prod/db"], []),
+    ],
+)
+def test_an_unready_pod_has_only_its_own_name_and_only_if_its_service_publishes_it(spec, publishing_services, expected):
+    pods = {"prod/web-0": pod({}, "shop", **spec)}
+    records = desired_dns_records(pods, [attachment()], "weave.local.", publishing_services)
+    assert [record.fqdn for record in records] == expected
+
+
 def test_names_of_others_are_left_alone():
     entry = {"ContainerID": "c0ffee:pod", "Hostname": "shop.prod.weave.local.", "Address": "10.32.0.5", "Origin": "me"}
     by_hand, elsewhere = {**entry, "ContainerID": "c0ffee"}, {**entry, "Origin": "you"}
