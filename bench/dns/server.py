@@ -1,7 +1,7 @@
-"""Queries per second for the address of a Kubernetes service: weave DNS, dnsmasq and unbound, each with one thread.
+"""`getaddrinfo` in a Docker container (see `containers`), and the queries per second of the DNS server.
 
-All three know the same 1,000 services and listen on the loopback interface. They are pinned to one core, and the
-clients to the other cores. Each server is measured under three loads:
+Weave DNS, dnsmasq and unbound know the same 1,000 Kubernetes services, and listen on the loopback interface with one
+thread each. They are pinned to one core, and the clients to the other cores. Each server is measured under three loads:
 
 * saturated by `dns_load.c`, with 100 queries outstanding. The goal applies to this rate. The server's CPU usage shows
   whether the server was the bottleneck.
@@ -23,6 +23,7 @@ from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
+from bench.dns.containers import measure_containers
 from bench.framework.harness import REPOSITORY, CannotMeasure, need_program, run, scratch
 from bench.framework.report import Result, Row, Verdict
 from bench.framework.stats import interleaved, median, paired_ratio
@@ -30,8 +31,8 @@ from bench.testbed.processes import cpu_seconds
 from weave.lab import kernel
 
 NAME = "dns"
-MEASURED = "queries/s for the address of a service ÷ dnsmasq; ÷ unbound (one thread each)"
-GOAL = "≥ 1.5"
+MEASURED = "`getaddrinfo` in a Docker container ÷ the bridge driver; the server's queries/s ÷ dnsmasq, ÷ unbound"
+GOAL = "container's name ≤ 1, public name ≤ 1.15; server ≥ 1.5"
 PUBLISHES_ROWS = True
 IN_SUITE = ("--rounds", "2")
 
@@ -119,11 +120,29 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--only", choices=("containers", "server"), help="measure only this part")
+    parser.add_argument("--lookup-rounds", type=int, default=7, help="times that each driver's container is measured")
+    parser.add_argument("--python", default=sys.executable, help="the interpreter whose router serves the containers")
     parser.add_argument("--rounds", type=int, default=5, help="times that every server is asked")
     parser.add_argument("--seconds", type=float, default=1.0, help="time that a server is saturated in each round")
 
 
 def measure(args: argparse.Namespace) -> Result:
+    """Measure the selected parts."""
+    parts = []
+    if args.only != "server":
+        parts.append(measure_containers(NAME, args.python, args.lookup_rounds))
+    if args.only != "containers":
+        parts.append(_measure_servers(args))
+    return Result(
+        NAME,
+        [row for part in parts for row in part.rows],
+        [verdict for part in parts for verdict in part.verdicts],
+        [note for part in parts for note in part.notes],
+    )
+
+
+def _measure_servers(args: argparse.Namespace) -> Result:
     """Start the servers, and measure them in turns."""
     need_program("dnsperf", "dnsperf")
     *client_cpus, server_cpu = sorted(os.sched_getaffinity(0))

@@ -25,10 +25,8 @@ HEADLINES = {
         "shared uplink: neighbour ÷ its fair share": "a neighbour's upload beside the sleeve ÷ its fair share"
     },
     "dns": {
-        "saturated, weave ÷ dnsmasq": "DNS queries per second of the saturated server ÷ dnsmasq",
-        "saturated, weave ÷ unbound": "DNS queries per second of the saturated server ÷ Unbound",
-        "with dnsperf, weave ÷ dnsmasq": "DNS queries per second with dnsperf on the same machine ÷ dnsmasq",
-        "with dnsperf, weave ÷ unbound": "DNS queries per second with dnsperf on the same machine ÷ Unbound",
+        "`getaddrinfo` of a container's name, weave ÷ bridge": "DNS lookup time, container's name ÷ bridge driver",
+        "`getaddrinfo` of a public name, weave ÷ bridge": "DNS lookup time, public name ÷ bridge driver",
     },
 }
 """The README's description of some rows, by bench and by the row's title."""
@@ -67,9 +65,9 @@ def _summary(records: Mapping[str, Record]) -> Iterator[str]:
     yield _bullets(comparison.notes)
     cells = []
     for name, descriptions in HEADLINES.items():
-        rows = {row.title: row for row in records[name].rows}
-        cells += [(description, _cell(rows[title])) for title, description in descriptions.items()]
-    yield "\n".join(markdown_table(("compared with other tunnels and DNS servers", "result"), cells))
+        results = {row.title: _cell(row) for row in records[name].rows}
+        cells += [(description, results.get(title, "not measured")) for title, description in descriptions.items()]
+    yield "\n".join(markdown_table(("compared with other tunnels and Docker's DNS", "result"), cells))
     yield "\n".join(f"{provenance}." for provenance in _provenances(README_BENCHES, records))
 
 

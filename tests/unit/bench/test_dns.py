@@ -6,8 +6,10 @@ from contextlib import contextmanager
 import pytest
 from dnslib import RCODE, RR, A, DNSRecord
 
+from bench.dns.containers import compare_drivers
 from bench.dns.server import HOST, NAMES, NOT_SATURATED, Clients, Sample, compare
 from bench.framework.harness import CannotMeasure
+from bench.framework.tables import HEADLINES
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("cc", "taskset")]
 
@@ -56,3 +58,10 @@ def test_a_rival_that_was_not_saturated_is_reported(cpu_percent, is_unreliable):
     saturated = [Sample(1000, 99, 1000, 50)]
     samples = {"weave": saturated, "dnsmasq": saturated, "unbound": [Sample(500, cpu_percent, 500, 50)]}
     assert (NOT_SATURATED in compare(samples, "").notes) is is_unreliable
+
+
+def test_the_readme_shows_the_median_of_the_rounds_ratios_for_both_kinds_of_name():
+    durations = {"weave": [110, 220, 900], "bridge": [100, 200, 100]}
+    verdicts = compare_drivers("dns", {"project": durations, "public": durations}, "").verdicts
+    assert [(verdict.value, verdict.is_met) for verdict in verdicts] == [(1.1, False), (1.1, True)]
+    assert [verdict.what for verdict in verdicts] == list(HEADLINES["dns"])
