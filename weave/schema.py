@@ -8,7 +8,7 @@ Decoding skips unknown keys, and raises only `WireError`. Encoding checks nothin
 decode each value before they write it.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import MISSING, fields
 from itertools import islice
 from operator import attrgetter
@@ -83,6 +83,12 @@ def binary(*, size: int | None = None, max_len: int = wire.MAX_MESSAGE_BYTES) ->
     return Codec(_unchanged, lambda value, subject: wire.expect_bytes(value, subject, size=size, max_len=max_len))
 
 
+def one_of(choices: Collection[str]) -> Codec[Any]:
+    """Declare one of some strings, or of some members of a `StrEnum`."""
+    members = {str(choice): choice for choice in choices}
+    return text().require(members.__contains__, f"one of {', '.join(members)}").convert(members.__getitem__, str)
+
+
 def lenient(kind: type, fallback: Plain) -> Codec[Any]:
     """Declare a plain value that is never rejected: a missing value, or one of another type, means `fallback`."""
     return Codec(_unchanged, lambda value, _subject: value if isinstance(value, kind) else fallback)
@@ -103,6 +109,11 @@ def list_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS, *, truncates: bool =
         return tuple([codec.decode(element, subject) for element in wire.expect_list(value, subject, max_len=max_len)])
 
     return Codec(lambda values: [*map(codec.encode, islice(values, max_len if truncates else None))], decode)
+
+
+def set_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS) -> Codec[frozenset[T]]:
+    """Declare a set, which is encoded as a sorted list. The encoder drops the items over the limit."""
+    return list_of(codec, max_len, truncates=True).convert(frozenset, sorted)  # type: ignore[arg-type]
 
 
 def map_of(codec: Codec[T]) -> Codec[Mapping[str, T]]:
@@ -138,8 +149,8 @@ class Key(NamedTuple):
 
     name: str
     codec: Codec[Any]
-    is_optional: bool = False
-    """The key is always written, but a missing key means the field's default, because earlier releases lack it."""
+    if_missing: Plain = None
+    """The encoded value that a missing key stands for, if earlier releases lack the key."""
     omits_default: bool = False
     """The key is not written for the field's default, and a missing key means the default."""
 
@@ -150,7 +161,7 @@ class Record(Codec[T]):
     def __init__(self, cls: type[T], /, **keys: "Key | Record[Any]") -> None:
         """Declare the key of each field. A field that is given a `Record` adds that record's keys to the same map."""
         super().__init__(self.to_map, lambda value, _subject: self.from_map(value))
-        self._cls = cls
+        self.cls = cls
         self._keys = keys
         self._defaults = {
             field.name: field.default if field.default_factory is MISSING else field.default_factory()
@@ -170,14 +181,14 @@ class Record(Codec[T]):
 
     def from_map(self, value: object, /, **values: object) -> T:
         """Decode a map. `values` are the fields that have no key, such as those in the key of a gossip entry."""
-        body = wire.expect_map(value, self._cls.__name__)
+        body = wire.expect_map(value, self.cls.__name__)
         for field, key in self._keys.items():
             if isinstance(key, Record):
                 values[field] = key.from_map(body)
-            elif key.name in body or not (key.is_optional or key.omits_default):
-                values[field] = key.codec.decode(body.get(key.name), field)
+            elif key.name in body or not key.omits_default:
+                values[field] = key.codec.decode(body.get(key.name, key.if_missing), field)
         try:
-            return self._cls(**values)
+            return self.cls(**values)
         except LocalError as exc:
             raise WireError(str(exc)) from exc
 

@@ -21,8 +21,10 @@ from weave.schema import (
     list_of,
     map_of,
     nullable,
+    one_of,
     row,
     row_of,
+    set_of,
     text,
 )
 from weave.wire import WireError, pack
@@ -49,7 +51,7 @@ class Server:
 SERVER = Record(
     Server,
     listener=Record(Listener, protocol=Key("t", TEXT), port=Key("p", PORT)),
-    name=Key("n", TEXT, is_optional=True),
+    name=Key("n", TEXT, if_missing="web"),
     is_ready=Key("r", BOOL, omits_default=True),
     labels=Key("l", map_of(TEXT), omits_default=True),
 )
@@ -87,6 +89,7 @@ def test_a_record_skips_unknown_keys_and_gives_missing_optional_keys_their_defau
         (row_of(Listener, protocol=TEXT, port=PORT), ["icmp", 1], "ICMP has no ports"),
         (nullable(PORT), "", "an integer"),
         (PORT.require(lambda port: port != 22, "another port than 22"), 22, "should be another port than 22"),
+        (one_of(["tcp", "udp"]), "icmp", "should be one of tcp, udp"),
         (IP, "fd00::1%eth0", "zone identifiers"),
         (PACKED_IP, b"abc", "IPv4 or IPv6"),
     ],
@@ -103,3 +106,7 @@ def test_only_a_truncating_codec_drops_what_is_over_the_limit() -> None:
 
 def test_a_flag_is_set_only_by_true() -> None:
     assert [FLAG.unpack(pack(value)) for value in (True, 1, None, "yes")] == [True, False, False, False]
+
+
+def test_a_set_is_encoded_in_order_and_within_its_limit() -> None:
+    assert set_of(PORT, 2).encode(frozenset({443, 80, 8080})) == [80, 443]

@@ -29,7 +29,7 @@ from weave.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCoun
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
-from weave.diagnosis.trace.messages import decode_address, decode_hop, encode_hop_counters
+from weave.diagnosis.trace.messages import HOP, IP_AND_PORT, decode_address, encode_hop_counters
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.netlink.conntrack import FiveTuple
@@ -131,7 +131,7 @@ class CaptureServer:
         with closing(capture.packet_counter):
             hops = capture.packet_counter.counts_per_hop("")
         target = find_dnat_target(capture.probe_five_tuples) if hops and not hops[-1].probe_count else None
-        return {"c": [*map(encode_hop_counters, hops)], "d": None if target is None else [target[0].packed, target[1]]}
+        return {"c": [*map(encode_hop_counters, hops)], "d": IP_AND_PORT.encode(target)}
 
     async def expire_captures(self) -> None:
         """Close expired captures until cancelled."""
@@ -179,12 +179,10 @@ class CaptureClient:
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
             body = await self._call_capture_server(dst, {"o": "count", "w": capture})
             rows = expect_list(body.get("c"), "hops", max_len=MAX_COUNTED_HOPS)
-            hops = [decode_hop([dst.host, *expect_list(row, "a count", size=3)]) for row in rows]
+            hops = [HOP.decode([dst.host, *expect_list(row, "a count", size=3)], "a hop") for row in rows]
             veth = CapturePoint(HopKind.VETH, dst.display_name)  # the remote router knows only the address
             hops = [replace(hop, capture_point=veth) if hop.capture_point.kind is HopKind.VETH else hop for hop in hops]
-            address, port = expect_list(body.get("d") or [None, 0], "a NAT target", size=2)
-            target = None if address is None else (decode_address(address), expect_int(port, "a port", high=MAX_PORT))
-            return omit_idle_tunnel_hops(hops), target
+            return omit_idle_tunnel_hops(hops), IP_AND_PORT.decode(body.get("d"), "a NAT target")
         return [], None
 
     async def _call_capture_server(self, dst: TraceEndpoint, request: Mapping[str, Plain]) -> Body:

@@ -228,7 +228,7 @@ class LanPathChecker:
     ) -> tuple[ProbeResult, IPAddress] | None:
         """Have a host probe one flow. Return None if the host cannot, or does not respond."""
         request = {
-            **messages.encode_request(
+            **messages.TRACE_REQUEST.to_map(
                 messages.TraceRequest(ingress.address, dst.address, flow, (ingress.user_argument, dst.display_name))
             ),
             "o": "lan",
@@ -244,7 +244,7 @@ class LanPathChecker:
 
     async def handle_probe_request(self, request: Body) -> Mapping[str, Plain]:
         """Send probes from this host's LAN interface."""
-        decoded, status = messages.decode_request(request), self._status()
+        decoded, status = messages.TRACE_REQUEST.from_map(request), self._status()
         with suppress(OSError):  # the caller then uses another host, or reports that the LAN was not tested
             if probed := await self._prober.probe_from_lan(
                 status,

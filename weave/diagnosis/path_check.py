@@ -253,8 +253,8 @@ class PathChecker:
             response = await (
                 self.handle_listening_ports_request(request) if endpoint.is_local else self._rpc.call(peer, request)
             )
-            ports = messages.decode_listening_ports(response.get("l"))
-            bound_elsewhere = _ports_to_flows(messages.decode_listening_ports(response.get("b", [])))
+            ports = messages.LISTENING_PORTS.decode(response.get("l"), "ports")
+            bound_elsewhere = _ports_to_flows(messages.LISTENING_PORTS.decode(response.get("b", []), "ports"))
             if ports or not bound_elsewhere:
                 return ports, []
             warning = codes.LISTENERS_ON_OTHER_ADDRESSES.finding(
@@ -298,9 +298,9 @@ class PathChecker:
             return await self._probe_locally(status, src, dst, flow)
         peer, display_name = PeerName(src.overlay_endpoint.peer), src.overlay_endpoint.nickname
         decoded = messages.TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
-        request = {**messages.encode_request(decoded), "o": "path"}
+        request = {**messages.TRACE_REQUEST.to_map(decoded), "o": "path"}
         if dst.virtual_server is not None and dst.virtual_server.is_foreign:
-            request["v"] = messages.encode_addresses(dst.virtual_server.backends)
+            request["v"] = messages.ADDRESSES.encode(tuple(dst.virtual_server.backends))
         with trio.move_on_after(TIMEOUT_S):
             try:
                 response = await self._rpc.call(peer, request)
@@ -333,12 +333,12 @@ class PathChecker:
 
     async def handle_probe_request(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
-        decoded, status = messages.decode_request(request), self._get_status()
+        decoded, status = messages.TRACE_REQUEST.from_map(request), self._get_status()
         src = endpoint_at(status, decoded.source, decoded.source_and_destination_args[0])
         if not src.is_on_overlay or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
         dst = self.resolve_request_destination(status, decoded)
-        if backends := messages.decode_addresses(request.get("v", [])):
+        if backends := messages.ADDRESSES.decode(request.get("v", []), "backends"):
             dst = replace(dst, virtual_server=VirtualServer(dst.user_argument, dst.address, backends=backends))
         packets, steps = await self._probe_locally(status, src, dst, decoded.flow)
         return {**messages.encode_steps(steps), **messages.encode_probe_results(packets)}

@@ -7,7 +7,7 @@ from weave.api.findings import Finding
 from weave.api.trace import render_trace, step_to_json
 from weave.diagnosis.ingress.messages import decode_ingress_probes, decode_scope, encode_ingress_probes, encode_scope
 from weave.diagnosis.observations import IngressProbe
-from weave.diagnosis.trace.messages import TraceRequest, decode_request, decode_steps, encode_request, encode_steps
+from weave.diagnosis.trace.messages import TRACE_REQUEST, TraceRequest, decode_steps, encode_steps
 from weave.wire import WireError, expect_map, pack, unpack
 
 _EMPTY_END = {"Word": "", "Address": "", "ContainerID": "", "Interface": "", "MAC": "", "Peer": "", "NickName": ""}
@@ -19,8 +19,8 @@ def target(data: bytes) -> None:
     except WireError:
         return
     with suppress(WireError):
-        request = decode_request(body)
-        assert decode_request(dict(encode_request(request))) == request
+        request = TRACE_REQUEST.from_map(body)
+        assert TRACE_REQUEST.from_map(dict(TRACE_REQUEST.to_map(request))) == request
     with suppress(WireError):
         scope = decode_scope(body)
         assert decode_scope(encode_scope(scope)) == scope
@@ -43,8 +43,8 @@ def target(data: bytes) -> None:
 
 SEEDS: list[bytes] = [
     pack(encode_ingress_probes([IngressProbe("h1", "a.test", "e/t", Finding("site-not-routed", "sites", "no route"))])),
-    pack(encode_request(TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1")))),
-    pack(encode_request(TraceRequest(ip_address("fd00::1"), ip_address("fd00::2")))),
+    pack(TRACE_REQUEST.to_map(TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1")))),
+    pack(TRACE_REQUEST.to_map(TraceRequest(ip_address("fd00::1"), ip_address("fd00::2")))),
     pack(
         encode_steps(
             (Finding("interface-ok", "container", "ethwe is up"), Finding("no-link", "link", "there is no link"))

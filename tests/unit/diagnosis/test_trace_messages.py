@@ -10,12 +10,11 @@ from weave.api.findings import ContainerRef, Finding
 from weave.diagnosis.trace.messages import (
     MAX_STEPS,
     MAX_TEXT,
+    TRACE_REQUEST,
     TraceRequest,
     decode_findings,
-    decode_request,
     decode_steps,
     encode_findings,
-    encode_request,
     encode_steps,
 )
 from weave.diagnosis.trace.path import ANY_FLOW, TracedFlow
@@ -37,11 +36,11 @@ STEP: Finding = step("link", "doubt", "vxlan to 10.0.0.9")
 @pytest.mark.parametrize("address", ["10.32.0.1", "fd00::1"])
 def test_a_request_round_trips(address: str, flow: TracedFlow) -> None:
     request = TraceRequest(ip_address(address), ip_address("10.40.0.1"), flow, ("web", "shop/db"))
-    assert decode_request(expect_map(unpack(pack(encode_request(request))), "it")) == request
+    assert TRACE_REQUEST.from_map(expect_map(unpack(pack(TRACE_REQUEST.to_map(request))), "it")) == request
 
 
 def test_a_request_of_an_older_router_has_only_addresses() -> None:
-    found = decode_request({"q": 7, "f": b"\x0a\x20\0\x01", "t": b"\x0a\x28\0\x01"})
+    found = TRACE_REQUEST.from_map({"q": 7, "f": b"\x0a\x20\0\x01", "t": b"\x0a\x28\0\x01"})
     assert found == TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1"), TracedFlow(port=0))
 
 
@@ -73,7 +72,7 @@ def test_a_response_is_truncated_to_the_limits() -> None:
 )
 def test_an_invalid_request_is_rejected(body: dict[str, object]) -> None:
     with pytest.raises(WireError):
-        decode_request(body)
+        TRACE_REQUEST.from_map(body)
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from weave.diagnosis.results import OneWayTrace, TwoWayTrace
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, egress_ip_of, endpoint_at
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
-from weave.diagnosis.trace.messages import TraceRequest, decode_request, decode_steps, encode_request, encode_steps
+from weave.diagnosis.trace.messages import TRACE_REQUEST, TraceRequest, decode_steps, encode_steps
 from weave.diagnosis.trace.path import TraceContext, TracedFlow, traces_to_run_on_gateway
 from weave.diagnosis.trace.policy import NpcClient
 from weave.diagnosis.trace.steps import trace_steps
@@ -106,13 +106,13 @@ class Tracer:
             return [codes.TRACE_HOST_UNREACHABLE.finding(nickname=nickname)]
         with trio.move_on_after(TIMEOUT_S):
             try:
-                return decode_steps(await self.rpc.call(peer, encode_request(request)))
+                return decode_steps(await self.rpc.call(peer, TRACE_REQUEST.to_map(request)))
             except RemoteError as exc:
                 return [codes.TRACE_RESPONSE_INVALID.finding(nickname=nickname, error=exc)]
         return [codes.ROUTER_UNRESPONSIVE.finding(host=nickname)]
 
     async def _handle_trace_request(self, request: Body) -> Mapping[str, Plain]:
-        decoded = decode_request(request)
+        decoded = TRACE_REQUEST.from_map(request)
         if not (decoded.flow.all_probes_succeeded and endpoint_at(self._cached_status(), decoded.source).is_local):
             self._cached_status.invalidate()  # a stale report must not become a finding
         status = self._cached_status()

@@ -11,31 +11,38 @@ sleeve -> router   peers, macs   the current configuration, sent before `hello`
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from weave.defaults import MAX_PORT
 from weave.errors import RemoteError
 from weave.net.sleeve import limits
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
-from weave.net.sleeve.protocol.wire import KEY_BYTES, Address, Key
-from weave.wire import (
-    MAX_MESSAGE_BYTES,
-    Plain,
-    WireError,
-    expect_bytes,
-    expect_int,
-    expect_list,
-    expect_map,
-    expect_str,
-    pack,
-    unpack,
+from weave.net.sleeve.protocol.wire import KEY_BYTES
+from weave.schema import (
+    COUNT,
+    FLAG,
+    TEXT,
+    Key,
+    Record,
+    binary,
+    integer,
+    lenient,
+    list_of,
+    map_of,
+    nullable,
+    row,
+    row_of,
 )
+from weave.wire import MAX_MESSAGE_BYTES, WireError, expect_map, pack, unpack
 
 VERSION = 3
 """The version of this protocol and of the sleeve's behaviour. A router replaces a sleeve of another version."""
 PREFIX_BYTES = 4
 MACS_PER_MESSAGE = 4096
 PEERS_PER_MESSAGE = 1024
+MAX_ADDRESSES = 64
+MAX_PSKS = 64
 MAC_BYTES = 6
 _MICRO = 1_000_000
 
@@ -97,6 +104,64 @@ class SleeveStatus:
 
 Message = Keys | PeerListChunk | MacUpdate | Quit | ProcessInfo | SleeveStatus
 
+_KEY = binary(size=KEY_BYTES)
+_ADDRESS = row(TEXT, integer(1, MAX_PORT))
+_LOSS = COUNT.convert(lambda micros: micros / _MICRO, lambda ratio: round(ratio * _MICRO))
+_RTT = integer(-1).convert(
+    lambda micros: None if micros < 0 else micros / _MICRO, lambda rtt_s: -1 if rtt_s is None else round(rtt_s * _MICRO)
+)
+_QUALITY = nullable(row_of(PathQuality, loss_ratio=_LOSS, rtt_s=_RTT))
+_PEER_CONFIG = Record(
+    PeerConfig,
+    name=Key("name", TEXT),
+    key=Key("key", _KEY),
+    addresses=Key("at", list_of(_ADDRESS, MAX_ADDRESSES)),
+    standby=Key("standby", FLAG),
+    other_cluster=Key("other_cluster", FLAG),
+    on_demand=Key("on_demand", FLAG),
+    rendezvous=Key("rendezvous", FLAG),
+)
+_PEER_STATUS = Record(
+    PeerStatus,
+    name=Key("name", TEXT),
+    established=Key("up", FLAG),
+    address=Key("at", nullable(_ADDRESS)),
+    rtt_s=Key("rtt", _RTT),
+    loss=Key("loss", _LOSS),
+    size=Key("size", COUNT),
+    sent=Key("out", COUNT),
+    received=Key("in", COUNT),
+    helper=Key("via", TEXT),
+    direct=Key("direct", _QUALITY),
+    through=Key("through", _QUALITY),
+    idle=Key("idle", FLAG),
+)
+_RECORDS: Mapping[str, Record[Any]] = {
+    "keys": Record(Keys, static=Key("static", _KEY), psks=Key("psks", list_of(_KEY, MAX_PSKS))),
+    "peers": Record(
+        PeerListChunk, is_last_chunk=Key("all", FLAG), peers=Key("peers", list_of(_PEER_CONFIG, PEERS_PER_MESSAGE))
+    ),
+    "macs": Record(
+        MacUpdate,
+        is_full_sync=Key("fresh", FLAG),
+        mac_peer_pairs=Key("macs", list_of(row(binary(size=MAC_BYTES), TEXT), MACS_PER_MESSAGE)),
+    ),
+    "quit": Record(Quit),
+    "hello": Record(
+        ProcessInfo,
+        version=Key("version", COUNT),
+        pid=Key("pid", COUNT),
+        sends_nat_keepalives=Key("nat_keepalives", FLAG),
+    ),
+    "status": Record(
+        SleeveStatus,
+        has_fast_path=Key("fast", lenient(bool, True)),
+        counters=Key("counters", map_of(COUNT).convert(lambda counters: dict(sorted(counters.items())), dict)),
+        peers=Key("peers", list_of(_PEER_STATUS, limits.MAX_PEERS)),
+    ),
+}
+_TAGS = {record.cls: tag for tag, record in _RECORDS.items()}
+
 
 class MessageReader:
     """Split a byte stream into messages."""
@@ -120,7 +185,8 @@ class MessageReader:
 
 def encode_with_length(message: Message) -> bytes:
     """Encode a message between the router and the sleeve process, and prefix it with its length."""
-    body = pack(_to_fields(message))
+    tag = _TAGS[type(message)]
+    body = pack({"t": tag, **_RECORDS[tag].to_map(message)})
     return len(body).to_bytes(PREFIX_BYTES, "little") + body
 
 
@@ -142,141 +208,8 @@ def build_mac_update_messages(macs: Mapping[bytes, str], *, is_full_sync: bool) 
 def decode(body: bytes) -> Message:
     """Decode a message; raise `RemoteError` if it is invalid."""
     values = expect_map(unpack(body), "a message")
-    match values.get("t"):
-        case "keys":
-            psks = expect_list(values.get("psks"), "keys", max_len=64)
-            return Keys(
-                expect_bytes(values.get("static"), "a static key", size=KEY_BYTES),
-                tuple(expect_bytes(psk, "a key", size=KEY_BYTES) for psk in psks),
-            )
-        case "peers":
-            rows = expect_list(values.get("peers"), "peers", max_len=PEERS_PER_MESSAGE)
-            return PeerListChunk(tuple(map(_decode_peer, rows)), is_last_chunk=values.get("all") is True)
-        case "macs":
-            rows = expect_list(values.get("macs"), "MACs", max_len=MACS_PER_MESSAGE)
-            return MacUpdate(tuple(map(_decode_mac_and_peer, rows)), is_full_sync=values.get("fresh") is True)
-        case "quit":
-            return Quit()
-        case "hello":
-            return ProcessInfo(
-                expect_int(values.get("version"), "a version"),
-                expect_int(values.get("pid"), "a pid"),
-                values.get("nat_keepalives") is True,
-            )
-        case "status":
-            rows = expect_list(values.get("peers"), "peers", max_len=limits.MAX_PEERS)
-            counters = expect_map(values.get("counters"), "counters")
-            return SleeveStatus(
-                tuple(map(_decode_status, rows)),
-                {key: expect_int(value, key) for key, value in sorted(counters.items())},
-                has_fast_path=values.get("fast") is not False,
-            )
-        case other:
-            raise RemoteError(f"unknown message between router and sleeve: {other!r}")
-
-
-def _to_fields(message: Message) -> dict[str, Plain]:
-    match message:
-        case Keys(static, psks):
-            return {"t": "keys", "static": static, "psks": list(psks)}
-        case PeerListChunk(peers, is_all):
-            return {
-                "t": "peers",
-                "all": is_all,
-                "peers": [
-                    {
-                        "name": peer.name,
-                        "key": peer.key,
-                        "at": [[host, port] for host, port in peer.addresses],
-                        "standby": peer.standby,
-                        "other_cluster": peer.other_cluster,
-                        "on_demand": peer.on_demand,
-                        "rendezvous": peer.rendezvous,
-                    }
-                    for peer in peers
-                ],
-            }
-        case MacUpdate(macs, is_fresh):
-            return {"t": "macs", "fresh": is_fresh, "macs": [[mac, name] for mac, name in macs]}
-        case Quit():
-            return {"t": "quit"}
-        case ProcessInfo(version, pid, sends_nat_keepalives):
-            return {"t": "hello", "version": version, "pid": pid, "nat_keepalives": sends_nat_keepalives}
-        case SleeveStatus(peers, counters, has_fast_path):
-            return {
-                "t": "status",
-                "fast": has_fast_path,
-                "counters": dict(counters),
-                "peers": [
-                    {
-                        "name": peer.name,
-                        "up": peer.established,
-                        "at": None if peer.address is None else [*peer.address],
-                        "rtt": -1 if peer.rtt_s is None else round(peer.rtt_s * _MICRO),
-                        "loss": round(peer.loss * _MICRO),
-                        "size": peer.size,
-                        "out": peer.sent,
-                        "in": peer.received,
-                        "via": peer.helper,
-                        "direct": _encode_path_quality(peer.direct),
-                        "through": _encode_path_quality(peer.through),
-                        "idle": peer.idle,
-                    }
-                    for peer in peers
-                ],
-            }
-
-
-def _decode_peer(row: object) -> PeerConfig:
-    values = expect_map(row, "a peer")
-    addresses = expect_list(values.get("at"), "addresses", max_len=64)
-    return PeerConfig(
-        expect_str(values.get("name"), "a name"),
-        Key(expect_bytes(values.get("key"), "a key", size=KEY_BYTES)),
-        tuple(map(_decode_address, addresses)),
-        *(values.get(flag) is True for flag in ("standby", "other_cluster", "on_demand", "rendezvous")),
-    )
-
-
-def _decode_address(row: object) -> Address:
-    host, port = expect_list(row, "an address", size=2)
-    return expect_str(host, "a host"), expect_int(port, "a port", 1, MAX_PORT)
-
-
-def _decode_mac_and_peer(row: object) -> tuple[bytes, str]:
-    mac, name = expect_list(row, "a MAC and its peer", size=2)
-    return expect_bytes(mac, "a MAC", size=MAC_BYTES), expect_str(name, "a name")
-
-
-def _decode_status(row: object) -> PeerStatus:
-    values = expect_map(row, "a path")
-    place = values.get("at")
-    rtt = expect_int(values.get("rtt"), "a round trip", low=-1)
-    return PeerStatus(
-        expect_str(values.get("name"), "a name"),
-        values.get("up") is True,
-        None if place is None else _decode_address(place),
-        None if rtt < 0 else rtt / _MICRO,
-        expect_int(values.get("loss"), "a loss") / _MICRO,
-        expect_int(values.get("size"), "a size"),
-        expect_int(values.get("out"), "bytes"),
-        expect_int(values.get("in"), "bytes"),
-        expect_str(values.get("via"), "a name"),
-        _read_path_quality(values.get("direct")),
-        _read_path_quality(values.get("through")),
-        values.get("idle") is True,
-    )
-
-
-def _encode_path_quality(quality: PathQuality | None) -> Plain:
-    if quality is None:
-        return None
-    return [round(quality.loss_ratio * _MICRO), -1 if quality.rtt_s is None else round(quality.rtt_s * _MICRO)]
-
-
-def _read_path_quality(row: object) -> PathQuality | None:
-    if row is None:
-        return None
-    loss, rtt = expect_list(row, "the quality of a path", size=2)
-    micros = expect_int(rtt, "a round trip", low=-1)
-    return PathQuality(expect_int(loss, "a loss") / _MICRO, None if micros < 0 else micros / _MICRO)
+    tag = values.get("t")
+    if not isinstance(tag, str) or tag not in _RECORDS:
+        raise RemoteError(f"unknown message between router and sleeve: {tag!r}")
+    message: Message = _RECORDS[tag].from_map(values)
+    return message

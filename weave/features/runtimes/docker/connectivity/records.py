@@ -41,8 +41,8 @@ _ENDPOINT = Record(
     listed_ports=Key("listed", nullable(_PORTS)),
     is_gateway=Key("gateway", BOOL),
     dnat_ports=Key("dnat", _PORTS),
-    blocked_ports=Key("blocked", _PORTS, is_optional=True),
-    closed_ports=Key("closed", _PORTS, is_optional=True),
+    blocked_ports=Key("blocked", _PORTS, if_missing=[]),
+    closed_ports=Key("closed", _PORTS, if_missing=[]),
 )
 
 
