@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.lab.datapath.test_sleeve import LOSE, TRANSFER
+from tests.lab.datapath.sleeves import LOSE, TRANSFER
 from tests.lab.world import LAB, World, names_of, world
 from tests.scripts import read_script
 from weave.lab import kernel, probes

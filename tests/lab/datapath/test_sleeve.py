@@ -19,6 +19,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.datapath.sleeves import (
+    HOSTS,
+    LOSE,
+    MAX_LOST_PINGS,
+    TRANSFER,
+    kill_sleeve_and_await_recovery,
+    sleeve_pid,
+    sleeved,
+)
 from tests.lab.pings import pinging
 from tests.lab.stock import mtu_with_password
 from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only
@@ -31,15 +40,11 @@ from weave.net.sleeve.limits import PROBE_IDLE_S
 pytestmark = LAB
 
 MARK = "the quick brown fox jumps over the lazy dog"
-MAX_LOST_PINGS = 10
-"""A fifth of a second of pings. A restart of the sleeve loses more."""
 MAX_LOST_IN_FLOOD = 250
 """A flood overflows the socket's buffer while the sleeve waits for a CPU. `bench recovery` measures the outage."""
-HOSTS = ("h1", "h2", "h3")
 
 LISTEN = read_script("udp/receive_one_multicast")
 SHOUT = read_script("udp/send_broadcast")
-TRANSFER = read_script("tcp/bulk_echo_client")
 GARBAGE = read_script("malformed/sleeve_datagrams")
 
 
@@ -52,46 +57,6 @@ def net() -> Iterator[World]:
             made.container(f"h{number}", f"c{number}")
         sleeved(made)
         yield made
-
-
-def sleeved(world: World, *hosts: str) -> None:
-    """Wait until every pair of hosts has an encrypted path."""
-    names = hosts or HOSTS
-    for host in names:
-        others = set(names) - {host}
-        world.wait(host, lambda seen, others=others: others <= up(seen), "has no sleeve to all others")  # type: ignore[misc]
-
-
-def up(report) -> set[str]:
-    return {
-        row["NickName"]
-        for row in report["Links"]
-        if row["Mode"] == "sleeve"
-        and row["Quality"] is not None
-        and row["Quality"]["RTTms"] is not None
-        and "no answer" not in row["Reason"]
-    }
-
-
-def sleeve_pid(world: World, host: str) -> int:
-    """Return the process id of a host's sleeve."""
-    [pid] = sleeve_pids(world, host)
-    return pid
-
-
-def sleeve_pids(world: World, host: str) -> list[int]:
-    """Return the process ids of a host's sleeves."""
-    return [
-        pid for pid in kernel.pids_in(namespace(world.lab.name, host)) if b"weave.net.sleeve.main" in command_of(pid)
-    ]
-
-
-def command_of(pid: int) -> bytes:
-    """Return the command line of a process; nothing if it has already exited."""
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
-        return b""
 
 
 @contextmanager
@@ -189,16 +154,6 @@ def test_secrets_are_not_in_the_list_of_processes(net: World) -> None:
 
 def test_connectivity_recovers_after_the_sleeve_is_killed(net: World) -> None:
     kill_sleeve_and_await_recovery(net)
-
-
-def kill_sleeve_and_await_recovery(net: World) -> None:
-    """Kill the sleeve of h2, and wait until a new sleeve carries the traffic of its containers."""
-    address = names_of(net.report("h1"))["c2"]
-    before = sleeve_pid(net, "h2")
-    os.kill(before, signal.SIGKILL)
-    net.until(lambda: sleeve_pids(net, "h2"), lambda pids: len(pids) == 1 and pids != [before], "no new sleeve")
-    sleeved(net, "h1", "h2")
-    net.until(lambda: net.reaches("c1", address), bool, "c2 is not reached")
 
 
 def readdress(host: str, old: str, new: str) -> None:
@@ -421,14 +376,6 @@ def test_traffic_is_relayed_while_the_direct_path_is_degraded(net: World) -> Non
 
 CHANGES_S = 60.0
 """A path is abandoned after some seconds of loss, and used again after about 20 s without loss."""
-LOSE = """
-table bridge lossy {
-  chain forward {
-    type filter hook forward priority 0;
-    ip saddr { 198.51.100.1, 198.51.100.3 } ip daddr { 198.51.100.1, 198.51.100.3 } numgen random mod 100 < 30 drop
-  }
-}
-"""
 TRANSLATOR = """
 table ip translator {{
   chain leaving {{

@@ -12,13 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.lab.datapath.test_sleeve import (
-    MAX_LOST_PINGS,
-    kill_sleeve_and_await_recovery,
-    sleeve_pid,
-    sleeve_pids,
-    sleeved,
-)
+from tests.lab.datapath.sleeves import MAX_LOST_PINGS, kill_sleeve_and_await_recovery, sleeve_pid, sleeve_pids, sleeved
 from tests.lab.pings import pinging
 from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only
 from weave.lab import kernel

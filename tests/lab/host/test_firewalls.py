@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.services.test_egress import OUTSIDE as MACHINE
-from tests.lab.services.test_egress import Probe, probing
+from tests.lab.services.egress_probes import OUTSIDE as MACHINE
+from tests.lab.services.egress_probes import Probe, probing
 from tests.lab.traffic import OUTSIDE, talking
 from tests.lab.world import LAB, TRUSTED, World, fresh
 from tests.programs import package_file

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.lab.net.hosts import LAB
-from tests.lab.net.test_service_table import Namespace
+from tests.lab.net.service_namespace import Namespace
 from tests.lab.releases import release
 from weave.features.traffic.balancing.frontend_table import FrontendTable
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from tests.unit.net.sleeve.test_merging import frame, unit
+from tests.unit.net.sleeve.udp_frames import frame, unit
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.net.sleeve.io import tap
 from weave.net.sleeve.io.merging import coalesced_frames

@@ -13,11 +13,10 @@ from functools import partial
 import pytest
 import trio
 
-from tests.lab.net.hosts import LAB, Place
+from tests.lab.net.hosts import LAB
+from tests.lab.net.service_namespace import Namespace
 from weave.features.traffic.balancing.frontend_table import FrontendTable
-from weave.features.traffic.balancing.host_table import read_frontends
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.balancing.ruleset import Assignments
 from weave.features.traffic.balancing.slots import HashSlotAssignment, assign_hash_slots
 from weave.features.traffic.services.namespaces import ServiceClient
 from weave.features.traffic.services.tables import ContainerServiceTables, load_services_table
@@ -44,24 +43,6 @@ FULL = {
     Frontend(V4, "udp", 10000, 20000): slots(2, 10000),
     Frontend(V6, "tcp", 80): assign_hash_slots(Pool((BackendAddress(WEB6, 8080),))),
 }
-
-
-class Namespace(Place):
-    """A namespace that has the addresses of all backends, and a route to the service IP."""
-
-    def read(self) -> Assignments | None:
-        return read_frontends(Nftables(self.descriptor, partial(run_in_netns, self.descriptor)), SERVICES)
-
-    def send(self, transactions: Iterator[list]) -> None:
-        kernel = Nftables(self.descriptor, partial(run_in_netns, self.descriptor))
-        with kernel.keep_socket_open():
-            for transaction in transactions:
-                kernel.transact(transaction, "change the table")
-
-    def socket(self, kind: int = socket.SOCK_STREAM) -> socket.socket:
-        made = run_in_netns(self.descriptor, partial(socket.socket, type=kind))
-        made.settimeout(30)
-        return made
 
 
 @pytest.fixture

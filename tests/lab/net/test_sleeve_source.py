@@ -17,9 +17,9 @@ import pytest
 from tests.lab.addresses import wait_for_ipv6_addresses
 from tests.lab.net.hosts import LAB
 from tests.unit.net.sleeve.ends import MTU, Clock, End
-from tests.unit.net.sleeve.test_fast_path import exchange
-from tests.unit.net.sleeve.test_fast_relay import Relay
-from tests.unit.net.sleeve.test_relayed import passed_on
+from tests.unit.net.sleeve.fast_relay import Relay
+from tests.unit.net.sleeve.relayed_datagrams import passed_on
+from tests.unit.net.sleeve.sessions import exchange
 from weave.lab import kernel
 from weave.system.datagrams import libc
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.lab.dockerd import HOSTS, IMAGE, VERSIONS, DockerHosts, docker_hosts
-from tests.lab.services.test_egress import FIXED, OUTSIDE, PORT, Probe, probing
+from tests.lab.services.egress_probes import FIXED, OUTSIDE, PORT, Probe, probing
 from tests.lab.world import LAB
 from weave.lab.names import SWITCH, underlay_address
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.datapath.test_sleeve import sleeve_pid, sleeved
+from tests.lab.datapath.sleeves import sleeve_pid, sleeved
 from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only
 from tests.scripts import read_script
 from weave.lab import kernel, probes

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.datapath.test_sleeve import command_of
+from tests.lab.datapath.sleeves import command_of
 from tests.lab.stock import encrypted_link_mode
 from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of
 from tests.scripts import read_script

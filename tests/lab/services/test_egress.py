@@ -15,67 +15,21 @@ from itertools import count
 
 import pytest
 
+from tests.lab.services.egress_probes import CALL, FIXED, OUTSIDE, PORT, Probe, probing
 from tests.lab.world import LAB, SETTLE_S, World, world
 from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace
 
 pytestmark = LAB
-OUTSIDE = UNDERLAY.network_address + 252
-FIXED = UNDERLAY.network_address + 240
 CLUSTER_IP = "10.96.0.10"
-PORT = 8443
 HOSTS = ("h1", "h2")
 FIREWALL_WRITE = "rules in the host's firewall"
-
-PROBE = read_script("packets/record_sources")
-CALL = read_script("tcp/read_quickly")
 STAY = read_script("tcp/read_and_keep_sending")
 ECHO = read_script("tcp/echo_once_server")
 VISIT = read_script("tcp/echo_once_client")
 ECHO_SERVER = read_script("tcp/threaded_echo_server")
 ECHO_CLIENT = read_script("tcp/echo_on_all_connections")
-
-
-class Probe:
-    """The machine outside."""
-
-    def __init__(self, net: World, process: "subprocess.Popen[str]") -> None:
-        self._net = net
-        self._process = process
-
-    def sources(self) -> set[str]:
-        """Return the sources of all packets since the last call."""
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        self._process.stdin.write("\n")
-        self._process.stdin.flush()
-        return set(json.loads(self._process.stdout.readline()))
-
-    def sees(self, container: str) -> str:
-        """Have a container connect; return the address that the machine outside sees, empty without an answer."""
-        done = self._net.lab.execute(container, sys.executable, "-ISc", CALL, str(OUTSIDE), str(PORT))
-        return done.stdout.strip()
-
-
-@contextmanager
-def probing(net: World) -> Iterator[Probe]:
-    switch = namespace(net.lab.name, SWITCH)
-    kernel.run("ip", "-n", switch, "address", "add", f"{OUTSIDE}/{UNDERLAY.prefixlen}", "dev", "br0")
-    process = subprocess.Popen(
-        kernel.inside(switch, sys.executable, "-ISc", PROBE, str(PORT)),
-        text=True,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    )
-    try:
-        assert process.stdout is not None
-        assert process.stdout.readline() == "ready\n"
-        yield Probe(net, process)
-    finally:
-        process.kill()
-        process.communicate()
-        kernel.run("ip", "-n", switch, "address", "del", f"{OUTSIDE}/{UNDERLAY.prefixlen}", "dev", "br0")
 
 
 @contextmanager

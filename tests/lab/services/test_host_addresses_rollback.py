@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.releases import weave_release
-from tests.lab.services.test_egress import probing
+from tests.lab.services.egress_probes import probing
 from tests.lab.world import LAB, world
 from weave.lab.names import underlay_address
 

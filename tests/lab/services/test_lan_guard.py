@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.lab.services.test_egress import CALL, OUTSIDE, PORT, probing
+from tests.lab.services.egress_probes import CALL, OUTSIDE, PORT, probing
 from tests.lab.world import LAB, world
 
 pytestmark = [*LAB, pytest.mark.exhaustive, pytest.mark.variant]

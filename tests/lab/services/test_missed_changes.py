@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.lab.services.test_egress import probing
+from tests.lab.services.egress_probes import probing
 from tests.lab.world import LAB, World, world
 from tests.scripts import read_script
 from weave.lab.names import SWITCH, underlay_address

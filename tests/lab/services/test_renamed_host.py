@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.lab.services.test_egress import OUTSIDE, PORT, probing
+from tests.lab.services.egress_probes import OUTSIDE, PORT, probing
 from tests.lab.world import LAB, TRUSTED, World, world
 from tests.scripts import read_script
 from weave.lab import kernel

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.unit.api.fake import C1, ME, FakeControl
-from tests.unit.api.test_render import GOLDEN, OVERVIEW
+from tests.unit.api.reports import GOLDEN, OVERVIEW
 from tests.unit.cli.conftest import Run, json_keys
 from weave import __version__
 from weave.api.control import ContainerAttachment

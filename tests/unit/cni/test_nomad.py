@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.cni.test_request import call
+from tests.unit.cni.calls import call
 from tests.unit.controllers.cni.test_names import HOST, LONG
 from weave.api.workloads import identify_workload
 from weave.cni.plan import container_labels

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.cni.test_request import call
+from tests.unit.cni.calls import call
 from weave.api.address_request import DynamicIpRequest, StaticIpRequest
 from weave.cni import plan
 from weave.cni.errors import CniError

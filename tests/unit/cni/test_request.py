@@ -8,27 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.cni_requests import CONTAINERD_BANDWIDTH, encode_request
+from tests.unit.cni.calls import ENVIRONMENT, call
 from weave.cni.errors import CniError
 from weave.cni.netconf import BandwidthConf, RateLimitConf, read_cni_version
-from weave.cni.request import CniCall, CniCommand, RawCniRequest, decode_request, parse_cni_call
+from weave.cni.request import CniCommand, RawCniRequest, decode_request, parse_cni_call
 from weave.errors import LocalError
 
 MAX_INPUT = 1024 * 1024
 """As in the executables."""
-ENVIRONMENT = {
-    "CNI_COMMAND": "ADD",
-    "CNI_CONTAINERID": "c0ffee",
-    "CNI_NETNS": "/run/netns/a",
-    "CNI_IFNAME": "eth0",
-    "CNI_PATH": "/opt/cni/bin:/usr/lib/cni",
-}
-CONF = {"cniVersion": "1.1.0", "name": "pods", "type": "weave-net"}
-
-
-def call(conf: Any = None, **changes: str | None) -> CniCall:
-    environment = {name: value for name, value in {**ENVIRONMENT, **changes}.items() if value is not None}
-    stdin = conf if isinstance(conf, bytes) else json.dumps({**CONF, **(conf or {})}).encode()
-    return parse_cni_call(RawCniRequest(environment, stdin))
 
 
 def refused(conf: Any = None, **changes: str | None) -> CniError:

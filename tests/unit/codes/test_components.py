@@ -14,16 +14,16 @@ from trio.testing import MockClock
 
 from store import MemoryStore
 from tests.unit.codes.assertions import assert_checked, assert_replayed, case
+from tests.unit.codes.probe_readings import LOST, TO_C2
 from tests.unit.codes.simulated_hosts import h1, run_check
-from tests.unit.codes.test_connection_check import LOST, TO_C2
 from tests.unit.controllers import test_disk
 from tests.unit.controllers.host import ME, FakeMesh, fake_host
-from tests.unit.controllers.links.test_direct import NAME, peer
+from tests.unit.controllers.links.direct_peers import NAME, peer
 from tests.unit.controllers.networks.test_registry import entry
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.features.clusters import test_findings as clusters
 from tests.unit.features.policy.policy_set.replicas import make_replica, receive
-from tests.unit.features.policy.policy_set.test_supervisor import Host as PolicyHost
+from tests.unit.features.policy.policy_set.supervised_host import Host as PolicyHost
 from tests.unit.features.runtimes.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
 from tests.unit.features.runtimes.secondary import test_pods
 from tests.unit.features.traffic.external_ips import test_dnat
@@ -33,7 +33,7 @@ from tests.unit.features.traffic.sites import test_controller as sites
 from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
 from tests.unit.features.traffic.sites.test_table import LOGIN, SITE
 from tests.unit.mesh.loopback import make_service
-from tests.unit.nft.test_managed import FakeKernel
+from tests.unit.nft.fake_kernel import FakeKernel
 from weave.api.control import ContainerAttachment
 from weave.api.egress import parse_egress_rule
 from weave.api.errors import RouterNotReady

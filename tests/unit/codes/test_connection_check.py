@@ -10,6 +10,21 @@ import trio
 
 from tests.unit.api.fake import SERVICE, YOU
 from tests.unit.codes.assertions import WARNING_BESIDE_FAILURE, Verdict, assert_checked, assert_traced, case
+from tests.unit.codes.network_readings import DENIAL, INGRESS_DENIED, MAC, container, link, runtime
+from tests.unit.codes.probe_readings import (
+    FOREIGN_DNS,
+    LOST,
+    NO_PINGS,
+    SILENT_UDP,
+    TIMEOUT,
+    TO_C2,
+    TO_SERVER,
+    TO_SERVICE,
+    endpoint_of,
+    foreign_dns,
+    tcp_probes,
+    weave_dns,
+)
 from tests.unit.codes.simulated_hosts import (
     H1,
     H2,
@@ -31,9 +46,8 @@ from tests.unit.codes.simulated_hosts import (
     run_trace,
     service,
 )
-from tests.unit.codes.test_network_check import DENIAL, INGRESS_DENIED, MAC, container, link, runtime
 from tests.unit.diagnosis import test_mesh, test_trace_steps
-from tests.unit.diagnosis.test_lan_paths import chain
+from tests.unit.diagnosis.lan_client import chain
 from weave.api.check import HopKind
 from weave.api.report import Report
 from weave.api.severity import BROKEN, OK, WARNING
@@ -45,31 +59,14 @@ from weave.model.addresses import ip_address
 from weave.model.runtime_containers import PublishedPort
 from weave.netlink.conntrack import NatEntry
 
-TO_C2, TO_SERVER, TO_SERVICE = "c1 c2 80", f"c1 {SERVER} 80", "c1 front 80"
 CLIENT = "203.0.113.9"
 FROM_CLIENT = f"{CLIENT} {VIP} 80"
-LOST = everywhere(probe_outcomes=dict.fromkeys(("tcp", "udp", "icmp"), ""))
-SILENT_UDP, NO_PINGS = (everywhere(probe_outcomes={protocol: ""}) for protocol in ("udp", "icmp"))
 NOT_ARRIVED = h2(captured=dict.fromkeys((HopKind.TUNNEL, HopKind.VETH, HopKind.BRIDGE), (0, 0)))
 REPLIES_CAPTURED = everywhere(captured=dict.fromkeys((HopKind.TUNNEL, HopKind.VETH), (3, 3)))
 UDP_SERVER = c2(read_listeners=[listener(69, "udp")])
 PROXY = h2(captured={HopKind.PROXY: (3, 3)})
 NO_ROUTE = RouteLookup(error="Network is unreachable", errno=errno.ENETUNREACH)
 VIP_ON_H2 = service(vip_owner="h2")
-FOREIGN_DNS, TIMEOUT = "10.0.0.53", "timed out after 5 s"
-
-
-def tcp_probes(outcome: str) -> Change:
-    return everywhere(probe_outcomes={"tcp": outcome})
-
-
-def weave_dns(**response: Any) -> Change:
-    return c1(query_nameserver=nameserver(H1.bridge_ip, **response))
-
-
-def foreign_dns(*servers: str, **response: Any) -> tuple[Change, Change]:
-    """Return the nameservers of c1, and the responses of `FOREIGN_DNS`."""
-    return h1(find_resolver_files=resolver(*servers)), c1(query_nameserver=nameserver(FOREIGN_DNS, **response))
 
 
 def container_bridge(address: str) -> dict[str, Any]:
@@ -84,10 +81,6 @@ def snat_to(address: str) -> Change:
     client, server = ip_address(H1.container_ip), ip_address(SERVER)
     entry = NatEntry(6, client, 40_000, server, 80, server, 80, ip_address(address), 40_000, has_seen_reply=False)
     return h1(find_conntrack_entry=entry)
-
-
-def endpoint_of(report: Report, container_id: str) -> Any:
-    return next(row for row in report["Endpoints"] if row["ContainerID"] == container_id)
 
 
 def move_c1_to_smaller_subnet(report: Report) -> None:

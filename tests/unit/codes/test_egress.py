@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
+from tests.unit.codes.network_readings import DENIAL
+from tests.unit.codes.probe_readings import endpoint_of
 from tests.unit.codes.simulated_hosts import (
     H1,
     H2,
@@ -21,8 +23,6 @@ from tests.unit.codes.simulated_hosts import (
     npc,
     run_check,
 )
-from tests.unit.codes.test_connection_check import endpoint_of
-from tests.unit.codes.test_network_check import DENIAL
 from weave.api.check import CheckReport, HopKind
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.controllers.rpc import CHECKS_FEATURE, EGRESS_PROBES_FEATURE

@@ -6,6 +6,17 @@ from typing import Any
 import pytest
 
 from tests.unit.codes.assertions import Verdict, assert_checked, case
+from tests.unit.codes.network_readings import DENIAL
+from tests.unit.codes.probe_readings import (
+    FOREIGN_DNS,
+    LOST,
+    SILENT_UDP,
+    TIMEOUT,
+    endpoint_of,
+    foreign_dns,
+    tcp_probes,
+    weave_dns,
+)
 from tests.unit.codes.simulated_hosts import (
     H1,
     H2,
@@ -22,18 +33,7 @@ from tests.unit.codes.simulated_hosts import (
     resolver,
     run_check,
 )
-from tests.unit.codes.test_connection_check import (
-    FOREIGN_DNS,
-    LOST,
-    SILENT_UDP,
-    TIMEOUT,
-    endpoint_of,
-    foreign_dns,
-    tcp_probes,
-    weave_dns,
-)
-from tests.unit.codes.test_network_check import DENIAL
-from tests.unit.diagnosis.test_kube_services import CLUSTER_IP, endpoint, kube_service
+from tests.unit.diagnosis.kube_objects import CLUSTER_IP, endpoint, kube_service
 from weave.api.check import HopKind
 from weave.api.report import Report
 from weave.api.severity import BROKEN, OK, WARNING

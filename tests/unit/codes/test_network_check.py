@@ -9,6 +9,7 @@ import pytest
 
 from tests.unit.api.fake import SERVICE
 from tests.unit.codes.assertions import assert_checked, case
+from tests.unit.codes.network_readings import INGRESS_DENIED, MAC, OTHER_MAC, container, link, runtime
 from tests.unit.codes.simulated_hosts import (
     H2,
     UPSTREAM,
@@ -27,7 +28,7 @@ from tests.unit.codes.simulated_hosts import (
     service,
 )
 from tests.unit.diagnosis import test_mesh
-from tests.unit.diagnosis.test_host import conntrack, dropping
+from tests.unit.diagnosis.host_facts import conntrack, dropping
 from weave.api.report import LinkCondition, Report
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.api.virtual_servers import VirtualServer
@@ -39,20 +40,13 @@ from weave.dns.rtypes import AAAA
 from weave.errors import EnvironmentFailure
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.model.addresses import ip_address
-from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
+from weave.model.runtime_containers import PublishedPort
 from weave.net.host.bridges import HostBridges
 from weave.netlink.replies import NetworkDevice
 from weave.system.readings import CommandTimeout
 
-MAC, OTHER_MAC = "52:54:00:00:00:01", "52:54:00:00:00:02"
 NO_PINGS = h1(ping_burst={"small_reply_count": 0, "large_reply_count": 0, "back_to_back_reply_count": 0})
 LOSSY = h1(ping_burst={"small_reply_count": 30})
-DENIAL = {"allowed": False, "refused_by": ["default/db"]}
-INGRESS_DENIED = npc(kernel={"ingress": DENIAL})._replace(places=["h2"])
-
-
-def link(*conditions: LinkCondition, **changes: object) -> Change:
-    return h1(edit_report=test_mesh.link(Codes=list(conditions), **changes))
 
 
 def sleeve(*conditions: LinkCondition, rtt_ms: float | None = 1.0) -> Change:
@@ -96,14 +90,6 @@ def arp_replies_of_h2(*macs: str, proxies: tuple[str, ...] = ()) -> Change:
 
 def npc_status(source: dict[str, object] | None = None, **status: object) -> Change:
     return npc(status={"source": {"well": True, **(source or {})}, **status})
-
-
-def runtime(*containers: RuntimeContainer) -> Change:
-    return h1(runtime_containers=containers)
-
-
-def container(name: str, labels: dict[str, str] | None = None, **networking: Any) -> RuntimeContainer:
-    return RuntimeContainer(name, name, labels or {}, ContainerNetworking(**networking))
 
 
 def closed_port(kind: str, rule: str) -> Change:

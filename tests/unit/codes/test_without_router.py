@@ -10,7 +10,7 @@ import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import run_check
-from tests.unit.diagnosis.test_host import FINE
+from tests.unit.diagnosis.host_facts import FINE
 from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
 from weave.api.check import finding_to_json
 from weave.api.client import NotRunning, Unreachable

@@ -8,33 +8,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.controllers.rpc_wire import H1, H2, Wire
 from weave.controllers.rpc import MAX_QUEUED, Body, RpcChannel, call_all_hosts, refuse_until_restart
 from weave.errors import RemoteError
 from weave.model.names import PeerName
 from weave.wire import Plain, WireError, pack
-
-H1, H2 = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
-
-
-class Wire:
-    """Carries messages between two routers at once."""
-
-    def __init__(self) -> None:
-        self.ends: dict[PeerName, RpcChannel] = {}
-
-    def from_(self, sender: PeerName) -> "Sender":
-        return Sender(self, sender)
-
-
-class Sender:
-    """One router's view of the mesh."""
-
-    def __init__(self, wire: Wire, sender: PeerName) -> None:
-        self._wire, self._sender = wire, sender
-
-    def send(self, peer: PeerName, kind: str, payload: bytes) -> None:
-        assert kind == "test"
-        self._wire.ends[peer].receive_message(self._sender, payload)
 
 
 async def double(body: Body) -> Mapping[str, Plain]:

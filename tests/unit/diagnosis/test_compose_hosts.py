@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.unit.diagnosis.test_trace_steps import KERNEL, network
+from tests.unit.diagnosis.docker_rules import ETH0, GATEWAY, SOURCE, docker_rules
+from tests.unit.diagnosis.trace_inputs import KERNEL, network
 from weave.api.severity import OK, severity_of
 from weave.diagnosis.facts import DOCKER_DNS, HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.diagnosis.findings.absent_containers import absent_container_findings
@@ -18,28 +19,7 @@ from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import TraceContext
 from weave.diagnosis.trace.steps import trace_steps
 from weave.features.runtimes.docker.inventory import parse_container
-from weave.model.addresses import ip_address
-from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
-from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
-
-SOURCE, GATEWAY = ip_address("172.18.0.2"), ip_address("172.18.0.1")
-ETH0 = ForeignInterface("c0ffee", "eth0", "", (SOURCE,), 7, "docker_gwbridge", (GATEWAY,))
-DOCKER_RULES = """*raw
-:PREROUTING ACCEPT
--A PREROUTING -d 172.18.0.2/32 ! -i docker_gwbridge -j DROP
-*filter
-:INPUT {input}
-:FORWARD DROP
-{first}
--A FORWARD -o docker_gwbridge -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
--A FORWARD -i docker_gwbridge ! -o docker_gwbridge -j ACCEPT
-"""
-
-
-def docker_rules(first: str = "", input_policy: str = "ACCEPT") -> FirewallRuleset:
-    return parse_iptables_save(DOCKER_RULES.format(first=first, input=input_policy), 4)
-
 
 HOST = HostNetnsFacts(docker_rules(), route_to_external_ip=RouteLookup("eth0"))
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.diagnosis.nft_rules import ACCEPT, DROP, match, port, source
 from weave.api.severity import severity_of
 from weave.diagnosis.firewall.explanation import build_accept_command, describe_drop
 from weave.diagnosis.firewall.required_flows import RequiredFlow, firewall_findings
@@ -21,19 +22,6 @@ from weave.nft.foreign.ruleset import FirewallRuleset, iptables_nft_families, pa
 
 VXLAN = TracedPacket("udp", 6784, ip_address("10.0.0.1"), ip_address("10.0.0.2"))
 INPUT = HookPoint(("ip", "inet"), "input", iif="eth0")
-DROP, ACCEPT = {"drop": None}, {"accept": None}
-
-
-def match(left: Any, right: Any, op: str = "==") -> Any:
-    return {"match": {"op": op, "left": left, "right": right}}
-
-
-def port(number: Any, protocol: str = "udp") -> Any:
-    return match({"payload": {"protocol": protocol, "field": "dport"}}, number)
-
-
-def source(text: Any, op: str = "==") -> Any:
-    return match({"payload": {"protocol": "ip", "field": "saddr"}}, text, op)
 
 
 def arriving(device: str) -> Any:

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.diagnosis.test_conclusion import DENIAL, EXTERNAL, OPEN, SHUT, failed, path
-from tests.unit.diagnosis.test_lan_paths import from_client
-from tests.unit.diagnosis.test_wording import english
+from tests.unit.diagnosis.lan_client import from_client
+from tests.unit.diagnosis.message_rendering import english
+from tests.unit.diagnosis.paths import DENIAL, EXTERNAL, OPEN, SHUT, failed, path
 from weave.api import codes
 from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.severity import OK, default_severity, severity_of

@@ -15,9 +15,10 @@ import trio
 
 from tests.unit.api.fake import report
 from tests.unit.diagnosis.builders import step
-from tests.unit.diagnosis.test_conclusion import OPEN, SHUT, codes_of, path, sent, shown_probes
-from tests.unit.diagnosis.test_firewall import ACCEPT, DROP, match, port, source
-from tests.unit.diagnosis.test_trace_steps import KERNEL, found, network
+from tests.unit.diagnosis.lan_client import CLIENT, UPLINK, chain, from_client
+from tests.unit.diagnosis.nft_rules import ACCEPT, DROP, match, port, source
+from tests.unit.diagnosis.paths import OPEN, SHUT, codes_of, path, sent, shown_probes
+from tests.unit.diagnosis.trace_inputs import KERNEL, found, network
 from weave.api import codes
 from weave.api.findings import FindingType
 from weave.api.severity import severity_of
@@ -28,19 +29,14 @@ from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.external_clients import find_blocking_steps, infer_verdict_for_lan_client
 from weave.diagnosis.judge.reassessment import reassess_loss_beyond_gateway
 from weave.diagnosis.prober import ContainerProber
-from weave.diagnosis.results import PathCheckResult, ProbeResult
+from weave.diagnosis.results import ProbeResult
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
 from weave.diagnosis.trace.path import PathKernelState, TracedFlow, traces_to_run_on_gateway
-from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
+from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
-CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
 EGRESS = TracedFlow("tcp", 443, transit_container_ip=ip_address("10.40.0.1"))
 VIP = replace(EGRESS, port=8080, is_return_path=True, lan_ingress_ip_and_port=(ip_address("192.0.2.50"), 80))
-
-
-def chain(hook: str, *rules: list[Any], **more: Any) -> FirewallRuleset:
-    return FirewallRuleset({("ip", "fw", "x"): FirewallChain("ip", "fw", "x", rules, hook, **more)})
 
 
 def on_owner(flow: TracedFlow, rules: FirewallRuleset, route: RouteLookup = UPLINK) -> dict[str, tuple[str, str]]:
@@ -158,11 +154,6 @@ def test_a_route_of_the_probing_host_says_nothing_about_real_clients(verdict: Fi
     blocked = path(probes, at_source=step("route", "broken", "a VPN route covers the address"))
     [finding] = first_unintended_path_fault(build_check_result([blocked]), "the service IP")
     assert severity_of(finding) == severity
-
-
-def from_client(checked: PathCheckResult) -> PathCheckResult:
-    """Return the path for the external client, with probes from 192.0.2.3."""
-    return replace(checked, trace=replace(checked.trace, source=TraceEndpoint(CLIENT, ip_address("192.0.2.3"), None)))
 
 
 OTHER_MAC = match({"payload": {"protocol": "ether", "field": "saddr"}}, "02:00:00:00:00:01", "!=")

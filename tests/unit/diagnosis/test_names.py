@@ -12,7 +12,7 @@ import trio
 from dnslib import RCODE, RR, DNSRecord
 
 from tests.unit.api.fake import report
-from tests.unit.diagnosis.test_trace_steps import network
+from tests.unit.diagnosis.trace_inputs import network
 from weave.api import codes
 from weave.api.findings import Qualifier
 from weave.api.severity import severity_of

@@ -13,8 +13,8 @@ import trio
 from tests.unit.api.fake import report
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.containers.inventory import inventory_of
-from tests.unit.npc.test_npc_service import controller, endpoint
-from tests.unit.npc.test_npc_source import upsert
+from tests.unit.npc.idle_controller import controller, endpoint
+from tests.unit.npc.source.updates import upsert
 from weave.api.control import ContainerAttachment
 from weave.api.severity import BROKEN, WARNING, is_broken, severity_of
 from weave.controllers.component import ComponentRegistry

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.api.fake import report
-from tests.unit.controllers.test_rpc import H1, Wire
+from tests.unit.controllers.rpc_wire import H1, Wire
 from weave.api import codes
 from weave.controllers.rpc import Body, Handler, RpcChannel
 from weave.diagnosis.capture import CaptureServer

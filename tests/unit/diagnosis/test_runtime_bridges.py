@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.codes.network_readings import container, runtime
+from tests.unit.codes.probe_readings import LOST
 from tests.unit.codes.simulated_hosts import SERVER, Change, c1, everywhere, h1, h2, run_check
-from tests.unit.codes.test_connection_check import LOST
-from tests.unit.codes.test_network_check import container, runtime
-from tests.unit.diagnosis.test_compose_hosts import ETH0, GATEWAY, SOURCE, docker_rules
+from tests.unit.diagnosis.docker_rules import ETH0, GATEWAY, SOURCE, docker_rules
 from weave.api.severity import BROKEN, WARNING, severity_of
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.diagnosis.findings.host import EXTERNAL

@@ -8,7 +8,8 @@ from itertools import product
 import pytest
 
 from tests.unit.diagnosis import test_host, test_mesh, test_packets, test_trace_steps
-from tests.unit.diagnosis.test_conclusion import OPEN, SHUT, path, sent, verdict_of
+from tests.unit.diagnosis.message_rendering import english
+from tests.unit.diagnosis.paths import OPEN, SHUT, path, sent, verdict_of
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
 from weave.api.severity import default_severity, severity_of
@@ -39,19 +40,6 @@ from weave.features.traffic.vip.report import explain_ownerless_vip, find_vips_w
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.model.addresses import ip_address
 from weave.model.names import PeerName
-
-RENDER = FindingType._render_templates
-
-
-class Zeros(dict[str, object]):
-    """Supplies 0 for every field of a template."""
-
-    def __missing__(self, _: str) -> int:
-        return 0
-
-
-def english(finding_type: FindingType, fields: Mapping[str, object]) -> list[str]:
-    return list(RENDER(finding_type, Zeros(fields)))
 
 
 def nonsense(finding_type: FindingType, fields: Mapping[str, object]) -> list[str]:

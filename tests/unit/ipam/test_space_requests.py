@@ -4,8 +4,8 @@ from ipaddress import ip_network
 from random import Random
 
 from tests.unit.ipam.cluster import peer
+from tests.unit.ipam.peer_pair import two
 from tests.unit.ipam.scenes import core_of, seeded, wait
-from tests.unit.ipam.test_status import two
 from weave.ipam.bootstrap.modes import ObserverMode
 from weave.ipam.core import IpamCore
 from weave.ipam.encoding.messages import SpaceDenial, SpaceDenialReason, encode

@@ -4,31 +4,16 @@ from ipaddress import ip_network
 from random import Random
 
 from tests.unit.ipam.cluster import peer
+from tests.unit.ipam.peer_pair import RANGE, two
 from tests.unit.ipam.scenes import allocated, claimed, cluster_of, core_of, seeded, status, wait
 from weave.ipam.blocks import AddressBlock
-from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode, SeedMode
+from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode
 from weave.ipam.core import MALFORMED_ENTRY, IpamCore
 from weave.ipam.encoding import entries
 from weave.ipam.encoding.messages import SpaceGrant, encode
 from weave.ipam.member import MALFORMED_MESSAGE, UNSOLICITED
 from weave.ipam.ring import OwnedRange
 from weave.ipam.views import OwnerView, PaxosView, RangeView
-
-RANGE = ip_network("10.32.0.0/24")
-
-
-def two() -> IpamCore:
-    core = IpamCore(
-        me=peer(1),
-        range_=RANGE,
-        default_subnet=ip_network("10.32.0.0/25"),
-        init=SeedMode((peer(1), peer(2))),
-        rng=Random(1),
-        stored={},
-    )
-    core.start(0.0)
-    core.peers_changed(frozenset({peer(1), peer(2)}), {peer(1): "h1", peer(2): "h2"}, 0.0)
-    return core
 
 
 def test_view_of_a_ring() -> None:

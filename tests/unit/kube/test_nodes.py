@@ -1,17 +1,8 @@
 import pytest
 
+from tests.unit.kube.node_objects import node
 from weave.kube import limits
 from weave.kube.node.nodes import choose_peer_addresses, network_unavailable_patch, read_node
-
-
-def node(name, *addresses, conditions=()):
-    return {
-        "metadata": {"name": name},
-        "status": {
-            "addresses": [{"type": kind, "address": address} for kind, address in addresses],
-            "conditions": list(conditions),
-        },
-    }
 
 
 def views(*values):

@@ -8,8 +8,8 @@ import trio
 
 from tests.unit.kube.cluster import CONFIG_MAPS
 from tests.unit.kube.names.corefiles import KUBEADM
+from tests.unit.kube.scene import Scene
 from tests.unit.kube.server import AUTHORITY, Reply, serving, until
-from tests.unit.kube.test_agent import Scene
 from weave.errors import EnvironmentFailure
 from weave.kube import limits
 from weave.kube.client import open_client

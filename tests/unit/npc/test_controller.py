@@ -1,62 +1,21 @@
 """The controller's control loops, on a mock clock, with a kernel that can be made to fail."""
 
-from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import cast
 
 import pytest
 import trio
 
-from tests.unit.npc.test_npc_source import pod, policy, upsert
-from weave.errors import EnvironmentFailure
+from tests.unit.npc.fake_kernel import FakeKernel, OnePolicy
+from tests.unit.npc.source.updates import policy, upsert
 from weave.nft.hooks import OWN, STEERING
 from weave.npc import controller as controller_module
 from weave.npc.controller import MAX_BACKOFF_S, STARTUP_S, PolicyController
-from weave.npc.kernel import bridge_netfilter
 from weave.npc.kernel import enforcer as enforcer_module
 from weave.npc.kernel.enforcer import POLL_INTERVAL_S, RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.metrics import render_metrics
 from weave.npc.placement import PodSource
-from weave.npc.source.store import SourceSynced
-
-
-@dataclass
-class FakeKernel:
-    port_id: int = 1
-    loads: int = 0
-    is_flushed: bool = True
-    error: str = ""
-    http_tables: frozenset = frozenset()
-    has_br_netfilter: bool = True
-
-    def replace_br_netfilter(self, monkeypatch):
-        monkeypatch.setattr(bridge_netfilter, "enable_bridge_netfilter", self.enable_bridge_netfilter)
-        monkeypatch.setattr(bridge_netfilter, "set_bridge_options", lambda *_, **__: False)
-
-    def enable_bridge_netfilter(self):
-        if not self.has_br_netfilter:
-            raise EnvironmentFailure("br_netfilter is not loaded")
-        return True
-
-    async def remove(self, tables, _started):
-        self.http_tables -= {*tables}
-
-    def table_fingerprints(self):
-        return (None, None) if self.is_flushed else (self.loads, self.loads)
-
-    async def load(self, *_):
-        if self.error:
-            raise EnvironmentFailure(self.error)
-        self.loads, self.is_flushed = self.loads + 1, False
-
-
-class OnePolicy:
-    directory = None
-
-    async def run(self, deliver):
-        deliver([upsert(pod()), upsert(policy()), SourceSynced()])
-        await trio.sleep_forever()
 
 
 @pytest.fixture

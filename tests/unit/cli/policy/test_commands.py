@@ -12,9 +12,9 @@ from click.testing import CliRunner
 from tests.unit.api.fake import SERVICE
 from tests.unit.cli.conftest import SHUT
 from tests.unit.cli.controller import PODS, controller
-from tests.unit.diagnosis.test_trace_steps import joined
+from tests.unit.diagnosis.trace_inputs import joined
+from tests.unit.npc.explain.explained_policies import B
 from tests.unit.npc.random_clusters import WEST
-from tests.unit.npc.test_explain import B
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.errors import NotFound
 from weave.cli.app import weave

@@ -4,7 +4,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from tests.unit.cni.test_request import call
+from tests.unit.cni.calls import call
 from weave.cni.plan import RouterCniSettings
 from weave.controllers.cni.net import dns_names_to_register
 from weave.dns.labels import qualify_name

@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from tests.unit.controllers.links.direct_peers import NAME, peer
 from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.adopted_entries import AdoptedFdbEntries
 from weave.controllers.links.direct import (
@@ -15,34 +16,13 @@ from weave.controllers.links.direct import (
     evaluate_direct_peer,
 )
 from weave.controllers.links.underlay import LinkDecision, degrade_to_sleeve
-from weave.mesh.views import PeerView
-from weave.model.names import PeerName
 from weave.net import DirectPeer, Endpoint
 
-NAME = PeerName("02:00:00:00:00:02")
 THERE = ip_address("192.0.2.2")
 LAN, RANGE, OTHER_RANGE = ip_network("192.0.2.0/24"), ip_network("10.32.0.0/12"), ip_network("10.0.0.0/16")
 PLAIN = LinkDecision(NAME, "h2", MODE_VXLAN, THERE, "no password is set", THERE)
 SEALED = LinkDecision(NAME, "h2", MODE_SLEEVE, THERE, "a password is set")
 FAILED = degrade_to_sleeve(PLAIN, "no answer")
-
-
-def peer(**features: object) -> PeerView:
-    return PeerView(
-        name=NAME,
-        nickname="h2",
-        uid=1,
-        version="3",
-        is_self=False,
-        reachable=True,
-        control_port=6783,
-        protocol_min=1,
-        protocol_max=1,
-        addresses=(),
-        trusted_subnets=(),
-        features=features,
-        links=(),
-    )
 
 
 def test_hosts_that_both_allow_it_are_tried() -> None:

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.unit.controllers.links.test_wan import topology
+from tests.unit.controllers.links.wan_topology import topology
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import parse_settings
 from weave.controllers.containers.endpoints import encode_endpoint

@@ -6,7 +6,7 @@ from ipaddress import ip_interface
 import pytest
 
 from store import MemoryStore
-from tests.unit.features.clusters.test_controller import EAST, WEST, Host, started
+from tests.unit.features.clusters.cluster_hosts import EAST, WEST, Host, started
 from tests.unit.mesh.loopback import until
 from weave.controllers.containers.endpoints import decode_endpoint, encode_endpoint
 from weave.errors import DiskFull

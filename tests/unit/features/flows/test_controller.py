@@ -5,7 +5,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.mesh.loopback import make_service
-from tests.unit.nft.test_managed import FakeKernel
+from tests.unit.nft.fake_kernel import FakeKernel
 from weave.features.flows.controller import FlowController
 from weave.nft import managed
 from weave.nft.table import TableSchema

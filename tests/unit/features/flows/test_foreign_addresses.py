@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.features.flows.test_aggregation import DB, OUTSIDE, WEB, endpoint, key, publish, seen
+from tests.unit.features.flows.counters import DB, OUTSIDE, WEB, endpoint, key, publish, seen
 from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.foreign_addresses import ForeignAddressTable

@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from tests.unit.kube.loadbalancers.cluster import RECORDS, SERVICES, ServiceCluster
+from tests.unit.kube.loadbalancers.endpoint_slices import a_slice, endpoint
 from tests.unit.kube.loadbalancers.services import addresses, service
-from tests.unit.kube.loadbalancers.test_destinations import a_slice, endpoint
+from tests.unit.kube.node_objects import node
 from tests.unit.kube.server import AUTHORITY, serving, until
-from tests.unit.kube.test_nodes import node
 from weave.kube import limits
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig

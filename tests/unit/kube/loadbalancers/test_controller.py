@@ -2,10 +2,10 @@
 
 import pytest
 
+from tests.unit.kube.loadbalancers.endpoint_slices import a_slice, endpoint
 from tests.unit.kube.loadbalancers.services import service
-from tests.unit.kube.loadbalancers.test_destinations import a_slice, endpoint
+from tests.unit.kube.scene import Scene
 from tests.unit.kube.server import Reply, until
-from tests.unit.kube.test_agent import Scene
 from weave.cni.reading import JsonFields
 from weave.features.traffic.load_balancers.spec import parse_service, vip_requests
 from weave.kube import limits

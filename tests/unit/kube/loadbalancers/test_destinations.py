@@ -2,6 +2,7 @@ import json
 from ipaddress import ip_network
 
 from tests.unit.codes.assertions import assert_replayed
+from tests.unit.kube.loadbalancers.endpoint_slices import a_slice, endpoint
 from tests.unit.kube.loadbalancers.services import service
 from weave.api.severity import WARNING
 from weave.cni.reading import decode_cni_config
@@ -21,19 +22,6 @@ from weave.model.address_ranges import parse_ranges
 
 OFFER = PoolConfig(parse_ranges("192.168.1.50-192.168.1.52"), is_default_class=True)
 PODS = (ip_network("10.32.0.0/12"),)
-
-
-def endpoint(address, node="n1", **conditions):
-    return {"addresses": [address], "nodeName": node, "conditions": conditions}
-
-
-def a_slice(*endpoints, name="web-1", of="web", port=8080, port_name=""):
-    return {
-        "metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": of}},
-        "addressType": "IPv4",
-        "ports": [{"name": port_name, "protocol": "TCP", "port": port}],
-        "endpoints": list(endpoints),
-    }
 
 
 def document_for(*slices, **fields):

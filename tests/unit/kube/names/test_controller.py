@@ -7,8 +7,8 @@ import pytest
 
 from tests.unit.kube.cluster import CONFIG_MAPS
 from tests.unit.kube.names.corefiles import K3S, KUBEADM
+from tests.unit.kube.scene import Scene
 from tests.unit.kube.server import Reply, until
-from tests.unit.kube.test_agent import Scene
 from weave.api.control import ContainerAttachment
 from weave.kube import limits
 from weave.kube.names.corefile import StubZone, add_stub_zone

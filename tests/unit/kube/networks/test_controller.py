@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from tests.unit.kube.scene import Scene
 from tests.unit.kube.server import Reply, until
-from tests.unit.kube.test_agent import Scene
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.cni.selections import NETWORKS
 from weave.kube import limits

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.net.sleeve.ends import FRAME_MOST, MTU, Clock, End, burst
+from tests.unit.net.sleeve.sessions import exchange, meet
 from weave.net.sleeve import limits
 from weave.net.sleeve.io import fast_path
 from weave.net.sleeve.io.receiver import Receiver
@@ -32,29 +33,6 @@ def pair(clock: Clock) -> Iterator[tuple[End, End]]:
     yield a, b
     for end in ends:
         end.close()
-
-
-def meet(clock: Clock, *ends: End) -> None:
-    for end in ends:
-        end.meet([other for other in ends if other is not end], clock.now)
-    clock.run(
-        ends,
-        lambda: all(
-            peer.is_established and peer.mtu_search.datagram_size == MTU
-            for end in ends
-            for peer in end.core.peers.values()
-        ),
-        poll_ms=1,
-    )
-
-
-def exchange(clock: Clock, a: End, b: End, *frames: bytes) -> None:
-    """Send frames from a to b, and see that they arrive."""
-    b.frames.clear()
-    for frame in frames:
-        a.send(frame, clock.now)
-    clock.run([a, b], lambda: len(b.frames) >= len(frames))
-    assert b.frames == list(frames)
 
 
 def test_the_limits_in_c_are_those_of_the_sleeve() -> None:

@@ -8,22 +8,19 @@ import random
 import socket
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 
 import pytest
 
 from tests.unit.net.sleeve.ends import MTU, Clock, End, burst
+from tests.unit.net.sleeve.relayed_datagrams import SO_NO_CHECK, SPOILS, expected, passed_on, singly
 from weave.net.sleeve import limits
-from weave.net.sleeve.effects import SendDatagram
 from weave.net.sleeve.probe_stats import PathMtuSearch
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, RELAY_HEAD, Address, DatagramType
-from weave.net.sleeve.relaying import SleeveRelayRouter
 
 A_DATAGRAM = 1200
 """Bytes of a frame that fits one."""
 FRAGMENTS = 42
 """Of a frame of 60,000 bytes."""
-SO_NO_CHECK = 11
 
 
 @dataclass
@@ -64,23 +61,11 @@ def trio(request: pytest.FixtureRequest, clock: Clock) -> Iterator[Trio]:
         end.close()
 
 
-def singly(end: End, datagrams: list[bytes], to: Address) -> None:
-    for datagram in datagrams:
-        end.sock.sendto(datagram, to)
-
-
 def sealed(trio: Trio, payload: bytes, now: float) -> list[bytes]:
     """Have a frame from a to c sealed; return the datagrams that b gets."""
     trio.b.waiting()
     trio.a.send(trio.a.frame(trio.c, payload), now)
     return trio.b.waiting()
-
-
-def passed_on(datagrams: list[bytes]) -> list[bytes]:
-    return [
-        RELAY_HEAD.pack(DatagramType.RELAYED, 0, *RELAY_HEAD.unpack_from(datagram)[2:]) + datagram[RELAY_BYTES:]
-        for datagram in datagrams
-    ]
 
 
 # -- from end to end -----------------------------------------------------------------------------------------------
@@ -185,40 +170,6 @@ def test_each_is_passed_on_by_itself_where_the_kernel_sends_no_burst(trio: Trio,
     trio.b.sock.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, 1)  # such a socket may not
     trio.b.receiver.receive_datagrams(clock.now)
     assert trio.c.waiting() == passed_on(datagrams)
-
-
-def head(datagram: bytes, **fields: int | bytes) -> bytes:
-    """Return a relayed datagram with other fields in its header."""
-    known = dict(zip(("kind", "hops", "to", "origin"), RELAY_HEAD.unpack_from(datagram), strict=True))
-    return RELAY_HEAD.pack(*(known | fields).values()) + datagram[RELAY_BYTES:]
-
-
-def flip(datagram: bytes, at: int) -> bytes:
-    return datagram[:at] + bytes([datagram[at] ^ 1]) + datagram[at + 1 :]
-
-
-SPOILS: list[Callable[[bytes], bytes]] = [
-    lambda datagram: head(datagram, hops=0),
-    lambda datagram: head(datagram, hops=255),
-    lambda datagram: head(datagram, to=b"x" * 8),
-    lambda datagram: head(datagram, origin=b"x" * 8),
-    lambda datagram: head(datagram, to=RELAY_HEAD.unpack_from(datagram)[3]),
-    *(partial(flip, at=at) for at in (0, 2, 4, 11, 12, 15, 16, 19)),
-    *(
-        lambda datagram, kind=kind: datagram[:RELAY_BYTES] + bytes([kind]) + datagram[RELAY_BYTES + 1 :]  # type: ignore[misc]
-        for kind in (DatagramType.CONTROL, DatagramType.RELAYED)
-    ),
-]
-
-
-def expected(relaying: SleeveRelayRouter, datagrams: list[bytes], source: Address) -> list[tuple[Address, bytes]]:
-    """Return the datagrams that must be forwarded when each is filtered individually."""
-    taken = [
-        relaying.unwrap_or_forward_datagram(datagram, source)
-        for datagram in datagrams
-        if datagram[0] == DatagramType.RELAYED and len(datagram) > HEADER_BYTES
-    ]
-    return [(each.address, each.datagram) for each in taken if isinstance(each, SendDatagram)]
 
 
 def check(trio: Trio, sender: End, datagrams: list[bytes], now: float) -> None:

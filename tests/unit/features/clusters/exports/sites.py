@@ -11,8 +11,8 @@ import dns.rdatatype
 import trio
 
 from store import MemoryStore
+from tests.unit.features.clusters.cluster_hosts import Host
 from tests.unit.features.clusters.exports.api_server import ApiServer
-from tests.unit.features.clusters.test_controller import Host
 from tests.unit.kube.server import asking
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.addresses import AddressManager

@@ -10,8 +10,8 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
+from tests.unit.features.clusters.cluster_hosts import EAST, WEST
 from tests.unit.features.clusters.exports.sites import HTTP, NAME, Site, running
-from tests.unit.features.clusters.test_controller import EAST, WEST
 from tests.unit.mesh.loopback import until
 from weave.api.severity import BROKEN
 

@@ -8,8 +8,8 @@ import pytest
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.dns.support import make_query, rcode, read
+from tests.unit.features.clusters.cluster_hosts import EAST, WEST
 from tests.unit.features.clusters.exports.sites import NAME, Router, running
-from tests.unit.features.clusters.test_controller import EAST, WEST
 from tests.unit.mesh.loopback import address_of, until
 from weave.api.exports import render_service_imports
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
-from tests.unit.diagnosis.test_trace_steps import network
+from tests.unit.diagnosis.trace_inputs import network
 from weave.api.severity import severity_of
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.vip_check import _virtual_server_paths_to_probe

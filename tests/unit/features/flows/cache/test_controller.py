@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.unit.features.flows.cache.test_state import PORTS, WEB
+from tests.unit.features.flows.cache.ports import PORTS, WEB
 from tests.unit.threads import run_without_thread
 from weave.api.text.status import format_flow_cache_state
 from weave.features.flows.cache import controller

@@ -1,51 +1,36 @@
 """Admission and retirement of flows."""
 
 from dataclasses import replace
-from ipaddress import ip_address, ip_interface
 
 import pytest
 
+from tests.unit.features.flows.cache.ports import (
+    BEHIND_SLEEVE,
+    DB,
+    FAR,
+    FAR6,
+    PORTS,
+    UNKNOWN,
+    VTEP,
+    VXLAN,
+    VXLAN6,
+    WEB,
+    address,
+    mac,
+)
 from weave.features.flows.cache import state
 from weave.features.flows.cache.activity import BUSY_PACKETS
 from weave.features.flows.cache.state import BridgedFlow, CachedFlow, FlowUsage, ForwardTarget, QdiscSnapshot
 from weave.model.protocols import IPPROTO_TCP
-from weave.net.bridge.ports import BridgeForwardingView
-from weave.net.containers.registry import VethRecord
-from weave.net.model import SLEEVE, Attachment
 from weave.netlink.qdiscs import Qdisc
 
-VXLAN, VXLAN6, WEB, DB = 4, 5, 11, 12
-FAR, FAR6, BEHIND_SLEEVE, UNKNOWN = 21, 22, 23, 99
-VTEP = ip_address("192.0.2.2").packed
 NO_QDISCS = QdiscSnapshot.from_dump(0, [Qdisc(WEB, "noqueue")])
-
-
-def mac(number: int) -> bytes:
-    return bytes([2, 0, 0, 0, 0, number])
-
-
-def address(number: int) -> bytes:
-    return bytes([10, 32, 0, number])
 
 
 def flow(port: int, source: int, destination: int) -> BridgedFlow:
     return BridgedFlow(
         port, mac(source), mac(destination), address(source), address(destination), IPPROTO_TCP, 40000, 80
     )
-
-
-PORTS = BridgeForwardingView(
-    {
-        port: VethRecord.from_attachment(
-            port,
-            Attachment("c", "eth0", mac(port).hex(":"), (ip_interface(f"10.32.0.{port}/12"),), 1450, f"vethwe{port}"),
-        )
-        for port in (WEB, DB)
-    },
-    {4: VXLAN, 6: VXLAN6},
-    {mac(FAR): VTEP, mac(FAR6): ip_address("fd00::2").packed, mac(BEHIND_SLEEVE): SLEEVE},
-    {address(number): mac(number) for number in (FAR, FAR6, BEHIND_SLEEVE)},
-)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """A policy change is rolled back unless it is confirmed, whatever happens to the command, the router or the files."""
 
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from tests.unit.features.policy.policy_rollback.memory_set import MemorySet
 from weave.api.errors import Conflict, NotFound
 from weave.api.policy_change import PolicyChange, decode_policy_change, encode_policy_change
 from weave.errors import EnvironmentFailure, LocalError
@@ -119,30 +120,6 @@ def test_labels_of_other_tools_stay_on_an_object() -> None:
         "metadata": {"name": "a", "labels": {"tool": "helm"}},
         "spec": {"a": 1},
     }
-
-
-# The service, with files
-
-
-class MemorySet:
-    """The network's policy set, on a host that may fail to enforce it."""
-
-    def __init__(self) -> None:
-        self.objects, self.error = {"edited": "old"}, ""
-
-    def manifests(self) -> dict[str, str]:
-        return self.objects
-
-    async def prepare_change(self) -> None:
-        await trio.lowlevel.checkpoint()
-
-    async def change(self, manifests: Mapping[str, str | None]) -> None:
-        self.objects = {name: text for name, text in {**self.objects, **manifests}.items() if text is not None}
-
-    async def wait_until_enforced(self) -> str:
-        return self.error
-
-    report_enforcement = wait_until_enforced
 
 
 class Host:

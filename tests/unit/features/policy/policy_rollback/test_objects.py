@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.features.policy.policy_rollback.test_controller import MemorySet
+from tests.unit.features.policy.policy_rollback.memory_set import MemorySet
 from tests.unit.kube.server import AUTHORITY, Reply, Request, serving
 from weave.api.policy_change import PolicyChange
 from weave.errors import EnvironmentFailure

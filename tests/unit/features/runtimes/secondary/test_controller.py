@@ -1,96 +1,22 @@
 """Extra interfaces of containers: their plugins are called in order, undone in reverse, and remembered."""
 
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from store import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
+from tests.unit.features.runtimes.secondary.plugin_host import Host
 from weave.api.errors import Conflict
 from weave.api.severity import WARNING
-from weave.cni.errors import CniError, ErrorCode
+from weave.cni.errors import CniError
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields
-from weave.cni.request import CniCall
-from weave.cni.result import CniResult, ResultAddress, ResultInterface
 from weave.controllers.cni import delegation
-from weave.features.runtimes.secondary.controller import GRACE_S, SWEEP_INTERVAL_S, SecondaryInterfaceController
+from weave.features.runtimes.secondary.controller import GRACE_S, SWEEP_INTERVAL_S
 from weave.features.runtimes.secondary.records import TABLE, ContainerCniContext
-from weave.model.addresses import IPAddress, parse_ip_interface
-from weave.net.containers.secondary_links import SecondaryInterfaceManager
-
-
-class Plugin:
-    """A plugin that records its calls, and fails on request."""
-
-    def __init__(self) -> None:
-        self.calls: list[str] = []
-        self.fails: set[str] = set()
-        self.add_duration_s = 0.0
-
-    def _note(self, verb: str, call: CniCall) -> None:
-        fragment = f"{verb} {call.interface}"
-        self.calls.append(fragment)
-        if fragment in self.fails:
-            raise CniError(ErrorCode.IO_FAILURE, "the cable is broken")
-
-    async def add(self, call: CniCall) -> CniResult:
-        self._note("ADD", call)
-        await trio.sleep(self.add_duration_s)
-        return CniResult(
-            (ResultInterface(call.interface, "02:00:00:00:00:01", sandbox=call.netns),),
-            (ResultAddress(parse_ip_interface("192.0.2.5/24"), None, 0),),
-        )
-
-    async def delete(self, call: CniCall) -> None:
-        self._note("DEL", call)
-
-    async def check(self, call: CniCall) -> None:
-        self._note("CHECK", call)
-
-    async def garbage_collect(self, call: CniCall) -> None:
-        raise AssertionError
-
-    async def status(self, call: CniCall) -> None:
-        raise AssertionError
-
-
-class Links(SecondaryInterfaceManager):
-    """The interfaces of one container, without a kernel."""
-
-    def __init__(self) -> None:
-        self.deleted: list[str] = []
-
-    async def exists(self, netns: Path, interface: str) -> bool:
-        return interface == "taken"
-
-    async def delete(self, netns: Path, interface: str) -> None:
-        self.deleted.append(interface)
-
-
-class Host:
-    """The extra interfaces of a host with one kind of plugin."""
-
-    def __init__(self, tmp_path: Path) -> None:
-        self.store, self.plugin = MemoryStore(), Plugin()
-        self.links = Links()
-        self.gateways: list[tuple[str, Sequence[IPAddress]]] = []
-        self.netns = tmp_path / "netns"
-        self.netns.write_text("")
-        self.place = ContainerCniContext("c1", str(self.netns), "eth0")
-        self.extras = self.started()
-
-    def started(self) -> SecondaryInterfaceController:
-        return SecondaryInterfaceController(
-            self.store, {"wire": self.plugin}, self._use_gateways, Path("/nowhere"), self.links
-        )
-
-    async def _use_gateways(self, netns: Path, interface: str, gateways: Sequence[IPAddress]) -> None:
-        self.gateways.append((interface, gateways))
 
 
 def desired(*interfaces: str, **changes: object) -> list[SecondaryInterfaceSpec]:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from tests.unit.features.runtimes.secondary.test_controller import Host, Plugin
+from tests.unit.features.runtimes.secondary.plugin_host import Host, Plugin
 from weave.cni.errors import CniError
 from weave.cni.request import CniCall, RawCniRequest, parse_cni_call
 from weave.cni.result import CniResult

@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from tests.unit.features.traffic.vip.test_eligibility import lan
+from tests.unit.features.traffic.vip.lan_interfaces import lan
 from weave.api.egress import LABEL, EgressRule, parse_egress_rule
 from weave.api.vip import VipOwnerPolicy
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID

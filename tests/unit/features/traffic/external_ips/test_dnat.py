@@ -9,7 +9,7 @@ from trio.testing import MockClock
 
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.mesh.loopback import make_service
-from tests.unit.nft.test_managed import FakeKernel
+from tests.unit.nft.fake_kernel import FakeKernel
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.synced import InitialGossipSync
 from weave.features.traffic.balancing.connections import BackendPoolSnapshot

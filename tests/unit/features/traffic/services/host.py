@@ -13,7 +13,7 @@ import trio
 from store.memory import MemoryStore
 from tests.unit.controllers.host import FakeMesh
 from tests.unit.controllers.presence.fakes import ScriptedPresence
-from tests.unit.nft.test_managed import FakeKernel
+from tests.unit.nft.fake_kernel import FakeKernel
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.names import NameRegistrar

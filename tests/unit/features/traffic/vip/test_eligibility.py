@@ -1,14 +1,14 @@
 """The NIC of a VIP, and the conditions under which a host may own a VIP."""
 
 from dataclasses import replace
-from ipaddress import ip_address, ip_interface, ip_network
+from ipaddress import ip_address, ip_network
 
 import pytest
 
+from tests.unit.features.traffic.vip.lan_interfaces import lan
 from weave.features.traffic.vip.election import VipClaim, VipRequest
 from weave.features.traffic.vip.eligibility import (
     HostEligibilityState,
-    LanSnapshot,
     Nic,
     forwarding_ineligibility_reason,
     outranked_reason,
@@ -16,49 +16,14 @@ from weave.features.traffic.vip.eligibility import (
 from weave.features.traffic.vip.gossip import MAX_REASON_CHARACTERS
 from weave.features.traffic.vip.reasons import NO_INTERFACE, IneligibilityCode, IneligibilityReason
 from weave.netlink.policy_routing import Rule
-from weave.netlink.replies import Address, KernelRoute, NetworkDevice
+from weave.netlink.replies import KernelRoute
 
 VIP, VIP6 = ip_address("192.168.1.50"), ip_address("fd00:1::50")
 DEFAULTS = (ip_network("10.32.0.0/16"), ip_network("fd00:32::/64"))
 HOST = HostEligibilityState(
     frozenset(DEFAULTS), frozenset({4, 6}), frozenset({4, 6}), is_drained=False, nft_table_errors={}
 )
-NAMES = ("weave", "eth0", "wlan0", "kube-ipvs0", "down0", "veth0")
 ETH0 = Nic(2, "eth0", "02:00:00:00:00:02", ip_address("192.168.1.2"))
-
-
-def lan(*addresses: str, routes: tuple[KernelRoute, ...] = (), rules: tuple[Rule, ...] = ()) -> LanSnapshot:
-    """Return a host with these addresses, each written as `DEVICE ADDRESS/LENGTH`."""
-    devices = [
-        NetworkDevice(
-            index,
-            name,
-            "",
-            True,
-            False,
-            1500,
-            f"02:00:00:00:00:0{index}",
-            int(name == "veth0"),
-            0,
-            None,
-            "",
-            None,
-            {},
-            b"",
-            has_carrier=name != "down0",
-        )
-        for index, name in enumerate(NAMES, 1)
-    ]
-    return LanSnapshot(
-        devices,
-        [
-            Address(NAMES.index(name) + 1, ip_interface(text), 0, is_vip=bool(expiring))
-            for name, text, *expiring in map(str.split, addresses)
-        ],
-        "weave",
-        routes,
-        rules,
-    )
 
 
 @pytest.mark.parametrize(
