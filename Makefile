@@ -11,6 +11,7 @@ LARGE_LAB_JOBS ?= 3
 LAB_DIRECTORIES := tests/lab tests/system tests/conformance/cni
 OTHER_DIRECTORIES := tests/unit tests/sim tests/store_faults tests/fuzz tests/conformance/policy
 BY_GROUP := --dist loadgroup --no-loadscope-reorder
+FAST_TESTS := tests/unit
 MARKERS := not (exhaustive or compat)
 EXHAUSTIVE_MARKERS := (exhaustive or compat) and not variant
 COVERAGE_TESTS ?= $(OTHER_DIRECTORIES) $(LAB_DIRECTORIES)
@@ -34,8 +35,10 @@ CLUSTER_PYTEST = $(PY) -m pytest $(CLUSTER_OPTIONS)
 STOCK = $(PY) -m tests.testbed.vm
 STOCK_TESTS ?= $(LAB_DIRECTORIES) -m "$(MARKERS)" -n 2 $(BY_GROUP)
 QEMU_PYTEST = $(PY) -m pytest -p no:cacheprovider --assert=plain --timeout=0
-.PHONY: help demo setup setup-check docs clean \
-	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
+EVERYDAY_TARGETS := demo docs setup format test-core check test test-all bench release clean help-all
+FORMAT_HELP = awk -F ':.*\#\# ' '/^\#\#@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z0-9-]+:.*\#\# / { printf "  %-17s %s\n", $$1, $$2 }'
+.PHONY: help help-all demo setup setup-check docs clean \
+	check test-fast test-core format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs ci nightly nightly-parts \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
 	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-kernel-bookworm test-kernel-trixie \
@@ -44,8 +47,11 @@ QEMU_PYTEST = $(PY) -m pytest -p no:cacheprovider --assert=plain --timeout=0
 
 ##@ Start
 
-help:            ## show this list
-	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z0-9-]+:.*## / { printf "  %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help:            ## list the everyday targets
+	@for target in $(EVERYDAY_TARGETS); do grep "^$$target:" Makefile; done | $(FORMAT_HELP)
+
+help-all:        ## list all targets
+	@$(FORMAT_HELP) Makefile
 
 demo:            ## run three hosts on this machine (no root needed)
 	@scripts/setup.sh demo
@@ -72,7 +78,10 @@ check: setup-check  ## lint, types and the fast tests, in under 2 minutes (no ro
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync lint-fast test-fast
 
 test-fast: setup-check
-	@$(PY) -m pytest -q tests/unit -m "not (lab or slow or exhaustive or needs)" -n auto --maxprocesses 4 --dist worksteal
+	@$(PY) -m pytest -q $(FAST_TESTS) -m "not (lab or slow or exhaustive or needs)" -n auto --maxprocesses 4 --dist worksteal
+
+test-core: setup-check  ## the fast tests of mesh, IPAM, DNS, policy, CNI and the store (no root)
+	@$(MAKE) --no-print-directory test-fast FAST_TESTS="$(addprefix tests/unit/,mesh ipam dns npc cni store)"
 
 format: setup-check  ## format the code, sort its imports, and regenerate the tables in docs/
 	@$(PY) -m ruff check --select I --fix --quiet .
@@ -143,12 +152,12 @@ test-without-labs: setup
 ci:              ## what CI runs; a test that cannot run fails (needs root and micromamba, and an hour)
 	@.ci/run
 
-nightly: setup   ## what CI leaves out; PART=NAME runs one part (needs root and micromamba, and up to 45 minutes per part)
+nightly: setup   ## what CI leaves out; PART=NAME runs one part, and DAY=mon the parts of one night (needs root and micromamba, and up to 45 minutes per part)
 	@PY=$(PY) SEED=$(SEED) SOAK_EVENTS=$(SOAK_EVENTS) CHAOS_ROUNDS=$(CHAOS_ROUNDS) CLUSTER="$(CLUSTER_OPTIONS)" \
-		LARGE_LABS="-n $(LARGE_LAB_JOBS) $(BY_GROUP) --durations=10" $(PY) scripts/nightly.py $(PART)
+		LARGE_LABS="-n $(LARGE_LAB_JOBS) $(BY_GROUP) --durations=10" $(PY) scripts/nightly.py $(PART) $(addprefix --day=,$(DAY))
 
 nightly-parts:   ## list the parts of `make nightly`
-	@python3 scripts/nightly.py --list
+	@python3 scripts/nightly.py --list $(addprefix --day=,$(DAY))
 
 ##@ Parts of CI
 

@@ -11,6 +11,12 @@ from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[1]
 PARTS = tomllib.loads((PROJECT / "tests/nightly.toml").read_text(encoding="utf-8"))
+DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+
+
+def parts_of_day(day: str) -> list[str]:
+    """Return the parts that run in the night of a weekday."""
+    return [name for name, part in PARTS.items() if part.get("day", day) == day]
 
 
 def run_part(name: str) -> bool:
@@ -32,17 +38,21 @@ def main() -> int:
     """Return 1 if a part fails."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help="run only these parts")
+    parser.add_argument("--day", type=str.lower, choices=DAYS, help="run only the parts of this weekday")
     parser.add_argument("--list", action="store_true", help="describe the parts")
     parser.add_argument("--json", action="store_true", help="print the names, for the workflow's matrix")
     args = parser.parse_args()
-    names = args.parts or list(PARTS)
+    if args.parts and args.day:
+        parser.error("name either parts or a day")
+    names = parts_of_day(args.day) if args.day else args.parts or list(PARTS)
     if unknown := [name for name in names if name not in PARTS]:
         parser.error(f"unknown part {unknown[0]!r}; to list the parts, run `make nightly-parts`")
     if args.json:
         print(json.dumps(names))
     elif args.list:
         for name in names:
-            print(f"{name:<21}{PARTS[name]['minutes']:>3} min  {PARTS[name]['about']}")
+            part = PARTS[name]
+            print(f"{name:<21}{part.get('day', 'daily'):<6}{part['minutes']:>3} min  {part['about']}")
     elif failed := [name for name in names if not run_part(name)]:
         print(f"nightly: failed parts: {' '.join(failed)}")
         return 1

@@ -15,8 +15,10 @@ jobs:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - id: list
+        # A run that is started by hand, as before a release, has all parts.
         run: |
-          names=$(python3 scripts/nightly.py --json)
+          if [ "$GITHUB_EVENT_NAME" = schedule ]; then set -- --day "$(LC_ALL=C date -u +%a)"; fi
+          names=$(python3 scripts/nightly.py --json "$@")
           echo "names=$names" >> "$GITHUB_OUTPUT"
   test:
     needs: parts
