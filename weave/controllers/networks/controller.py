@@ -92,7 +92,7 @@ class NetworkController:
         containers = self._runtime_inventory.unhealthy_containers
         endpoints = (
             self._endpoint_publisher.local_endpoints()
-            if containers or self.previous_addresses.reserved_ips_by_name
+            if containers or self.previous_addresses.list_container_names()
             else ()
         )
         unhealthy = [

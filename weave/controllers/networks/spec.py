@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from weave.errors import LocalError
 from weave.model.addresses import IPNetwork
+from weave.model.go_booleans import FALSE, TRUE
 
 SUBNET_OPTION = "subnet"
 """The driver option that selects the common subnet or a dedicated subnet."""
@@ -14,6 +15,8 @@ SCOPE_OPTION = "scope"
 """The driver option that merges a network with the networks of the same name on other hosts, or keeps it local."""
 GLOBAL = "global"
 HOST = "host"
+SECONDARY_ADDRESSES_OPTION = "secondary_addresses"
+"""The driver option that lets a Docker container with a new primary IP keep its previous IPs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +26,7 @@ class NetworkOptions:
     wants_dedicated_subnet: bool | None = None
     """None if the user left the choice to weave."""
     is_host_scoped: bool = False
+    allows_secondary_addresses: bool = True
 
     def is_shared_by_default(self, dedicated_subnets: Collection[IPNetwork]) -> bool:
         """Return whether a network uses the common subnet without the option `subnet=common`."""
@@ -48,11 +52,18 @@ class NetworkSpec:
 
 
 def parse_options(options: Mapping[str, object]) -> NetworkOptions:
-    """Parse the driver options `subnet` and `scope`; raise `LocalError` for an invalid value."""
+    """Parse weave's own driver options; raise `LocalError` for an invalid value."""
     subnet = options.get(SUBNET_OPTION)
     scope = options.get(SCOPE_OPTION, GLOBAL)
+    secondary = options.get(SECONDARY_ADDRESSES_OPTION, "true")
     if subnet not in (None, COMMON, DEDICATED):
         raise LocalError(f"the option {SUBNET_OPTION}={subnet} should be {COMMON} or {DEDICATED}")
     if scope not in (GLOBAL, HOST):
         raise LocalError(f"the option {SCOPE_OPTION}={scope} should be {GLOBAL} or {HOST}")
-    return NetworkOptions(None if subnet is None else subnet == DEDICATED, scope == HOST)
+    if str(secondary) not in TRUE | FALSE:
+        raise LocalError(f"the option {SECONDARY_ADDRESSES_OPTION}={secondary} should be true or false")
+    return NetworkOptions(
+        wants_dedicated_subnet=None if subnet is None else subnet == DEDICATED,
+        is_host_scoped=scope == HOST,
+        allows_secondary_addresses=str(secondary) in TRUE,
+    )

@@ -11,7 +11,7 @@ from math import inf
 import trio
 
 from weave.controllers.component import Component
-from weave.controllers.networks.previous_addresses import PreviousAddressStore
+from weave.controllers.networks.previous_addresses import QUARANTINE_NAME, PreviousAddressStore, ReservationKind
 from weave.controllers.presence.controller import PresenceController
 from weave.features.traffic.sites.gossip import SettingKind, SiteContainer
 from weave.features.traffic.sites.replica import SiteReplica
@@ -77,9 +77,10 @@ class FormerBackendController:
             peer in presence.carrying and (proxy.is_outdated or peer not in presence.connected)
             for peer, proxy in proxies
         )
-        quarantine = self._quarantine = self._quarantine or BackendQuarantine(self._address_store.quarantined_ips)
+        stored_ips = self._address_store.find_ips(ReservationKind.QUARANTINED, QUARANTINE_NAME)
+        quarantine = self._quarantine = self._quarantine or BackendQuarantine(stored_ips)
         quarantine.update(backends, trio.current_time(), has_stale_proxy=has_stale_proxy)
-        await self._address_store.set_quarantined_ips(quarantine.addresses)
+        await self._address_store.reserve_ips(ReservationKind.QUARANTINED, QUARANTINE_NAME, quarantine.addresses)
         if quarantine.addresses:
             self._reconciler.trigger_at(quarantine.release_at)
 

@@ -28,6 +28,7 @@ from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.names import DockerDnsController
 from weave.hooks import AsyncHook
 from weave.model.addresses import IPNetwork
+from weave.system.concurrency import poll_until
 
 ENDPOINT = "e" * 64
 POOL = str(RANGE)
@@ -69,8 +70,12 @@ class FakeEngine:
         self, method: str, *segments: str, query: object = None, body: object = None, deadline_s: float = 5.0
     ) -> object:
         """Answer as Docker does; a container that it starts is locked."""
-        if self.is_silent or (segments[0] == "containers" and segments[1] in self.locked):
+        if self.is_silent:
             await trio.sleep(deadline_s)
+            raise EnvironmentFailure("no answer")
+        with trio.move_on_after(deadline_s) as timeout:
+            await poll_until(lambda: segments[0] != "containers" or segments[1] not in self.locked, 0.01)
+        if timeout.cancelled_caught:
             raise EnvironmentFailure("no answer")
         if segments[0] == "containers":
             return self.containers if segments[1] == "json" else {}

@@ -1,10 +1,11 @@
 """Which address a Docker container gets: its previous address, its static IP, or a free address."""
 
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
 import pytest
 import trio
@@ -14,16 +15,21 @@ from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.features.runtimes.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, join, made
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.controllers.networks.previous_addresses import Reservation, ReservationKind
 from weave.features.runtimes.docker.driver import sandboxes
 from weave.features.runtimes.docker.driver.ipam import DEFERRED, UNUSED_S
-from weave.features.runtimes.docker.driver.network import DockerDriver
+from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS, DockerDriver
+from weave.features.runtimes.docker.driver.restart_queue import MAX_WAIT_S
 from weave.features.runtimes.docker.driver.sandboxes import PROVISIONAL
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
 from weave.system.concurrency import gather
 from weave.system.reconciler import running_reconcilers
+from weave.wire import pack
 
+T = TypeVar("T")
 OTHER = "f" * 64
+PERMANENT = ReservationKind.PERMANENT
 
 
 def listed(
@@ -85,7 +91,7 @@ async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_ne
 
     async with running_driver() as (home, engine, driver):
         engine.containers = [listed("web", networks=2)]
-        engine.networks[""] = {}
+        engine.networks = {"": {}, "n": {}}
         monkeypatch.setattr(sandboxes, "_run_in_netns", skip_netns_job)
         monkeypatch.setattr(engine, "inspect", inspect_once_started)
         monkeypatch.setattr(
@@ -99,7 +105,7 @@ async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_ne
         await trio.sleep(3)
         assigned = {str(address) for row in home.containers.attachments() for address in row.addresses}
         assert assigned == {"10.32.0.70/26", "10.32.0.130/26", *previous.values()}
-        reserved = driver._network_controller.previous_addresses.reserved_ips_by_name["web"]
+        reserved = driver._network_controller.previous_addresses.find_ips(PERMANENT, "web")
         assert {f"{address}/26" for address in reserved} == {*previous.values()}
         home.runtime_inventory.set_unhealthy_containers("docker", frozenset())
         resolved = home.record_store.resolve_in_networks((b"web", *home.record_store.apex), [""])
@@ -115,7 +121,7 @@ async def test_repeated_restarts_keep_the_first_and_the_last_ip(
         return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": os.getpid()}, "NetworkSettings": {}}
 
     async with running_driver() as (home, engine, driver):
-        engine.containers, engine.networks[""] = [listed("web")], {}
+        engine.containers, engine.networks = [listed("web")], {"": {}, "n": {}}
         monkeypatch.setattr(sandboxes, "_run_in_netns", answer)
         monkeypatch.setattr(engine, "inspect", answer)
         store, primaries = driver._network_controller.previous_addresses, []
@@ -130,6 +136,115 @@ async def test_repeated_restarts_keep_the_first_and_the_last_ip(
         assert (await join(driver, pool=pool))[0] == f"{primaries[-1]}/24", "a start on its own changes the IP"
 
 
+async def test_a_network_can_turn_secondary_addresses_off(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async def answer(*_args: object, **_options: object) -> dict[str, object]:
+        await trio.lowlevel.checkpoint()
+        return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": os.getpid()}, "NetworkSettings": {}}
+
+    async with running_driver() as (home, engine, driver):
+        engine.containers, engine.networks = (
+            [listed("web")],
+            {"": {}, "n": {"Options": {"secondary_addresses": "false"}}},
+        )
+        monkeypatch.setattr(sandboxes, "_run_in_netns", answer)
+        monkeypatch.setattr(engine, "inspect", answer)
+        await driver._ipam_driver.save_addresses_for_restart("web", [[parse_ip_interface("10.32.0.65/24")]])
+        primary, _ = await join(driver)
+        await trio.sleep(3)
+        assert [*map(str, home.containers.attachments()[0].addresses)] == [primary] != ["10.32.0.65/24"]
+        assert driver._network_controller.previous_addresses.list_previous_ips("web") == [
+            parse_ip_interface(primary).ip
+        ]
+        refused = await call(
+            driver,
+            "NetworkDriver.CreateNetwork",
+            NetworkID="m",
+            Options={DRIVER_OPTIONS: {"secondary_addresses": "off"}},
+        )
+        assert "secondary_addresses=off should be true or false" in str(refused["Err"])
+
+
+async def stop_together(
+    engine: FakeEngine,
+    driver: DockerDriver,
+    last_bytes: dict[str, tuple[int, ...]],
+    after_stop: Callable[[str], Awaitable[T]],
+) -> list[T]:
+    """Stop containers concurrently. Docker locks each one, and lists it as running until it has released its IPs."""
+    states = dict.fromkeys(last_bytes, "running")
+    engine.containers, engine.locked = [listed(name, state="running") for name in states], set(states)
+    for name, numbers in last_bytes.items():
+        ips = [[parse_ip_interface(f"10.32.0.{number}/24")] for number in numbers]
+        await driver._ipam_driver.save_addresses_for_restart(name, ips)
+
+    async def stop(name: str) -> T:
+        for number in last_bytes[name]:
+            await call(driver, "IpamDriver.ReleaseAddress", PoolID=POOL, Address=f"10.32.0.{number}")
+        states[name] = "exited"
+        engine.containers = [listed(other, state=state) for other, state in states.items()]
+        return await after_stop(name)
+
+    return await gather(stop, [*states])
+
+
+async def test_containers_that_restart_together_keep_their_ips(autojump_clock: MockClock) -> None:
+    async def start(_name: str) -> object:
+        await trio.sleep(0.2)
+        return (await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"]
+
+    async with running_driver() as (_, engine, driver):
+        addresses = await stop_together(engine, driver, {"a": (7,), "b": (5,), "c": (9,)}, start)
+        assert addresses == ["10.32.0.7/24", "10.32.0.5/24", "10.32.0.9/24"]
+
+
+@pytest.mark.parametrize(("hangs", "limit_s"), [(False, 0.2), (True, MAX_WAIT_S + 0.2)], ids=["stop", "hanging start"])
+async def test_a_container_that_does_not_start_again_delays_the_others_only_briefly(
+    hangs: bool, limit_s: float, autojump_clock: MockClock
+) -> None:
+    async def finish(name: str) -> float:
+        if not hangs:
+            engine.locked.remove(name)
+        return trio.current_time()
+
+    async with running_driver() as (_, engine, driver):
+        started_at = trio.current_time()
+        stopped_at = await stop_together(
+            engine, driver, {"a": (7, 8), "b": (5, 6), "c": (9, 10), "d": (11, 12)}, finish
+        )
+        assert max(stopped_at) - started_at < limit_s
+
+
+async def test_a_full_pool_reclaims_temporary_ips_before_permanent_ips() -> None:
+    async with running_driver() as (_, _, driver):
+        store = driver._network_controller.previous_addresses
+        permanent, temporary = map(parse_address, ("10.32.0.5", "10.32.0.6"))
+        await store.reserve_ips(PERMANENT, "web", [permanent])
+        await store.reserve_ips(ReservationKind.TEMPORARY, "web", [temporary])
+        assert store.find_reclaimable_ip(parse_network(POOL), ()) == temporary
+        assert store.find_reclaimable_ip(parse_network(POOL), [temporary]) == permanent
+
+
+@pytest.mark.parametrize(
+    ("kind", "table"),
+    [
+        (ReservationKind.PREFERRED, "router.preferred_addresses"),
+        (ReservationKind.QUARANTINED, "router.quarantined_addresses"),
+        (ReservationKind.TEMPORARY, "router.docker.temporary"),
+        (ReservationKind.PERMANENT, "router.docker.last"),
+    ],
+)
+async def test_a_reservation_has_the_row_of_earlier_releases(kind: ReservationKind, table: str) -> None:
+    async with running_driver() as (home, _, driver):
+        store = driver._network_controller.previous_addresses
+        await store.reserve_ips(kind, "web", [parse_address("10.32.0.5")])
+        assert await home.store.read(table) == {b"web": pack(["10.32.0.5"])}
+        await store.load_stored_addresses()
+        await store.reclaim_ips([parse_address("10.32.0.5")], kind)
+        assert await home.store.read(table) == {}
+
+
 @pytest.mark.parametrize(("previous", "reserved"), [((), "10.32.0.7"), (("10.32.0.5",), "10.32.0.5")])
 async def test_a_restarted_router_reserves_the_ip_of_a_container_that_was_starting(
     previous: tuple[str, ...], reserved: str, autojump_clock: MockClock
@@ -140,7 +255,9 @@ async def test_a_restarted_router_reserves_the_ip_of_a_container_that_was_starti
         async with trio.open_nursery() as first_router:
             driver = made(home, engine)
             await first_router.start(driver.run)
-            await driver._network_controller.previous_addresses.reserve_ips("web", tuple(map(parse_address, previous)))
+            await driver._network_controller.previous_addresses.reserve_ips(
+                PERMANENT, "web", tuple(map(parse_address, previous))
+            )
             await join(driver, Address="10.32.0.7")
             first_router.cancel_scope.cancel()
         engine.containers = [listed("web", endpoint=ENDPOINT, state="running")]
@@ -150,7 +267,7 @@ async def test_a_restarted_router_reserves_the_ip_of_a_container_that_was_starti
         await nursery.start(driver.run)
         await trio.sleep(1)
         await store.load_stored_addresses()
-        assert store.reserved_ips_by_name == {"web": (parse_address(reserved),)}
+        assert store.list_reservations(PERMANENT) == [Reservation(PERMANENT, "web", (parse_address(reserved),))]
         nursery.cancel_scope.cancel()
 
 
@@ -161,15 +278,15 @@ async def test_a_renamed_container_keeps_its_reserved_ip(autojump_clock: MockClo
             engine.containers = [listed(name, endpoint=ENDPOINT, state="running")]
             await driver.handle_event(ContainerEvent(action, "c0ffee"))
             await trio.sleep(3)
-            reserved = driver._network_controller.previous_addresses.reserved_ips_by_name
-            assert reserved == {name: (parse_address("10.32.0.7"),)}
+            reserved = driver._network_controller.previous_addresses.list_reservations(PERMANENT)
+            assert reserved == [Reservation(PERMANENT, name, (parse_address("10.32.0.7"),))]
 
 
 async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_name(autojump_clock: MockClock) -> None:
     async with running_driver() as (_, engine, driver):
         await driver._ipam_driver.save_addresses_for_restart("web", [[parse_ip_interface("10.32.0.5/24")]])
         await trio.sleep(UNUSED_S)
-        assert not driver._network_controller.previous_addresses.reserved_ips_by_name
+        assert not driver._network_controller.previous_addresses.list_container_names()
         engine.containers, engine.locked = [listed("web", state="created")], {"web"}
         assert (await join(driver))[0] == "10.32.0.5/24"
 
@@ -180,7 +297,7 @@ async def test_a_dual_stack_container_outside_all_networks_can_be_recorded(autoj
         await driver._ipam_driver.save_addresses_for_restart(
             "web", [[parse_ip_interface("fd00:99::2/64"), parse_ip_interface("10.99.0.2/24")]]
         )
-        assert "web" in driver._network_controller.previous_addresses.reserved_ips_by_name
+        assert "web" in driver._network_controller.previous_addresses.list_container_names()
 
 
 async def test_a_static_ip_stays_reserved_for_its_container(autojump_clock: MockClock) -> None:
@@ -308,7 +425,7 @@ async def test_a_full_pool_reclaims_a_secondary_address_but_no_static_ip(
         return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": os.getpid()}, "NetworkSettings": {}}
 
     async with running_driver() as (home, engine, driver):
-        engine.containers, engine.networks[""] = [listed("web"), listed("db", fixed="10.32.0.70")], {}
+        engine.containers, engine.networks = [listed("web"), listed("db", fixed="10.32.0.70")], {"": {}, "n": {}}
         monkeypatch.setattr(sandboxes, "_run_in_netns", answer)
         monkeypatch.setattr(engine, "inspect", answer)
         await driver._ipam_driver.save_addresses_for_restart("web", [[parse_ip_interface("10.32.0.65/24")]])

@@ -14,6 +14,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec, count_backends
 from weave.api.severity import BROKEN
 from weave.controllers.lww import VersionedValue
+from weave.controllers.networks.previous_addresses import ReservationKind
 from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S, RETAIN_S
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.traffic.balancing.frontend_table import EMPTY
@@ -65,7 +66,7 @@ async def test_a_failed_health_check_removes_the_backend_without_a_reload(
 async def test_the_previous_ip_of_a_restarted_container_is_not_a_second_backend(
     previous_ips: list[str], backends: set[str], host: Host, autojump_clock: MockClock
 ) -> None:
-    await host.previous_addresses.reserve_ips("web", tuple(map(parse_address, previous_ips)))
+    await host.previous_addresses.reserve_ips(ReservationKind.PERMANENT, "web", tuple(map(parse_address, previous_ips)))
     web = host.attachments[1]
     host.attachments[1] = replace(web, addresses=(*web.addresses, parse_ip_interface("10.32.0.9/12")))
     host.services.containers_changed()

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from weave.controllers.networks.spec import SCOPE_OPTION, SUBNET_OPTION
+from weave.controllers.networks.spec import SCOPE_OPTION, SECONDARY_ADDRESSES_OPTION, SUBNET_OPTION
 from weave.errors import LocalError
 from weave.model.addresses import EVERYWHERE, IPAddress, parse_address
 from weave.model.go_booleans import FALSE, TRUE
@@ -18,6 +18,7 @@ _GATEWAY_MODES = (_BRIDGE + "gateway_mode_ipv4", _BRIDGE + "gateway_mode_ipv6")
 _OTHER_EFFECTIVE_OPTIONS = (
     SUBNET_OPTION,
     SCOPE_OPTION,
+    SECONDARY_ADDRESSES_OPTION,
     "com.docker.network.enable_ipv4",
     "com.docker.network.enable_ipv6",
     "works.weave.multicast",

@@ -8,7 +8,8 @@
 A restarted container gets its previous address. Docker does not identify the container in `RequestAddress`, so the
 driver detects which container is starting (`Daemon.find_starting_containers`). The previous address and the static IPs
 of a container stay reserved for it on this host. After its removal, a new container of the same name gets the address
-if it is free. Previous addresses never keep a container from starting: a full pool reclaims them.
+if it is free. Previous addresses never keep a container from starting: a full pool reclaims them. The `RestartQueue`
+makes containers that restart together start one at a time.
 
 At boot, Docker starts its containers concurrently and serves no API, so the driver cannot identify them. If several
 containers have a previous address in a subnet, the driver refuses their requests, and `late_start` starts them.
@@ -29,10 +30,12 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.rollback import shield_from_cancellation
 from weave.controllers.networks.controller import NetworkController
+from weave.controllers.networks.previous_addresses import PREVIOUS_KINDS, ReservationKind
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver.protocol import Request
+from weave.features.runtimes.docker.driver.restart_queue import RestartQueue
 from weave.logs import fields
 from weave.model.addresses import (
     IPAddress,
@@ -97,6 +100,7 @@ class DockerIpamDriver:
         self._previous_address_store = networks.previous_addresses
         self._allocation_timeouts = networks.allocation_timeouts
         self._daemon = daemon
+        self._restart_queue = RestartQueue(daemon, self._has_previous_ips)
         self._reclaim_lock = trio.Lock()
         self._awaiting_join_since: dict[str, float] = {}
         self._containers_with_static_ip: frozenset[str] = frozenset()
@@ -220,19 +224,21 @@ class DockerIpamDriver:
             used = self._list_local_ips()
             if store.occupancy(pool, used) < CROWDED_OCCUPANCY:
                 return
-            if freed := store.list_unused_ips(pool, used)[:1] or await self._detach_secondary_ips(pool):
+            unused = store.find_reclaimable_ip(pool, used)
+            freed = await self._detach_secondary_ips(pool) if unused is None else [unused]
+            if freed:
                 log.info(
                     "reclaiming a previous IP, because its pool is full", extra=fields(address=freed[0], pool=pool)
                 )
-                await store.forget_ips(freed)
+                await store.reclaim_ips(freed, *PREVIOUS_KINDS)
 
     async def _detach_secondary_ips(self, pool: IPNetwork) -> list[IPAddress]:
-        """Remove the reserved IP from one interface whose primary IP is known to be temporary."""
+        """Remove the permanent IP from one interface whose primary IP is known to be temporary."""
         store = self._previous_address_store
-        temporary = {ip for ips in store.temporary_ips_by_name.values() for ip in ips if ip in pool}
-        reserved = {ip for ips in store.reserved_ips_by_name.values() for ip in ips if ip in pool} - temporary
+        temporary = {ip for ip in store.list_ips(ReservationKind.TEMPORARY) if ip in pool}
+        permanent = {ip for ip in store.list_ips(ReservationKind.PERMANENT) if ip in pool} - temporary
         for attachment in self._attachment_manager.attachments():
-            addresses = [own for own in attachment.addresses if own.ip in reserved]
+            addresses = [own for own in attachment.addresses if own.ip in permanent]
             if addresses and any(own.ip in temporary for own in attachment.addresses):
                 requests = tuple(map(StaticIpRequest, addresses))
                 await self._attachment_manager.detach(
@@ -248,7 +254,7 @@ class DockerIpamDriver:
         return {
             *(address.ip for attachment in self._attachment_manager.attachments() for address in attachment.addresses),
             *(address.ip for _, address in self.provisional_allocations()),
-            *self._previous_address_store.joining_ips,
+            *self._previous_address_store.list_ips(ReservationKind.JOINING),
         }
 
     async def _claim_previous_address(
@@ -266,7 +272,7 @@ class DockerIpamDriver:
         used = self._list_local_ips()
         last = {
             name: address
-            for name in self._previous_address_store.reserved_ips_by_name
+            for name in self._previous_address_store.list_container_names()
             for address in reversed(self._previous_address_store.list_previous_ips(name))
             if self._subnet_allocator.find_subnet(address) == subnet and address not in used
         }
@@ -277,9 +283,8 @@ class DockerIpamDriver:
         if containers is None:
             if len(last) > 1 and not is_static and not self._daemon.is_serving_api():
                 raise LocalError(DEFERRED)
-            uses_host_prefix = is_common and any(
-                len(addresses) > 1 for addresses in self._previous_address_store.reserved_ips_by_name.values()
-            )
+            reservations = self._previous_address_store.list_reservations(ReservationKind.PERMANENT)
+            uses_host_prefix = is_common and any(len(reservation.addresses) > 1 for reservation in reservations)
             return StartingContainerIpConfig(
                 next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name),
                 uses_host_prefix,
@@ -299,9 +304,20 @@ class DockerIpamDriver:
         return StartingContainerIpConfig(last.get(name), bool(starting & several))
 
     async def release_address(self, request: Request) -> Mapping[str, object]:
-        """Release a container's IP if Docker never called `Join`. Otherwise `Leave` releases the IP."""
-        await self.release_provisional_addresses([parse_address(str(request.get("Address") or "").partition("/")[0])])
+        """Release a container's IP if Docker never called `Join`. Otherwise `Leave` releases the IP.
+
+        The response waits for the container's turn to restart.
+        """
+        address = parse_address(str(request.get("Address") or "").partition("/")[0])
+        await self.release_provisional_addresses([address])
+        for name in self._previous_address_store.list_container_names():
+            if address in self._previous_address_store.list_previous_ips(name):
+                await self._restart_queue.wait_for_turn(name)
+                break
         return {}
+
+    def _has_previous_ips(self, name: str) -> bool:
+        return self._list_local_ips().issuperset(self._previous_address_store.list_previous_ips(name))
 
     async def release_provisional_addresses(self, addresses: Collection[IPAddress]) -> None:
         """Release the provisional IPAM allocations of these IPs, at Docker's `Join` or after a failed start."""
@@ -361,16 +377,17 @@ class DockerIpamDriver:
         self, name: str, interface: Collection[IPInterface], previous: Collection[IPInterface]
     ) -> None:
         """Record which of Docker's IPs of an interface are temporary, before the interface gets its previous IPs."""
+        store = self._previous_address_store
         subnets = {address.network for address in previous}
-        await self._previous_address_store.update_temporary_ips(
-            name,
-            add=[address.ip for address in interface if address.network in subnets],
-            remove=[address.ip for address in previous],
-        )
+        previous_ips = {address.ip for address in previous}
+        kept = [ip for ip in store.find_ips(ReservationKind.TEMPORARY, name) if ip not in previous_ips]
+        added = [address.ip for address in interface if address.network in subnets]
+        await store.reserve_ips(ReservationKind.TEMPORARY, name, kept + added)
 
     async def save_addresses_for_restart(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
-        known = self._previous_address_store.reserved_ips_by_name.get(name, ())
+        store = self._previous_address_store
+        known = store.find_ips(ReservationKind.PERMANENT, name)
         requested: list[IPAddress] = []
         for addresses in interfaces:
             for subnet in {self._subnet_allocator.find_subnet(address.ip) for address in addresses}:
@@ -383,11 +400,10 @@ class DockerIpamDriver:
                     key=lambda address: (address not in known, address.version, address),
                 )
                 requested += candidates[:1]
-        await self._previous_address_store.reserve_ips(name, tuple(requested))
-        unreserved = {address.ip for addresses in interfaces for address in addresses}.difference(requested)
-        await self._previous_address_store.update_temporary_ips(
-            name, remove={*self._previous_address_store.list_previous_ips(name)} - unreserved
-        )
+        await store.reserve_ips(ReservationKind.PERMANENT, name, requested)
+        other_ips = {address.ip for addresses in interfaces for address in addresses}.difference(requested)
+        temporary = [ip for ip in store.find_ips(ReservationKind.TEMPORARY, name) if ip in other_ips]
+        await store.reserve_ips(ReservationKind.TEMPORARY, name, temporary)
 
     async def reserve_missing_ips(self, name: str, addresses: Collection[IPAddress]) -> None:
         """Reserve one of a running container's IPs in each subnet in which the container has no reserved IP.
@@ -396,16 +412,16 @@ class DockerIpamDriver:
         container has its previous IP among the preferred IPs.
         """
         store, find_subnet = self._previous_address_store, self._subnet_allocator.find_subnet
-        reserved = store.reserved_ips_by_name.get(name, ())
+        reserved = store.find_ips(ReservationKind.PERMANENT, name)
         subnets = {None, *map(find_subnet, reserved)}
         missing = [address for address in addresses if find_subnet(address) not in subnets]
         if not missing:
             return
-        preferred = set[IPAddress]().union(*store.preferred_ips_by_name.values())
+        preferred = store.list_ips(ReservationKind.PREFERRED)
         by_subnet: dict[IPNetwork | None, IPAddress] = {}
         for address in sorted(missing, key=lambda address: address not in preferred):
             by_subnet.setdefault(find_subnet(address), address)
-        await store.reserve_ips(name, (*reserved, *by_subnet.values()))
+        await store.reserve_ips(ReservationKind.PERMANENT, name, (*reserved, *by_subnet.values()))
 
     def with_subnet_prefix_length(self, interface: IPInterface) -> IPInterface:
         """Return an address with its network's prefix length, even if Docker was given a /32 or /128."""
@@ -425,8 +441,8 @@ class DockerIpamDriver:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
         store = self._previous_address_store
-        for name in sorted({*store.reserved_ips_by_name, *store.temporary_ips_by_name} - names):
-            await store.release_reserved_ips(name)
+        for name in sorted({*store.list_container_names()} - names):
+            await store.release_previous_ips(name)
         self._containers_with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
         in_range = tuple(

@@ -23,6 +23,7 @@ from weave.api.errors import Conflict
 from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver import interface_names
@@ -165,7 +166,7 @@ class SandboxTracker:
             path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs
         }
 
-    async def complete_start(self, sandbox: Sandbox, endpoint: str) -> None:
+    async def complete_start(self, sandbox: Sandbox, endpoint: str, network_id: str) -> None:
         """Take an endpoint from `JOINED` to `READY`. Return early if the endpoint leaves or the container exits."""
         with trio.fail_after(START_DEADLINE_S):
             while not await self._configure_if_up(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
@@ -187,7 +188,7 @@ class SandboxTracker:
         running = await self._attachment_manager.attach(spec)
         sandbox.advance(endpoint, StartPhase.RUNNING)
 
-        await self._add_previous_addresses(sandbox, spec, running)
+        await self._add_previous_addresses(sandbox, spec, running, network_id)
         sandbox.advance(endpoint, StartPhase.READY)
         await self._save_addresses_if_ready(sandbox)
 
@@ -199,8 +200,17 @@ class SandboxTracker:
             return None
         return replace(sandbox.attach_specs[endpoint], netns=netns, fqdns=fqdns)
 
-    async def _add_previous_addresses(self, sandbox: Sandbox, spec: AttachSpec, running: ContainerAttachment) -> None:
+    async def _add_previous_addresses(
+        self, sandbox: Sandbox, spec: AttachSpec, running: ContainerAttachment, network_id: str
+    ) -> None:
         previous = self._ipam_driver.reusable_previous_addresses(sandbox.container_name, running.addresses)
+        if not previous:
+            return
+        network = await self._daemon.inspect_network(network_id)
+        if network is None:
+            raise EnvironmentFailure(f"{sandbox.container_name} lacks its previous IPs, because Docker is unresponsive")
+        if not parse_options(network.options).allows_secondary_addresses:
+            return
         await self._ipam_driver.record_temporary_ips(sandbox.container_name, running.addresses, previous)
         for address in previous:
             with suppress(Conflict):  # another host has assigned the address
