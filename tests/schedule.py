@@ -16,6 +16,7 @@ LONGEST_FIRST = (
     "test_matrix",
     WAN,
     "test_kinds",
+    "test_clustered_applications",
     "test_differential",
     "test_maintenance",
     "test_check_evidence",

@@ -57,11 +57,14 @@ def find_libraries(executable: Path) -> dict[str, Path]:
     return {name.removeprefix(str(UNPACKED / "root")): Path(name).resolve() for name in libraries}
 
 
-def rootfs_with(executable: Path) -> bytes:
-    """Return the files of an image with busybox, one program of this machine, and the program's libraries."""
+def rootfs_with(*executables: Path) -> bytes:
+    """Return the files of an image with busybox, and these programs of this machine with their libraries."""
     made = BytesIO(rootfs())
     with tarfile.open(fileobj=made, mode="a", dereference=True) as archive:
-        archive.add(executable.resolve(), f"bin/{executable.name}")
-        for name, library in find_libraries(executable.resolve()).items():
+        libraries: dict[str, Path] = {}
+        for executable in executables:
+            archive.add(executable.resolve(), f"bin/{executable.name}")
+            libraries |= find_libraries(executable.resolve())
+        for name, library in libraries.items():
             archive.add(library, name.lstrip("/"))
     return made.getvalue()
