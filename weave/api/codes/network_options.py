@@ -86,6 +86,22 @@ ROUTE_VIA_CONTAINER = FindingType(
     router_option="--no-source-guard",
     basis=Basis.INFERRED,
 )
+CONTAINER_HAS_TWO_IDENTITIES = FindingType(
+    "container-has-two-identities",
+    "container",
+    "{client} is connected to {container} at both {first} and {second}, and may count it as two cluster members; the "
+    "container has kept a previous IP as a secondary address",
+    remedy="give cluster members static IPs, or recreate the network with the driver option secondary_addresses=false",
+    basis=Basis.INFERRED,
+)
+PEER_ON_GATEWAY_BRIDGE = FindingType(
+    "peer-on-gateway-bridge",
+    "container",
+    "{container} sends to port {port} of {address}, but an IP of docker_gwbridge reaches no other container; a peer "
+    "probably advertises the IP of its default route",
+    remedy="let each peer advertise its service name, or the IP that $HOSTNAME resolves to",
+    basis=Basis.INFERRED,
+)
 IPV6_CLIENTS_HIDDEN = FindingType(
     "ipv6-clients-hidden",
     "router",

@@ -1,8 +1,9 @@
-"""Read the servers, the firewall and the routes of each Docker container, and the host's rules, for `weave check`."""
+"""Read the servers, flows, firewall and routes of each Docker container, and the host's rules, for `weave check`."""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 
 import trio
 
@@ -15,6 +16,7 @@ from weave.features.runtimes.docker.connectivity.listing import ListedContainer
 from weave.features.runtimes.docker.connectivity.state import PROTOCOL_NUMBERS
 from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.features.runtimes.docker.primary_ip import findings
+from weave.features.runtimes.docker.primary_ip.flow_findings import gateway_bridge_findings, two_identity_findings
 from weave.features.runtimes.docker.primary_ip.host_rules import host_rule_findings
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat
 from weave.features.traffic.services.publish.listeners import read_listeners
@@ -23,11 +25,15 @@ from weave.model.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.host import inspection
 from weave.net.host.namespace import belongs_to_initial_user_namespace, namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
+from weave.netlink.constants import NETLINK_NETFILTER
+from weave.nft.conntrack import read_entries
 from weave.nft.foreign.reader import has_filter_tables, read_ruleset
 from weave.system.readings import CommandTimeout
 
 DEADLINE_S = 10.0
 """The time after which a check enters no further container. Only a container with a firewall is slow to read."""
+MAX_FLOWS = 4096
+"""The number of conntrack entries that a check decodes in one container."""
 
 
 class ContainerInspector:
@@ -107,7 +113,12 @@ def _read_findings(
     with Netlink() as netlink:
         names_by_mac = {link.mac: link.name for link in inspection.list_links(netlink)}
         routes = inspection.list_main_routes(netlink)
+        addresses = [address.cidr for address in inspection.list_addresses(netlink)]
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        flows = [*islice(read_entries(netlink), MAX_FLOWS)]
     results = [*findings.route_findings(container, routes, attachments, guarded_ips)]
+    results += two_identity_findings(container.name, nat, flows)
+    results += gateway_bridge_findings(container.name, nat, addresses, flows)
     if container.ports and (unpublished_ips := findings.find_unpublished_ips(container, nat, attachments)):
         protocols = {PROTOCOL_NUMBERS[port.protocol] for port in container.ports if port.protocol != "sctp"}
         results += findings.other_network_findings(container, nat, unpublished_ips, read_listeners(protocols))
