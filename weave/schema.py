@@ -65,7 +65,7 @@ def _unchanged(value: T) -> T:
     return value
 
 
-def integer(low: int = 0, high: int = (1 << 63) - 1) -> Codec[int]:
+def integer(low: int = 0, high: int = wire.MAX_INTEGER) -> Codec[int]:
     """Declare an integer within bounds."""
     return Codec(_unchanged, lambda value, subject: wire.expect_int(value, subject, low, high))
 
@@ -116,12 +116,21 @@ def set_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS) -> Codec[frozenset[T]
     return list_of(codec, max_len, truncates=True).convert(frozenset, sorted)  # type: ignore[arg-type]
 
 
-def map_of(codec: Codec[T]) -> Codec[Mapping[str, T]]:
-    """Declare a map from any text to values of one type."""
-    return Codec(
-        lambda values: {key: codec.encode(value) for key, value in values.items()},
-        lambda body, subject: {key: codec.decode(raw, subject) for key, raw in wire.expect_map(body, subject).items()},
-    )
+def map_of(codec: Codec[T], *, keys: Codec[str] | None = None, max_len: int = wire.MAX_ITEMS) -> Codec[Mapping[str, T]]:
+    """Declare a map from text to values of one type. Without `keys`, any text is a valid key."""
+
+    def decode(value: object, subject: str) -> Mapping[str, T]:
+        body = wire.expect_map(value, subject)
+        if len(body) > max_len:
+            raise WireError(f"{len(body)} {subject} exceed the limit of {max_len}")
+        return {keys.decode(key, subject) if keys else key: codec.decode(raw, subject) for key, raw in body.items()}
+
+    return Codec(lambda values: {key: codec.encode(value) for key, value in values.items()}, decode)
+
+
+def sort_map(values: Mapping[str, T]) -> Mapping[str, T]:
+    """Return a map in the order of its keys."""
+    return dict(sorted(values.items()))
 
 
 def row(*columns: Codec[Any]) -> Codec[Any]:
@@ -139,9 +148,12 @@ def row(*columns: Codec[Any]) -> Codec[Any]:
 
 def row_of(cls: Callable[..., T], /, **columns: Codec[Any]) -> Codec[T]:
     """Declare a value with several fields, which is encoded as a list of the fields in this order."""
-    return row(*columns.values()).convert(
-        lambda cells: cls(**dict(zip(columns, cells, strict=True))), attrgetter(*columns)
-    )
+
+    def decode(value: object, subject: str) -> dict[str, object]:
+        cells = zip(columns.items(), wire.expect_list(value, subject, size=len(columns)), strict=True)
+        return {field: column.decode(cell, field) for (field, column), cell in cells}
+
+    return Codec[Any](row(*columns.values()).encode, decode).convert(lambda cells: cls(**cells), attrgetter(*columns))
 
 
 class Key(NamedTuple):

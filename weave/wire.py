@@ -21,6 +21,7 @@ MAX_ITEMS = 1 << 14
 """The maximum number of items in a received list or map."""
 MAX_DEPTH = 12
 """The maximum nesting depth of a message, counting the innermost values. Weave's messages need at most 6."""
+MAX_INTEGER = (1 << 63) - 1
 _SCALARS = frozenset({bool, int, str, bytes, type(None)})
 
 
@@ -69,7 +70,7 @@ def _check_supported_types(value: object, depth: int) -> None:
             _check_supported_types(element, depth - 1)
 
 
-def expect_int(value: object, subject: str, low: int = 0, high: int = (1 << 63) - 1) -> int:
+def expect_int(value: object, subject: str, low: int = 0, high: int = MAX_INTEGER) -> int:
     """Return `value` if it is an integer within bounds and not a bool; otherwise raise `WireError` naming `subject`."""
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
         raise WireError(f"{subject} should be an integer from {low} to {high}")

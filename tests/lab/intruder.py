@@ -21,7 +21,7 @@ from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.identity import Identity
-from weave.mesh.members.network_identity import HELLO_KEY, NetworkClaim
+from weave.mesh.members.network_identity import HELLO_KEY, NETWORK_CLAIM, NetworkClaim
 from weave.mesh.messages import Disconnect, GossipDelta, GossipEntryBatch, Heartbeat, Message, Unicast, decode, encode
 from weave.model.names import PeerName
 from weave.wire import pack
@@ -47,7 +47,7 @@ class Intruder:
             protocol_max=PROTOCOL_MAX,
             control_port=PORT,
             trusts_remote=False,
-            features={HELLO_KEY: NetworkClaim(frozenset(), dials_configured_address=True).encode()},
+            features={HELLO_KEY: NETWORK_CLAIM.to_map(NetworkClaim(frozenset(), dials_configured_address=True))},
         )
         handshake = Handshake(
             identity=self.identity,

@@ -19,6 +19,7 @@ from typing import Generic, TypeVar
 
 from weave.model.names import PeerName
 from weave.schema import Codec, Key, Record, integer
+from weave.wire import MAX_INTEGER
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -44,9 +45,9 @@ class VersionedValue(Generic[V]):
     """None is a tombstone."""
 
 
-def versioned(key: str, codec: Codec[V]) -> Record[VersionedValue[V]]:
+def versioned(key: str, codec: Codec[V] | Codec[V | None], max_version: int = MAX_INTEGER) -> Record[VersionedValue[V]]:
     """Declare the entry {"v": version, KEY: value}. A tombstone lacks the key."""
-    return Record(VersionedValue, version=Key("v", integer(1)), value=Key(key, codec, omits_default=True))
+    return Record(VersionedValue, version=Key("v", integer(1, max_version)), value=Key(key, codec, omits_default=True))
 
 
 Write = tuple[PeerName, VersionedValue[V]]

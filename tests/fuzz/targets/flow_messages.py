@@ -4,13 +4,7 @@ from contextlib import suppress
 
 from weave.api.flows import FlowQuery, merge_flows
 from weave.api.text.flows import render_flows
-from weave.features.flows.messages import (
-    decode_flows,
-    decode_http_request_counts,
-    decode_query,
-    encode_flows,
-    encode_query,
-)
+from weave.features.flows.messages import QUERY, decode_flows, decode_http_request_counts, encode_flows
 from weave.wire import WireError, expect_map, pack, unpack
 
 
@@ -20,8 +14,8 @@ def target(data: bytes) -> None:
     except WireError:
         return
     with suppress(WireError):
-        query = decode_query(body)
-        assert decode_query(dict(encode_query(query))) == query
+        query = QUERY.from_map(body)
+        assert QUERY.from_map(dict(QUERY.to_map(query))) == query
     with suppress(WireError):
         flows, left_out, why = decode_flows(body, "h1")
         requests = decode_http_request_counts(body, "h1")
@@ -34,7 +28,7 @@ def target(data: bytes) -> None:
 
 _END = ["web", "10.32.0.1", "h1", "c0ffee"]
 SEEDS: list[bytes] = [
-    pack(encode_query(FlowQuery("web", "10.32.0.0/16", "tcp/80", 60))),
+    pack(QUERY.to_map(FlowQuery("web", "10.32.0.0/16", "tcp/80", 60))),
     pack(
         {
             "e": [_END, ["10.0.0.1", "10.0.0.1", "", ""]],

@@ -4,14 +4,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from weave.features.traffic.vip.election import VipClaim
-from weave.features.traffic.vip.gossip import (
-    HostGossipEntry,
-    decode_claim,
-    decode_host_entry,
-    decode_vip,
-    encode_claim,
-    encode_host_entry,
-)
+from weave.features.traffic.vip.gossip import HOST_ENTRY, HostGossipEntry, decode_claim, decode_vip, encode_claim
 from weave.features.traffic.vip.reasons import IneligibilityCode, IneligibilityReason
 from weave.net.arp_ndp import decode_packet, encode_query, encode_reply
 from weave.wire import WireError
@@ -27,8 +20,8 @@ def target(data: bytes) -> None:
         claim = decode_claim(data)
         assert decode_claim(encode_claim(claim)) == claim
     with suppress(WireError):
-        host = decode_host_entry(data)
-        assert decode_host_entry(encode_host_entry(host)) == host
+        host = HOST_ENTRY.unpack(data)
+        assert HOST_ENTRY.unpack(HOST_ENTRY.pack(host)) == host
     if (packet := decode_packet(data)) is not None:
         assert decode_packet(encode_reply(packet, MAC, packet.sender_ip)) is not None
 
@@ -36,7 +29,7 @@ def target(data: bytes) -> None:
 SEEDS: list[bytes] = [
     encode_claim(VipClaim(3, is_owner=True)),
     encode_claim(VipClaim(ineligibility_reason=IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (MAC,)))),
-    encode_host_entry(HostGossipEntry(frozenset({MAC}))),
+    HOST_ENTRY.pack(HostGossipEntry(frozenset({MAC}))),
     KEY,
     encode_query(MAC, ip_address(KEY), None),
     encode_query(MAC, ip_address("fd00::50"), ip_address("fd00::1")),

@@ -5,17 +5,16 @@ from contextlib import suppress
 from weave.api.services import parse_service_label
 from weave.controllers.lww import VersionedValue
 from weave.features.traffic.services.gossip import (
+    DRAINS,
     Backend,
     BackendState,
     Service,
     decode_backends,
     decode_definition,
-    decode_drain,
     encode_backends,
     encode_definition,
-    encode_drain,
 )
-from weave.features.traffic.services.publish.gossip import decode_status, encode_status
+from weave.features.traffic.services.publish.gossip import STATUSES
 from weave.model.addresses import parse_address, parse_ip_interface
 from weave.wire import WireError, pack
 
@@ -28,11 +27,11 @@ def target(data: bytes) -> None:
         backends = decode_backends(data)
         assert sorted(decode_backends(encode_backends(list(backends))), key=str) == sorted(backends, key=str)
     with suppress(WireError):
-        drain = decode_drain(data)
-        assert decode_drain(encode_drain(drain)) == drain
+        drain = DRAINS.decode(("shop", "c0ffee"), data)
+        assert DRAINS.decode(("shop", "c0ffee"), DRAINS.encode(drain)) == drain
     with suppress(WireError):
-        status = decode_status(data)
-        assert decode_status(encode_status(status)) == status
+        status = STATUSES.decode("shop", data)
+        assert STATUSES.decode("shop", STATUSES.encode(status)) == status
 
 
 SEEDS: list[bytes] = [
@@ -55,7 +54,7 @@ SEEDS: list[bytes] = [
         )
     ),
     encode_definition(VersionedValue(3, None)),
-    encode_drain(VersionedValue(1, True)),
+    DRAINS.encode(VersionedValue(1, True)),
     encode_backends([Backend(parse_address("10.32.0.2"), BackendState.DRAINING)]),
     encode_backends(
         [

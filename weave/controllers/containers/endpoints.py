@@ -1,18 +1,17 @@
 """Encode and decode endpoints as entries of the gossip channel `endpoints`.
 
 key    the six bytes of the MAC
-value  map {"a": addresses with prefix length, "c": container, "i": interface, "l": labels, if any,
-       "n": the name of the Docker or Podman network, if any}; unknown keys are skipped
+value  an `Endpoint`; unknown keys are skipped
 """
 
 from weave.api.report import EndpointReport
-from weave.errors import LocalError
 from weave.mesh import channels
-from weave.model.addresses import IPInterface, mac_bytes, parse_ip_interface
-from weave.model.labels import MAX_LABELS, check_labels
+from weave.model.addresses import mac_bytes
+from weave.model.labels import check_labels
 from weave.model.names import PeerName
 from weave.net import Endpoint
-from weave.wire import Plain, WireError, expect_bytes, expect_list, expect_map, expect_str, pack, unpack
+from weave.schema import IP_INTERFACE, TEXT, Key, Record, list_of, map_of, sort_map, text
+from weave.wire import WireError, expect_bytes, unpack
 
 CHANNEL = channels.ENDPOINTS
 MAC_BYTES = 6
@@ -21,19 +20,20 @@ MAX_CONTAINER = 255
 MAX_INTERFACE = 15
 MAX_NETWORK_NAME = 255
 
+_ADDRESSES = list_of(IP_INTERFACE, MAX_ADDRESSES).convert(tuple, lambda addresses: tuple(sorted(addresses, key=str)))
+_ENDPOINT = Record(
+    Endpoint,
+    addresses=Key("a", _ADDRESSES),
+    container=Key("c", text(MAX_CONTAINER)),
+    interface=Key("i", text(MAX_INTERFACE)),
+    labels=Key("l", map_of(TEXT, keys=TEXT).convert(check_labels, sort_map), omits_default=True),
+    network_name=Key("n", text(MAX_NETWORK_NAME, truncates=True), omits_default=True),
+)
+
 
 def encode_endpoint(endpoint: Endpoint) -> tuple[bytes, bytes]:
     """Return key and value of the entry that announces a local endpoint."""
-    body: dict[str, Plain] = {
-        "a": sorted(str(address) for address in endpoint.addresses),
-        "c": endpoint.container,
-        "i": endpoint.interface,
-    }
-    if endpoint.labels:
-        body["l"] = dict(sorted(endpoint.labels.items()))
-    if endpoint.network_name:
-        body["n"] = endpoint.network_name[:MAX_NETWORK_NAME]
-    return mac_to_key(endpoint.mac), pack(body)
+    return mac_to_key(endpoint.mac), _ENDPOINT.pack(endpoint)
 
 
 def mac_to_key(mac: str) -> bytes:
@@ -51,36 +51,7 @@ def decode_endpoint(owner: PeerName, key: bytes, value: bytes) -> Endpoint:
     mac = expect_bytes(key, "the MAC of an endpoint", size=MAC_BYTES)
     if mac[0] & 1 or mac == bytes(MAC_BYTES):
         raise WireError(f"{mac.hex(':')} is not a unicast MAC address")
-    body = expect_map(unpack(value), "an endpoint")
-    return Endpoint(
-        mac=mac.hex(":"),
-        addresses=tuple(
-            _decode_address(encoded) for encoded in expect_list(body.get("a"), "addresses", max_len=MAX_ADDRESSES)
-        ),
-        container=expect_str(body.get("c"), "a container", max_len=MAX_CONTAINER),
-        interface=expect_str(body.get("i"), "an interface", max_len=MAX_INTERFACE),
-        peer=owner,
-        labels=_decode_labels(body.get("l", {})),
-        network_name=expect_str(body.get("n", ""), "a network", max_len=MAX_NETWORK_NAME),
-    )
-
-
-def _decode_labels(encoded: object) -> dict[str, str]:
-    labels = expect_map(encoded, "labels")
-    if len(labels) > MAX_LABELS:
-        raise WireError(f"an endpoint has {len(labels)} labels; the limit is {MAX_LABELS}")
-    try:
-        return check_labels({expect_str(key, "a label"): expect_str(value, "a label") for key, value in labels.items()})
-    except LocalError as exc:
-        raise WireError(str(exc)) from exc
-
-
-def _decode_address(encoded: object) -> IPInterface:
-    text = expect_str(encoded, "an address")
-    try:
-        return parse_ip_interface(text)
-    except LocalError as exc:
-        raise WireError(str(exc)) from exc
+    return _ENDPOINT.from_map(unpack(value), mac=mac.hex(":"), peer=owner)
 
 
 def endpoint_to_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_local: bool) -> EndpointReport:

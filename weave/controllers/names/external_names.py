@@ -24,7 +24,7 @@ from weave.api.errors import NotFound
 from weave.controllers.component import Component
 from weave.controllers.containers import names
 from weave.controllers.containers.removed_names import DnsNameTombstones
-from weave.controllers.lww import ChannelCodec, LwwMap, VersionedValue
+from weave.controllers.lww import ChannelCodec, LwwMap, VersionedValue, versioned
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns import RecordStore
@@ -37,8 +37,9 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
+from weave.schema import BOOL
 from weave.system.reconciler import Reconciler
-from weave.wire import WireError, expect_bool, expect_int, expect_map, pack, unpack
+from weave.wire import WireError
 
 CHANNEL = channels.EXTERNAL_NAMES
 """Also the capability of a router that serves these names."""
@@ -60,18 +61,13 @@ def _decode_key(key: bytes) -> ExternalName:
     return name, target
 
 
-def _decode_value(_name: ExternalName, value: bytes) -> VersionedValue[bool]:
-    fields = expect_map(unpack(value), "an external name")
-    exists = expect_bool(fields.get("e", False), "the existence of a name")
-    return VersionedValue(expect_int(fields.get("v"), "version", 1), exists or None)
-
-
+_ENTRY = versioned("e", BOOL.convert(lambda exists: exists or None, bool))
 CODEC: ChannelCodec[ExternalName, VersionedValue[bool]] = ChannelCodec(
     CHANNEL,
     encode_key=lambda name: f"{name[0]} {name[1]}".encode(),
     decode_key=_decode_key,
-    encode=lambda entry: pack({"v": entry.version, "e": True} if entry.value else {"v": entry.version}),
-    decode=_decode_value,
+    encode=_ENTRY.pack,
+    decode=lambda _name, value: _ENTRY.unpack(value),
 )
 
 

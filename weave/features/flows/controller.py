@@ -10,14 +10,7 @@ from weave.controllers.component import Component
 from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
 from weave.features.flows.aggregation import resolve_services
 from weave.features.flows.collector import FlowCollector
-from weave.features.flows.messages import (
-    KIND,
-    decode_flows,
-    decode_http_request_counts,
-    decode_query,
-    encode_flows,
-    encode_query,
-)
+from weave.features.flows.messages import KIND, QUERY, decode_flows, decode_http_request_counts, encode_flows
 from weave.features.traffic.services.definitions.compatibility import HAS_SERVICES
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
@@ -102,7 +95,7 @@ class FlowController:
         async def query_peer(
             peer: PeerName, host: str
         ) -> tuple[list[FlowReport], int, str, list[HttpRequestCountReport]]:
-            answer = await self.rpc.call(peer, encode_query(query))
+            answer = await self.rpc.call(peer, QUERY.to_map(query))
             return *decode_flows(answer, host), decode_http_request_counts(answer, host)
 
         answers, unanswered = await call_all_hosts(counting, query_peer, RPC_TIMEOUT_S)
@@ -117,7 +110,7 @@ class FlowController:
     async def _handle_flow_query(self, request: Body) -> Mapping[str, Plain]:
         if self._collector is None:
             return encode_flows([], OFF)
-        flows, requests, reason = await self._collector.reports(self._resolve_services(decode_query(request)))
+        flows, requests, reason = await self._collector.reports(self._resolve_services(QUERY.from_map(request)))
         return encode_flows(flows, reason, requests)
 
     def _resolve_services(self, query: FlowQuery) -> FlowQuery:

@@ -1,6 +1,6 @@
 """Encode and decode the RPC messages with which routers query each other for flows.
 
-    query     "f", "t", "p": source, destination and port (empty: all); "s": period in seconds; "d": only denied
+    query     a `FlowQuery`
     reply     "e": endpoints [[name, address, nickname, container], ...]
               "f": flows [[client, server, protocol, port, connections, bytes or nil, tenths of a second ago, whether it
                    was denied, by which policy], ...]
@@ -11,11 +11,11 @@ In a flow, the client and the server are indexes into the list "e". Unknown keys
 """
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from weave.api.flows import FlowEndpointReport, FlowQuery, FlowReport, HttpRequestCountReport
-from weave.defaults import MAX_PORT
-from weave.errors import LocalError
-from weave.wire import Plain, WireError, expect_bool, expect_int, expect_list, expect_str, pack
+from weave.schema import BOOL, COUNT, PORT, Key, Record, integer, list_of, nullable, row, text
+from weave.wire import Plain, WireError, pack
 
 KIND = "flows"
 MAX_BYTES = 60_000
@@ -27,35 +27,27 @@ MAX_REQUEST_COUNTS = 100
 MAX_TEXT = 300
 TENTHS = 10
 
-
-def encode_query(query: FlowQuery) -> Mapping[str, Plain]:
-    """Encode a flow query for an RPC message."""
-    return {"f": query.source, "t": query.destination, "p": query.port, "s": query.since_s, "d": query.only_denied}
-
-
-def decode_query(body: Mapping[str, object]) -> FlowQuery:
-    """Decode the query of a peer; raise `WireError` if it is invalid."""
-    source, destination, port = (expect_str(body.get(name, ""), "a filter", max_len=MAX_TEXT) for name in "ftp")
-    try:
-        return FlowQuery(
-            source,
-            destination,
-            port,
-            expect_int(body.get("s"), "seconds", 1),
-            expect_bool(body.get("d", False), "the flag for denied flows"),
-        )
-    except LocalError as exc:
-        raise WireError(str(exc)) from exc
+_TEXT = text(MAX_TEXT, truncates=True)
+_FILTER = text(MAX_TEXT)
+QUERY = Record(
+    FlowQuery,
+    source=Key("f", _FILTER, if_missing=""),
+    destination=Key("t", _FILTER, if_missing=""),
+    port=Key("p", _FILTER, if_missing=""),
+    since_s=Key("s", integer(1)),
+    only_denied=Key("d", BOOL, if_missing=False),
+)
+_ENDPOINTS = list_of(row(_TEXT, _TEXT, _TEXT, _TEXT), 2 * MAX_FLOWS)
+_FLOWS = list_of(row(COUNT, COUNT, _TEXT, PORT, COUNT, nullable(COUNT), COUNT, BOOL, _TEXT), MAX_FLOWS)
+_REQUEST_COUNTS = list_of(row(_TEXT, COUNT, COUNT), MAX_REQUEST_COUNTS, truncates=True)
 
 
 def encode_flows(
     flows: Sequence[FlowReport], reason: str, requests: Sequence[HttpRequestCountReport] = ()
 ) -> Mapping[str, Plain]:
     """Encode as many of the latest flows as fit into one RPC reply."""
-    counts: list[Plain] = [
-        [row["Policy"][:MAX_TEXT], row["Allowed"], row["Refused"]]
-        for row in sorted(requests, key=lambda row: -row["Allowed"] - row["Refused"])[:MAX_REQUEST_COUNTS]
-    ]
+    busiest = sorted(requests, key=lambda count: -count["Allowed"] - count["Refused"])
+    counts = _REQUEST_COUNTS.encode(tuple((count["Policy"], count["Allowed"], count["Refused"]) for count in busiest))
     included = sorted(flows, key=lambda flow: flow["SecondsAgo"])[:MAX_FLOWS]
     while True:
         endpoints: dict[tuple[str, ...], int] = {}
@@ -86,63 +78,41 @@ def encode_flows(
 
 
 def _intern_endpoint(endpoint: FlowEndpointReport, endpoints: dict[tuple[str, ...], int]) -> int:
-    row = tuple(
-        text[:MAX_TEXT]
-        for text in (endpoint["Name"], endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"])
-    )
-    return endpoints.setdefault(row, len(endpoints))
+    names = endpoint["Name"], endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"]
+    return endpoints.setdefault(tuple(name[:MAX_TEXT] for name in names), len(endpoints))
 
 
 def decode_http_request_counts(body: Mapping[str, object], host: str) -> list[HttpRequestCountReport]:
     """Decode a host's HTTP request counts, which older versions omit; raise `WireError` if they are invalid."""
-    rows = [
-        expect_list(row, "a number of requests", size=3)
-        for row in expect_list(body.get("r", []), "numbers of requests", max_len=MAX_REQUEST_COUNTS)
-    ]
     return [
-        {
-            "Policy": _decode_text(policy),
-            "Allowed": expect_int(allowed, "allowed requests"),
-            "Refused": expect_int(refused, "refused requests"),
-            "Host": host,
-        }
-        for policy, allowed, refused in rows
+        {"Policy": policy, "Allowed": allowed, "Refused": refused, "Host": host}
+        for policy, allowed, refused in _REQUEST_COUNTS.decode(body.get("r", []), "numbers of requests")
     ]
 
 
 def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport], int, str]:
     """Decode a host's flows, the count of omitted flows, and any warning; raise `WireError` if invalid."""
-    endpoints = [_decode_endpoint(row) for row in expect_list(body.get("e"), "ends", max_len=2 * MAX_FLOWS)]
-    flows = [_decode_flow(row, endpoints, host) for row in expect_list(body.get("f"), "flows", max_len=MAX_FLOWS)]
-    return flows, expect_int(body.get("n"), "a number of flows"), _decode_text(body.get("w"))
+    endpoints: list[FlowEndpointReport] = [
+        {"Name": name, "Address": address, "NickName": nickname, "ContainerID": container}
+        for name, address, nickname, container in _ENDPOINTS.decode(body.get("e"), "endpoints")
+    ]
+    flows = [_build_flow(columns, endpoints, host) for columns in _FLOWS.decode(body.get("f"), "flows")]
+    return flows, COUNT.decode(body.get("n"), "a number of flows"), _TEXT.decode(body.get("w"), "a warning")
 
 
-def _decode_text(value: object) -> str:
-    text = expect_str(value, "a text", max_len=MAX_TEXT)
-    if not text.isprintable():
-        raise WireError("invalid string in a flow message: unprintable characters")
-    return text
-
-
-def _decode_endpoint(value: object) -> FlowEndpointReport:
-    name, address, nickname, container = map(_decode_text, expect_list(value, "an end", size=4))
-    return {"Name": name, "Address": address, "NickName": nickname, "ContainerID": container}
-
-
-def _decode_flow(value: object, endpoints: Sequence[FlowEndpointReport], host: str) -> FlowReport:
-    client, server, protocol, port, connections, count, tenths, denied, policy = expect_list(value, "a flow", size=9)
-    numbers = [expect_int(number, "an endpoint index") for number in (client, server)]
-    if max(numbers) >= len(endpoints):
+def _build_flow(columns: Sequence[Any], endpoints: Sequence[FlowEndpointReport], host: str) -> FlowReport:
+    client, server, protocol, port, connections, byte_count, tenths, is_denied, policy = columns
+    if max(client, server) >= len(endpoints):
         raise WireError("invalid flow: it refers to an endpoint missing from the reply's endpoint list")
     return {
-        "From": endpoints[numbers[0]],
-        "To": endpoints[numbers[1]],
-        "Protocol": _decode_text(protocol),
-        "Port": expect_int(port, "a port", high=MAX_PORT),
-        "Connections": expect_int(connections, "a number of connections"),
-        "Bytes": None if count is None else expect_int(count, "a number of bytes"),
-        "SecondsAgo": expect_int(tenths, "an age") / TENTHS,
-        "Verdict": "denied" if expect_bool(denied, "whether it was denied") else "allowed",
-        "Policy": _decode_text(policy),
+        "From": endpoints[client],
+        "To": endpoints[server],
+        "Protocol": protocol,
+        "Port": port,
+        "Connections": connections,
+        "Bytes": byte_count,
+        "SecondsAgo": tenths / TENTHS,
+        "Verdict": "denied" if is_denied else "allowed",
+        "Policy": policy,
         "Host": host,
     }

@@ -19,6 +19,7 @@ from weave.mesh.gossip.entries import GossipEntry
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.members.network_identity import (
     HELLO_KEY,
+    NETWORK_CLAIM,
     AddressSpace,
     NetworkClaim,
     RingRef,
@@ -72,7 +73,9 @@ class NetworkAdmission:
 
     def hello_features(self, target: str | None) -> dict[str, Plain]:
         """Return this peer's claim for a connection to the address `target`; None means an inbound connection."""
-        return {} if self._optional_address_space is None else {HELLO_KEY: self._local_claim(target).encode()}
+        return (
+            {} if self._optional_address_space is None else {HELLO_KEY: NETWORK_CLAIM.to_map(self._local_claim(target))}
+        )
 
     def verdict(self, remote: RemotePeer, target: str | None) -> Verdict:
         """Decide about a connection, without changing any state."""
@@ -84,7 +87,7 @@ class NetworkAdmission:
             is_member = is_same_network(local.rings, self._gossiped_rings([remote.name]))
             return Verdict.ADMIT if is_member else Verdict.PROBE
         try:
-            claim = NetworkClaim.decode(remote.features[HELLO_KEY])
+            claim = NETWORK_CLAIM.from_map(remote.features[HELLO_KEY])
         except WireError:
             return Verdict.REFUSE
         # Only the end that dials knows which peer it expects.
@@ -96,7 +99,7 @@ class NetworkAdmission:
         if self._optional_address_space is None:
             return frozenset()
         claim = remote.features.get(HELLO_KEY)
-        rings = frozenset(probed_rings) if claim is None else NetworkClaim.decode(claim).rings
+        rings = frozenset(probed_rings) if claim is None else NETWORK_CLAIM.from_map(claim).rings
         families = {ring.family for ring in self._rings_of_admitted_peers}
         self._rings_of_admitted_peers |= {ring for ring in rings if ring.family not in families}
         self._has_admitted_peer = True

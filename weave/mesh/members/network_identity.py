@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
-from weave import wire
 from weave.model.names import PeerName
+from weave.schema import BOOL, Key, Record, binary, integer, row_of, set_of, text
 
 HELLO_KEY = "network"
 """The key of the `NetworkClaim` in a hello. Older routers do not send it."""
@@ -69,36 +69,16 @@ class NetworkClaim:
     dials_configured_address: bool = False
     """Whether the sender has opened this connection to an address that the operator configured."""
 
-    def encode(self) -> wire.Plain:
-        """Encode the claim as the value of `HELLO_KEY`."""
-        return {
-            "r": [[ring.family, ring.ring_id, ring.range] for ring in sorted(self.rings)[:MAX_RINGS]],
-            "s": self.is_solo,
-            "j": self.is_rejoining,
-            "p": self.has_configured_peers,
-            "c": self.dials_configured_address,
-        }
 
-    @classmethod
-    def decode(cls, value: object) -> "NetworkClaim":
-        """Decode the value of `HELLO_KEY`; raise `WireError` if it is invalid."""
-        fields = wire.expect_map(value, "a network claim")
-        return cls(
-            rings=frozenset(map(_decode_ring, wire.expect_list(fields.get("r"), "rings", max_len=MAX_RINGS))),
-            is_solo=wire.expect_bool(fields.get("s"), "solo"),
-            is_rejoining=wire.expect_bool(fields.get("j"), "rejoining"),
-            has_configured_peers=wire.expect_bool(fields.get("p"), "configured peers"),
-            dials_configured_address=wire.expect_bool(fields.get("c"), "configured address"),
-        )
-
-
-def _decode_ring(value: object) -> RingRef:
-    family, ring_id, range_ = wire.expect_list(value, "a ring", size=3)
-    return RingRef(
-        wire.expect_int(family, "address family", 4, 6),
-        wire.expect_bytes(ring_id, "ring ID", max_len=32),
-        wire.expect_str(range_, "range", max_len=64),
-    )
+_RING = row_of(RingRef, family=integer(4, 6), ring_id=binary(max_len=32), range=text(64))
+NETWORK_CLAIM = Record(
+    NetworkClaim,
+    rings=Key("r", set_of(_RING, MAX_RINGS)),
+    is_solo=Key("s", BOOL),
+    is_rejoining=Key("j", BOOL),
+    has_configured_peers=Key("p", BOOL),
+    dials_configured_address=Key("c", BOOL),
+)
 
 
 class Verdict(Enum):

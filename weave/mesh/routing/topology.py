@@ -8,16 +8,16 @@ graph.
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from weave import wire
-from weave.defaults import MAX_PORT
 from weave.mesh import limits
 from weave.mesh.dialing.dial_address import normalize_gossiped_address
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import LocalPeer
 from weave.model.addresses import join_host_port
 from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.schema import COUNT, PORT, TEXT, Codec, Key, Record, integer, list_of, sort_map
 from weave.wire import WireError
 
 CHANNEL = "topology"
@@ -63,41 +63,31 @@ class PeerLinksRecord:
 
 NO_LINKS = PeerLinksRecord()
 NO_FEATURES: Mapping[str, object] = {}
+_PEER: Record[Any] = Record(
+    PeerRecord,
+    nickname=Key("nick", TEXT),
+    uid=Key("uid", integer(0, (1 << 64) - 1)),
+    incarnation=Key("inc", COUNT),
+    control_port=Key("port", PORT),
+    protocol_min=Key("min", COUNT, if_missing=0),
+    protocol_max=Key("max", COUNT, if_missing=0),
+    version=Key("ver", TEXT, if_missing=""),
+    addresses=Key("addr", list_of(TEXT, limits.MAX_ADDRESSES), if_missing=[]),
+    trusted_subnets=Key("trust", list_of(TEXT, limits.MAX_ADDRESSES), if_missing=[]),
+    features=Key("feat", Codec[Any](sort_map, wire.expect_map), if_missing={}),
+)
+"""Encodes a `LocalPeer`, and decodes a `PeerRecord`."""
 
 
 def encode_peer(local_peer: LocalPeer) -> bytes:
     """Encode this peer's description for the topology channel: nickname, versions, addresses and capabilities."""
-    return wire.pack(
-        {
-            "nick": local_peer.nickname,
-            "uid": local_peer.uid,
-            "inc": local_peer.incarnation,
-            "port": local_peer.control_port,
-            "min": local_peer.protocol_min,
-            "max": local_peer.protocol_max,
-            "ver": local_peer.version,
-            "addr": list(local_peer.addresses),
-            "trust": list(local_peer.trusted_subnets),
-            "feat": dict(sorted(local_peer.features.items())),
-        }
-    )
+    return _PEER.pack(local_peer)
 
 
 def decode_peer(value: bytes) -> PeerRecord:
     """Decode the description of a peer; raise `WireError` if it is invalid."""
-    fields = wire.expect_map(wire.unpack(value), "peer record")
-    return PeerRecord(
-        nickname=wire.expect_str(fields.get("nick"), "nickname"),
-        uid=wire.expect_int(fields.get("uid"), "uid", 0, (1 << 64) - 1),
-        incarnation=wire.expect_int(fields.get("inc"), "incarnation"),
-        control_port=wire.expect_int(fields.get("port"), "control port", 0, MAX_PORT),
-        protocol_min=wire.expect_int(fields.get("min", 0), "protocol version"),
-        protocol_max=wire.expect_int(fields.get("max", 0), "protocol version"),
-        version=wire.expect_str(fields.get("ver", ""), "version"),
-        addresses=_decode_strings(fields.get("addr", []), "addresses"),
-        trusted_subnets=_decode_strings(fields.get("trust", []), "trusted subnets"),
-        features=wire.expect_map(fields.get("feat", {}), "features"),
-    )
+    record: PeerRecord = _PEER.unpack(value)
+    return record
 
 
 def decode_entry(key: bytes, value: bytes) -> PeerRecord | None:
@@ -194,8 +184,3 @@ class Topology:
             self.links_by_peer[owner] = record
         self.established_links_hash ^= before.established_links_hash ^ record.established_links_hash
         return before.established_links_hash != record.established_links_hash
-
-
-def _decode_strings(value: object, subject: str) -> tuple[str, ...]:
-    items = wire.expect_list(value, subject, max_len=limits.MAX_ADDRESSES)
-    return tuple(wire.expect_str(encoded, subject) for encoded in items)

@@ -6,14 +6,7 @@ import pytest
 
 from tests.unit.api.fake import FLOWS
 from weave.api.flows import FlowQuery, HttpRequestCountReport
-from weave.features.flows.messages import (
-    MAX_BYTES,
-    decode_flows,
-    decode_http_request_counts,
-    decode_query,
-    encode_flows,
-    encode_query,
-)
+from weave.features.flows.messages import MAX_BYTES, QUERY, decode_flows, decode_http_request_counts, encode_flows
 from weave.wire import WireError, expect_map, pack, unpack
 
 
@@ -46,13 +39,13 @@ def test_what_does_not_fit_is_counted() -> None:
 
 def test_query_round_trips() -> None:
     query = FlowQuery("web", "10.32.0.0/16", "tcp/80", 60)
-    assert decode_query(encode_query(query)) == query
+    assert QUERY.from_map(QUERY.to_map(query)) == query
 
 
 @pytest.mark.parametrize("body", [{}, {"s": 0}, {"s": 5, "p": "x"}, {"s": 5, "f": 7}])
 def test_a_malformed_query_is_refused(body: dict[str, object]) -> None:
     with pytest.raises(WireError):
-        decode_query(body)
+        QUERY.from_map(body)
 
 
 @pytest.mark.parametrize(

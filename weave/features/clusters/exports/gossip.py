@@ -3,10 +3,7 @@
 `exports`, in the inter-cluster mesh. `weave-kube agent` sends the same map as JSON.
 
     key    NAMESPACE/NAME for a Kubernetes service; NAME.CLUSTER for a weave service
-    value  map {"created": Unix time of the export, "headless": bool, "families": IP versions,
-           "ports": [[name, protocol, port, last port of a range or 0, application protocol], ...],
-           "properties": {name: text}, "labels": {key: value}, "annotations": {key: value},
-           "backends": [[address, hostname, [target port, or 0, for each port]], ...] on the publishing host}
+    value  an `Export`
 
 `imports`, in the mesh of the importing cluster:
 
@@ -21,13 +18,28 @@ from typing import NamedTuple
 
 from weave.api.exports import MAX_BACKENDS, MAX_PORTS, PROPERTIES
 from weave.api.vip import is_unicast
-from weave.controllers.lww import ChannelCodec, VersionedValue
+from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.defaults import MAX_PORT
-from weave.errors import LocalError
 from weave.mesh import channels
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL
-from weave.model.addresses import IPAddress, parse_address
-from weave.wire import Plain, WireError, expect_bool, expect_int, expect_list, expect_map, expect_str, pack, unpack
+from weave.model.addresses import IPAddress
+from weave.schema import (
+    BOOL,
+    COUNT,
+    IP,
+    PORT,
+    TEXT,
+    Key,
+    Record,
+    integer,
+    list_of,
+    map_of,
+    one_of,
+    row_of,
+    sort_map,
+    text,
+)
+from weave.wire import WireError
 
 MAX_METADATA_ENTRIES = 32
 """The limit on the exported labels, and on the exported annotations, of a service."""
@@ -87,110 +99,44 @@ def is_kubernetes_service(key: str) -> bool:
     return "/" in key
 
 
-def encode_export(export: Export) -> bytes:
-    """Encode a host's export of one service."""
-    return pack(
-        {
-            "created": export.created_at,
-            "headless": export.is_headless,
-            "families": export.ip_families,
-            "ports": [list[Plain](port) for port in export.ports],
-            "properties": export.service_spec_fields,
-            "labels": export.labels,
-            "annotations": export.annotations,
-            "backends": [[str(backend.address), backend.hostname, backend.target_ports] for backend in export.backends],
-        }
-    )
+def _select_properties(properties: Mapping[str, str]) -> Mapping[str, str]:
+    return {name: properties[name] for name in PROPERTIES if name in properties}
+
+
+_UNICAST_IP = IP.require(is_unicast, "a unicast address")
+_DNS_LABEL = TEXT.require(_OPTIONAL_LABEL.fullmatch, "a DNS label")
+_PORT = row_of(
+    ExportedPort,
+    name=_DNS_LABEL,
+    protocol=one_of(("tcp", "udp", "sctp")),
+    number=integer(1, MAX_PORT),
+    last_port=PORT,
+    app_protocol=TEXT,
+).require(lambda port: port.last_port == 0 or port.last_port > port.number, "single ports or ascending ranges")
+_BACKEND = row_of(ExportedBackend, address=_UNICAST_IP, hostname=_DNS_LABEL, target_ports=list_of(PORT, MAX_PORTS))
+_FAMILIES = list_of(COUNT, 2).require({(4,), (6,), (4, 6)}.__contains__, "[4], [6] or [4, 6]")
+_METADATA_TEXT = text(MAX_METADATA_CHARACTERS)
+_METADATA = map_of(_METADATA_TEXT, keys=_METADATA_TEXT, max_len=MAX_METADATA_ENTRIES).convert(sort_map, dict)
+_EXPORT = Record(
+    Export,
+    created_at=Key("created", COUNT),
+    is_headless=Key("headless", BOOL),
+    ip_families=Key("families", _FAMILIES),
+    ports=Key("ports", list_of(_PORT, MAX_PORTS)),
+    service_spec_fields=Key("properties", _METADATA.convert(_select_properties, dict), if_missing={}),
+    labels=Key("labels", _METADATA, if_missing={}),
+    annotations=Key("annotations", _METADATA, if_missing={}),
+    backends=Key("backends", list_of(_BACKEND, MAX_BACKENDS)),
+).require(
+    lambda export: all(len(backend.target_ports) == len(export.ports) for backend in export.backends),
+    "an export whose backends have one target for each port",
+)
+_IMPORT = versioned("a", list_of(_UNICAST_IP, 2).convert(lambda ips: ips or None, tuple), MAX_VERSION)
 
 
 def parse_export(value: object) -> Export:
     """Validate the decoded map of an export; raise `WireError` if it is invalid or exceeds a limit."""
-    body = expect_map(value, "an export")
-    ports = tuple(map(_decode_port, expect_list(body.get("ports"), "the ports", max_len=MAX_PORTS)))
-    families = expect_list(body.get("families"), "the IP families", max_len=2)
-    if families not in ([4], [6], [4, 6]):
-        raise WireError("invalid service export: the IP families should be [4], [6] or [4, 6]")
-    properties = _decode_string_map(body, "properties")
-    return Export(
-        ports,
-        tuple(expect_int(version, "an IP family") for version in families),
-        expect_int(body.get("created"), "the creation time"),
-        expect_bool(body.get("headless"), "headless"),
-        {name: properties[name] for name in PROPERTIES if name in properties},
-        _decode_string_map(body, "labels"),
-        _decode_string_map(body, "annotations"),
-        tuple(
-            _decode_backend(backend, len(ports))
-            for backend in expect_list(body.get("backends"), "the backends on one host", max_len=MAX_BACKENDS)
-        ),
-    )
-
-
-def _decode_port(value: object) -> ExportedPort:
-    name, protocol, number, last, app_protocol = expect_list(value, "a port", size=5)
-    if protocol not in ("tcp", "udp", "sctp"):
-        raise WireError("invalid service export: the protocol of a port should be tcp, udp or sctp")
-    first = expect_int(number, "a port", 1, MAX_PORT)
-    return ExportedPort(
-        _decode_dns_label(name, "the name of a port"),
-        str(protocol),
-        first,
-        0 if last == 0 else expect_int(last, "the last port of a range", first + 1, MAX_PORT),
-        expect_str(app_protocol, "an application protocol"),
-    )
-
-
-def _decode_backend(value: object, port_count: int) -> ExportedBackend:
-    address, hostname, targets = expect_list(value, "a backend", size=3)
-    return ExportedBackend(
-        _decode_address(address),
-        _decode_dns_label(hostname, "the hostname of a backend"),
-        tuple(
-            expect_int(port, "a target port", 0, MAX_PORT) for port in expect_list(targets, "targets", size=port_count)
-        ),
-    )
-
-
-def _decode_address(value: object) -> IPAddress:
-    try:
-        address = parse_address(expect_str(value, "an address"))
-    except LocalError as exc:
-        raise WireError(str(exc)) from exc
-    if not is_unicast(address):
-        raise WireError(f"{address} is not a unicast address")
-    return address
-
-
-def _decode_dns_label(value: object, subject: str) -> str:
-    if not isinstance(value, str) or not _OPTIONAL_LABEL.fullmatch(value):
-        raise WireError(f"{subject} should be a DNS label")
-    return value
-
-
-def _decode_string_map(body: Mapping[str, object], key: str) -> dict[str, str]:
-    values = expect_map(body.get(key, {}), f"the {key}")
-    if len(values) > MAX_METADATA_ENTRIES:
-        raise WireError(f"{len(values)} {key} exceed the limit of {MAX_METADATA_ENTRIES}")
-    return {
-        expect_str(name, f"a key of the {key}", max_len=MAX_METADATA_CHARACTERS): expect_str(
-            text, f"a value of the {key}", max_len=MAX_METADATA_CHARACTERS
-        )
-        for name, text in sorted(values.items())
-    }
-
-
-def encode_clusterset_ips(entry: VersionedValue[tuple[IPAddress, ...]]) -> bytes:
-    """Encode the ClusterSet IPs of a service, or their tombstone."""
-    return pack({"v": entry.version, **({} if entry.value is None else {"a": list(map(str, entry.value))})})
-
-
-def decode_clusterset_ips(_key: str, value: bytes) -> VersionedValue[tuple[IPAddress, ...]]:
-    """Decode the ClusterSet IPs of a service, or their tombstone; raise `WireError` if they are invalid."""
-    body = expect_map(unpack(value), "an import")
-    return VersionedValue(
-        expect_int(body.get("v"), "the version of an import", 1, MAX_VERSION),
-        tuple(map(_decode_address, expect_list(body.get("a", []), "ClusterSet IPs", max_len=2))) or None,
-    )
+    return _EXPORT.decode(value, "the service")
 
 
 def _decode_key(key: bytes) -> str:
@@ -198,8 +144,8 @@ def _decode_key(key: bytes) -> str:
 
 
 EXPORTS: ChannelCodec[str, Export] = ChannelCodec(
-    EXPORTS_CHANNEL, str.encode, _decode_key, encode_export, lambda _key, value: parse_export(unpack(value))
+    EXPORTS_CHANNEL, str.encode, _decode_key, _EXPORT.pack, lambda _key, value: _EXPORT.unpack(value)
 )
 CLUSTERSET_IPS: ChannelCodec[str, VersionedValue[tuple[IPAddress, ...]]] = ChannelCodec(
-    channels.IMPORTS, str.encode, _decode_key, encode_clusterset_ips, decode_clusterset_ips
+    channels.IMPORTS, str.encode, _decode_key, _IMPORT.pack, lambda _key, value: _IMPORT.unpack(value)
 )

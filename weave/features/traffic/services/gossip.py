@@ -23,7 +23,7 @@ Older routers reject a whole entry if "p" has a range, "c" is an HTTPS check, or
 a fallback: some single ports of each range, a TCP check, and the state `DOWN`. "r", "k" and "d" override the fallback.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from itertools import islice
@@ -40,23 +40,13 @@ from weave.api.services import (
 )
 from weave.api.via import MAX_TARGETS, parse_targets
 from weave.api.vip import MAX_NAMED_HOSTS, check_vip, is_unicast, parse_nicknames
-from weave.controllers.lww import ChannelCodec, VersionedValue
+from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.errors import LocalError
 from weave.features.traffic.vip.gossip import decode_owner_policy, encode_owner_policy
 from weave.mesh import channels
-from weave.model.addresses import IPAddress, IPInterface, ip_address, parse_address, parse_ip_interface
-from weave.wire import (
-    Plain,
-    WireError,
-    expect_bool,
-    expect_bytes,
-    expect_int,
-    expect_list,
-    expect_map,
-    expect_str,
-    pack,
-    unpack,
-)
+from weave.model.addresses import IPAddress, IPInterface, parse_address, parse_ip_interface
+from weave.schema import BOOL, BYTES, COUNT, PACKED_IP, TEXT, integer, list_of, row, text
+from weave.wire import Plain, WireError, expect_bool, expect_int, expect_list, expect_map, expect_str, pack, unpack
 
 MAX_ADDRESSES = 16
 """The limit of service IPs for one service."""
@@ -119,6 +109,13 @@ class Backend:
     """Identifies the network of the address; 0 if the service has only one network, or the router is older."""
     container_number: int = 0
     """Is equal for the addresses of one container, among the backends of its host; 0 if unknown."""
+
+
+_PACKED_BACKENDS = list_of(BYTES, MAX_BACKENDS)
+_BACKEND_IP = PACKED_IP.require(is_unicast, "unicast addresses")
+_BACKEND_ROWS = list_of(row(_BACKEND_IP, integer(0, BackendState.DOWN), text(MAX_REASON_CHARACTERS)), MAX_BACKENDS)
+_BACKEND_IDENTITY = {4: row(integer(0, 32), COUNT), 6: row(integer(0, 128), COUNT)}
+_DRAIN = versioned("d", BOOL.convert(lambda is_drained: is_drained or None, bool))
 
 
 def encode_definition(entry: VersionedValue[Service]) -> bytes:
@@ -198,8 +195,8 @@ def decode_definition(name: str, value: bytes) -> VersionedValue[Service]:
 
 
 def _decode_service(name: str, body: Mapping[str, object]) -> Service:
-    def texts(key: str, what: str, limit: int = MAX_ADDRESSES) -> list[str]:
-        return [expect_str(text, what) for text in expect_list(body.get(key, []), f"{what}s of {name}", max_len=limit)]
+    def texts(key: str, what: str, limit: int = MAX_ADDRESSES) -> tuple[str, ...]:
+        return list_of(TEXT, limit).decode(body.get(key, []), f"{what}s of {name}")
 
     addresses = tuple(map(parse_ip_interface, texts("a", "the service IP")))
     if not all(is_unicast(address.ip) for address in addresses):
@@ -226,26 +223,19 @@ def _decode_service(name: str, body: Mapping[str, object]) -> Service:
     return Service(
         spec,
         addresses,
-        tuple(check_vip(parse_address(text)) for text in texts("o", "the external IP")),
+        tuple(check_vip(parse_address(address)) for address in texts("o", "the external IP")),
         Placement(expect_int(body.get("f", 0), "a placement", high=max(Placement))),
     )
 
 
 def _decode_health_check(body: Mapping[str, object], ports: Sequence[ServicePort]) -> HealthCheck:
     if "d" in body:
-        port, interval, timeout = (
-            expect_int(number, "a setting of a DNS check") for number in expect_list(body["d"], "a DNS check", size=3)
-        )
+        port, interval, timeout = row(COUNT, COUNT, COUNT).decode(body["d"], "a DNS check")
         return replace(parse_health_check(f"dns:{port}", ports), interval_s=interval, timeout_s=timeout)
     if "k" not in body:
         return parse_health_check(expect_str(body.get("c"), "a health check"), ports)
-    text, host, interval_s, timeout_s = expect_list(body["k"], "a health check", size=4)
-    return replace(
-        parse_health_check(expect_str(text, "a health check"), ports),
-        host=expect_str(host, "a Host header"),
-        interval_s=expect_int(interval_s, "a check interval"),
-        timeout_s=expect_int(timeout_s, "a check timeout"),
-    )
+    check, host, interval_s, timeout_s = row(TEXT, TEXT, COUNT, COUNT).decode(body["k"], "a health check")
+    return replace(parse_health_check(check, ports), host=host, interval_s=interval_s, timeout_s=timeout_s)
 
 
 def encode_backends(backends: Iterable[Backend]) -> bytes:
@@ -272,58 +262,17 @@ def encode_backends(backends: Iterable[Backend]) -> bytes:
 def decode_backends(value: bytes) -> tuple[Backend, ...]:
     """Decode a host's backends of one service; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the backends of a service")
-    masqueraded, draining = (
-        {
-            expect_bytes(address, "an address")
-            for address in expect_list(body.get(key, []), "backends", max_len=MAX_BACKENDS)
-        }
-        for key in ("h", "d")
-    )
-    backends = tuple(
-        _decode_backend(row, masqueraded, draining)
-        for row in expect_list(body.get("b"), "backends", max_len=MAX_BACKENDS)
-    )
-    if "i" not in body:
-        return backends
-    return tuple(map(_add_identity, backends, expect_list(body["i"], "the networks of backends", size=len(backends))))
-
-
-def _add_identity(backend: Backend, row: object) -> Backend:
-    prefix_length, container_number = expect_list(row, "the network of a backend", size=2)
-    return replace(
-        backend,
-        prefix_length=expect_int(prefix_length, "a prefix length", high=backend.address.max_prefixlen),
-        container_number=expect_int(container_number, "a container number"),
-    )
-
-
-def _decode_backend(row: object, masqueraded: Collection[bytes], draining: Collection[bytes]) -> Backend:
-    packed, state, text = expect_list(row, "a backend", size=3)
-    try:
-        address = ip_address(expect_bytes(packed, "an address"))
-    except ValueError as exc:
-        raise WireError("invalid backend address: expected 4 or 16 bytes") from exc
-    reason = expect_str(text, "a reason", max_len=MAX_REASON_CHARACTERS)
-    if not is_unicast(address) or not reason.isprintable():
-        raise WireError(f"invalid backend {address}: not unicast, or its status text is not printable")
-    is_masqueraded = address.packed in masqueraded
-    if address.packed in draining:
-        return Backend(address, BackendState.DRAINING, "", is_masqueraded)
-    return Backend(address, BackendState(expect_int(state, "a state", high=BackendState.DOWN)), reason, is_masqueraded)
-
-
-def encode_drain(entry: VersionedValue[bool]) -> bytes:
-    """Encode the drain of a backend, or its tombstone."""
-    return pack({"v": entry.version, "d": True} if entry.value else {"v": entry.version})
-
-
-def decode_drain(value: bytes) -> VersionedValue[bool]:
-    """Decode the drain of a backend, or its tombstone; raise `WireError` if it is invalid."""
-    body = expect_map(unpack(value), "a drain")
-    return VersionedValue(
-        expect_int(body.get("v"), "the version of a drain", 1),
-        expect_bool(body.get("d", False), "the drain flag") or None,
-    )
+    masqueraded, draining = (set(_PACKED_BACKENDS.decode(body.get(key, []), "backends")) for key in ("h", "d"))
+    rows = _BACKEND_ROWS.decode(body.get("b"), "backends")
+    identities = expect_list(body.get("i", [[0, 0]] * len(rows)), "the networks of backends", size=len(rows))
+    backends = []
+    for (address, state, reason), identity in zip(rows, identities, strict=True):
+        prefix_length, number = _BACKEND_IDENTITY[address.version].decode(identity, "the network of a backend")
+        backend = Backend(address, BackendState(state), reason, address.packed in masqueraded, prefix_length, number)
+        if address.packed in draining:
+            backend = replace(backend, state=BackendState.DRAINING, down_reason="")
+        backends.append(backend)
+    return tuple(backends)
 
 
 def _decode_drain_key(key: bytes) -> tuple[str, str]:
@@ -337,8 +286,8 @@ DRAINS: ChannelCodec[tuple[str, str], VersionedValue[bool]] = ChannelCodec(
     channels.DRAINS,
     lambda key: "/".join(key).encode(),
     _decode_drain_key,
-    encode_drain,
-    lambda _key, value: decode_drain(value),
+    _DRAIN.pack,
+    lambda _key, value: _DRAIN.unpack(value),
 )
 DEFINITIONS: ChannelCodec[str, VersionedValue[Service]] = ChannelCodec(
     channels.SERVICES, str.encode, bytes.decode, encode_definition, decode_definition

@@ -8,7 +8,7 @@ value  map {"t": term, "h": whether the host owns the VIP, "p": why the host is 
 A host that advertises the VIP by BGP sends the reason `by-bgp`, which keeps it out of the election on older routers.
 
 key    m
-value  map {"m": the MACs of the host's interfaces, "d": whether the host is drained}
+value  a `HostGossipEntry`
 """
 
 from collections.abc import Mapping
@@ -20,19 +20,9 @@ from weave.errors import LocalError
 from weave.features.traffic.vip.election import AnnouncerKind, VipClaim
 from weave.features.traffic.vip.reasons import PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
 from weave.mesh import channels
-from weave.model.addresses import IPAddress, ip_address, mac_bytes
-from weave.wire import (
-    Plain,
-    WireError,
-    expect_bool,
-    expect_bytes,
-    expect_int,
-    expect_list,
-    expect_map,
-    expect_str,
-    pack,
-    unpack,
-)
+from weave.model.addresses import IPAddress, mac_bytes
+from weave.schema import BOOL, PACKED_IP, Key, Record, binary, list_of, set_of, text
+from weave.wire import Plain, WireError, expect_bool, expect_int, expect_map, expect_str, pack, unpack
 
 CHANNEL = channels.VIPS
 """The name of the gossip channel, and of the RPC by which a standby confirms an owner's failure."""
@@ -57,12 +47,15 @@ class HostGossipEntry:
     is_drained: bool = False
 
 
+_MAC = binary(size=MAC_BYTES).convert(lambda packed: packed.hex(":"), mac_bytes)
+HOST_ENTRY = Record(HostGossipEntry, macs=Key("m", set_of(_MAC, MAX_MACS)), is_drained=Key("d", BOOL, if_missing=False))
+_REASON_TEXT = text(MAX_REASON_CHARACTERS)
+_NICKNAMES = list_of(text(MAX_NICKNAME_CHARACTERS), MAX_NAMED_HOSTS)
+
+
 def decode_vip(packed: bytes) -> IPAddress:
     """Decode a packed VIP; raise `WireError` if it is invalid."""
-    try:
-        return ip_address(packed)
-    except ValueError as exc:
-        raise WireError("invalid VIP: expected 4 or 16 bytes") from exc
+    return PACKED_IP.decode(packed, "a VIP")
 
 
 def encode_claim(claim: VipClaim) -> bytes:
@@ -112,12 +105,9 @@ def _legacy_reason_text(reason: IneligibilityReason) -> str:
 
 def _decode_reason(body: Mapping[str, object]) -> IneligibilityReason | None:
     """Decode the reason of a claim. For an older or newer router without a known code, translate or keep its text."""
-    text = expect_str(body.get("p", ""), "the reason in a VIP claim", max_len=MAX_REASON_CHARACTERS)
+    text = _REASON_TEXT.decode(body.get("p", ""), "the reason in a VIP claim")
     code = expect_str(body.get("c", ""), "the code of a reason")
-    data = tuple(
-        expect_str(value, "the data of a reason", max_len=MAX_REASON_CHARACTERS)
-        for value in expect_list(body.get("a", []), "the data of a reason", max_len=MAX_REASON_DATA)
-    )
+    data = list_of(_REASON_TEXT, MAX_REASON_DATA).decode(body.get("a", []), "the data of a reason")
     if code in TEMPLATES and len(data) >= TEMPLATES[IneligibilityCode(code)].count("{}"):
         return IneligibilityReason(IneligibilityCode(code), data)
     if text.startswith(_CONFLICT_PREFIX):
@@ -127,23 +117,6 @@ def _decode_reason(body: Mapping[str, object]) -> IneligibilityReason | None:
     return IneligibilityReason(IneligibilityCode.OTHER, (text,)) if text else None
 
 
-def encode_host_entry(entry: HostGossipEntry) -> bytes:
-    """Encode a host's MACs and drain flag for gossip."""
-    return pack({"m": [mac_bytes(mac) for mac in sorted(entry.macs)[:MAX_MACS]], "d": entry.is_drained})
-
-
-def decode_host_entry(value: bytes) -> HostGossipEntry:
-    """Decode a host's MACs and drain flag; raise `WireError` if they are invalid."""
-    body = expect_map(unpack(value), "the MACs of a host")
-    return HostGossipEntry(
-        frozenset(
-            expect_bytes(mac, "a MAC", size=MAC_BYTES).hex(":")
-            for mac in expect_list(body.get("m"), "MACs", max_len=MAX_MACS)
-        ),
-        expect_bool(body.get("d", False), "the drain flag"),
-    )
-
-
 def encode_owner_policy(policy: VipOwnerPolicy) -> dict[str, Plain]:
     """Encode the preferred and excluded VIP owners as the gossip fields "hp" and "hx", omitting an empty list."""
     return {key: [*names] for key, names in (("hp", policy.preferred_hosts), ("hx", policy.excluded_hosts)) if names}
@@ -151,13 +124,7 @@ def encode_owner_policy(policy: VipOwnerPolicy) -> dict[str, Plain]:
 
 def decode_owner_policy(body: Mapping[str, object]) -> VipOwnerPolicy:
     """Decode the preferred and excluded VIP owners of a service or an egress rule; raise `WireError` if invalid."""
-    preferred, excluded = (
-        [
-            expect_str(nickname, "a nickname", max_len=MAX_NICKNAME_CHARACTERS)
-            for nickname in expect_list(body.get(key, []), "nicknames", max_len=MAX_NAMED_HOSTS)
-        ]
-        for key in ("hp", "hx")
-    )
+    preferred, excluded = (_NICKNAMES.decode(body.get(key, []), "nicknames") for key in ("hp", "hx"))
     try:
         return parse_owner_policy(preferred, excluded)
     except LocalError as exc:
@@ -168,5 +135,5 @@ CLAIMS: ChannelCodec[IPAddress, VipClaim] = ChannelCodec(
     CHANNEL, lambda vip: vip.packed, decode_vip, encode_claim, lambda _vip, value: decode_claim(value)
 )
 HOSTS: ChannelCodec[bytes, HostGossipEntry] = ChannelCodec(
-    CHANNEL, bytes, bytes, encode_host_entry, lambda _key, value: decode_host_entry(value)
+    CHANNEL, bytes, bytes, HOST_ENTRY.pack, lambda _key, value: HOST_ENTRY.unpack(value)
 )

@@ -33,6 +33,7 @@ from weave.schema import (
     nullable,
     row,
     row_of,
+    sort_map,
 )
 from weave.wire import MAX_MESSAGE_BYTES, WireError, expect_map, pack, unpack
 
@@ -156,7 +157,7 @@ _RECORDS: Mapping[str, Record[Any]] = {
     "status": Record(
         SleeveStatus,
         has_fast_path=Key("fast", lenient(bool, True)),
-        counters=Key("counters", map_of(COUNT).convert(lambda counters: dict(sorted(counters.items())), dict)),
+        counters=Key("counters", map_of(COUNT).convert(sort_map, dict)),
         peers=Key("peers", list_of(_PEER_STATUS, limits.MAX_PEERS)),
     ),
 }

@@ -20,12 +20,11 @@ from weave.features.traffic.vip.election import (
 )
 from weave.features.traffic.vip.gossip import (
     CLAIMS,
+    HOST_ENTRY,
     HostGossipEntry,
     decode_claim,
-    decode_host_entry,
     decode_vip,
     encode_claim,
-    encode_host_entry,
 )
 from weave.features.traffic.vip.reasons import (
     DRAINED,
@@ -179,8 +178,8 @@ def test_an_unprintable_error_is_escaped():
 
 def test_a_host_entry_survives_the_wire_and_older_routers_are_not_drained():
     entry = HostGossipEntry(frozenset({"02:00:00:00:00:09"}), is_drained=True)
-    assert decode_host_entry(encode_host_entry(entry)) == entry
-    assert decode_host_entry(pack({"m": []})) == HostGossipEntry(frozenset(), is_drained=False)
+    assert HOST_ENTRY.unpack(HOST_ENTRY.pack(entry)) == entry
+    assert HOST_ENTRY.unpack(pack({"m": []})) == HostGossipEntry(frozenset(), is_drained=False)
 
 
 def test_the_requests_for_a_shared_vip_are_united():
