@@ -26,7 +26,6 @@ from weave.diagnosis.findings.traffic import (
     unanswered_connection_findings,
     unassigned_destination_findings,
 )
-from weave.diagnosis.findings.vpn import masquerading_findings
 from weave.diagnosis.gather import frames, kernel, traffic
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, named_endpoint_at
@@ -133,15 +132,10 @@ class TrafficChecker:
         )
 
     async def _check_forwarding(self, status: RouterStatus, src: TraceEndpoint) -> list[Finding]:
-        """Return the warnings about the packets that a container forwards."""
+        """Return a warning if a container forwards packets with their original source, which this host drops."""
         count = await self._reader.run_in_endpoint_netns(src, traffic.read_forwarded_packet_count)
         if not count:
             return []
-        rules = await self._reader.run_in_endpoint_netns(src, traffic.read_rules_if_tunnel_is_masqueraded)
-        return [*masquerading_findings(src.display_name, rules), *await self._check_snat(status, src, count)]
-
-    async def _check_snat(self, status: RouterStatus, src: TraceEndpoint, count: int) -> list[Finding]:
-        """Return a warning if a container forwards packets with their original source, which this host drops."""
         port, assigned = self._reader.bridge_port_of(src), self._reader.mac_and_ips_by_bridge_port()
         now = trio.current_time()
         previous, changed_at = self._forwarded_by_port.get(port, (0, now))

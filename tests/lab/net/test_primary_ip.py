@@ -162,6 +162,36 @@ def test_packets_from_another_network_are_not_masqueraded(site: Site) -> None:
     assert exchange(client, site.bind(site.peer, "", PORT)) == site.client
 
 
+@pytest.mark.exhaustive
+@pytest.mark.needs("iptables")
+@pytest.mark.parametrize("tool", ["nft", "iptables-nft"])
+def test_a_tunnel_is_masqueraded_only_while_the_container_masquerades_it_towards_eth0(site: Site, tool: str) -> None:
+    site.container.run("sh", "-ec", f"ip link add tun0 up type veth peer name far netns {site.host.path}")
+    site.container.run("ip", "route", "add", site.client, "dev", "tun0")
+    site.container.run("ip", "address", "add", f"{site.gateway}9", "dev", "tun0", "nodad")
+    site.host.run("sh", "-ec", f"ip link set far up; ip route add {site.weave}1 via {site.gateway}9 dev far onlink")
+    for place in (site.container, site.host):
+        wait_for_ipv6_addresses(place.run)
+    family, iptables = ("ip6", "ip6tables-nft") if ":" in site.client else ("ip", "iptables-nft")
+    add, remove = {
+        "nft": (
+            f"""nft 'table inet own {{ chain out {{ type nat hook postrouting priority 100
+                {family} saddr {site.client} oifname eth0 masquerade; }}; }}'""",
+            "nft delete table inet own",
+        ),
+        "iptables-nft": (
+            f"{iptables} -t nat -A POSTROUTING -s {site.client} -o eth0 -m comment --comment vpn -j MASQUERADE",
+            f"{iptables} -t nat -F POSTROUTING",
+        ),
+    }[tool]
+    server, remote = site.bind(site.peer, "", PORT), site.bind(site.host, site.client)
+    remote.connect((f"{site.weave}1", PORT))
+    for change, is_masqueraded in (("true", False), (add, True), (remove, False)):  # one flow throughout
+        site.container.run("sh", "-ec", change)
+        trio.run(site.apply)
+        assert (exchange(remote, server) != site.client) == is_masqueraded
+
+
 @pytest.mark.parametrize("is_wildcard", [False, True])
 def test_a_backend_in_an_internal_network_only_replies(site: Site, is_wildcard: bool) -> None:
     site.container.run("ip", "route", "del", "default", "via", f"{site.gateway}1")

@@ -190,9 +190,6 @@ def test_a_wireguard_client_reaches_the_containers_of_all_hosts(site: Site, tmp_
             flow.server.sendall(bytes(9000))  # the tunnel and the overlay have different MTUs
             with flow.client.makefile("rb") as stream:
                 assert len(stream.read(9000)) == 9000
-    assert "tunnel-masqueraded" not in site.check()
-    kernel.run("nsenter", f"--net={site.netns('vpn')}", "iptables", "-t", "nat", "-F", "POSTROUTING")
-    site.hosts.net.until(site.check, lambda report: "tunnel-masqueraded" in report, "no warning", DEADLINE_S)
 
 
 def test_dns_and_docker_name_the_same_ips_after_a_restart_and_the_previous_ips_work(site: Site) -> None:

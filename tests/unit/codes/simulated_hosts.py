@@ -394,7 +394,6 @@ COLLECTORS: Mapping[str, Any] = {
     "read_packet_counters": _read_packet_counters,
     "read_process_facts": facts.ProcessFacts(7, "S", 20, 1024),
     "read_reverse_path_drop_count": 0,
-    "read_rules_if_tunnel_is_masqueraded": [],
     "read_ruleset": FirewallRuleset(),
     "read_snat_source": None,
     "read_tc_and_xfrm_state": facts.TcAndXfrmState(),

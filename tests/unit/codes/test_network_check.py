@@ -198,9 +198,6 @@ CONTAINERS = [
         WARNING,
         h1(source_guard_drop_count=5, capture_spoofed_sources=[SpoofedSource(VETH, "", ip_address("10.40.0.1"))]),
     ),
-    case(
-        "tunnel-masqueraded", WARNING, c1(read_forwarded_packet_count=1, read_rules_if_tunnel_is_masqueraded=["accept"])
-    ),
     case("forwards-without-snat", WARNING, c1(read_forwarded_packet_count=12), h1(source_guard_drop_count=12)),
     case("accept-queue-overflow", WARNING, c2(read_counters=Counter(TcpExtListenOverflows=263, TcpPassiveOpens=900))),
     case("checksum-errors", WARNING, h1(read_counters=Counter(UdpInCsumErrors=60, UdpInDatagrams=100))),

@@ -130,6 +130,7 @@ TABLES = [
             ContainerAttachment("web", "ethwe0", MAC, (), 1376), (), SNAT, {SECOND: FIRST}, [*SNAT.values(), SECOND]
         ),
         1,
+        {"wg0": [V4, V6]},
         [V4, V6],
     ),
     *return_path_tables(

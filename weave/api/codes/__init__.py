@@ -31,6 +31,7 @@ RETIRED_CODES = {
     "only-probes-fail": "the probes fail, but a process has just opened a connection",
     "other-ports-allowed": "rules block the probed ports, but not another listening port",
     "service-ignores-host": "a service IP works for a container, but not for the checking host",
+    "tunnel-masqueraded": "weave masquerades the tunnel of a container that has no NAT rule for eth0",
     "vip-arp-not-tested": "the probing host resolves the MAC of neither the VIP nor its owner",
     "vip-probes-not-seen": "the probes to a VIP were answered, but not seen on its owner's bridge",
 }

@@ -228,14 +228,6 @@ FORWARDS_WITHOUT_SNAT = FindingType(
     remedy="if that traffic enters the weave network, masquerade it in {container}",
     basis=Basis.MEASURED,
 )
-TUNNEL_MASQUERADED = FindingType(
-    "tunnel-masqueraded",
-    "traffic",
-    "the VPN peers of {container} reach other containers through weave's masquerading, although {container} has no "
-    "NAT rule for eth0",
-    remedy="if that is intended, masquerade with `-o eth+` in {container}; otherwise turn off its IP forwarding",
-    basis=Basis.INFERRED,
-)
 LABEL_UNKNOWN = FindingType(
     "label-unknown",
     "container",

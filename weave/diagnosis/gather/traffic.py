@@ -8,9 +8,7 @@ from weave.diagnosis.findings.traffic import WaitingConnection, parse_waiting_co
 from weave.diagnosis.gather.kernel import read_counters, read_sysctls
 from weave.netlink.conntrack import FiveTuple
 from weave.nft.foreign.reader import read_ruleset
-from weave.nft.hooks import PRIMARY_IP
-from weave.nft.kernel import Nftables
-from weave.system.readings import THREAD_NET, read_text, run_command
+from weave.system.readings import THREAD_NET, read_text
 from weave.system.tcp_sockets import read_tcp_sockets
 
 MAX_SOCKETS = 10_000
@@ -65,15 +63,3 @@ def may_masquerade() -> bool:
     if any("nat" in read_text(THREAD_NET / name).split() for name in ("ip_tables_names", "ip6_tables_names")):
         return True
     return any(chain.is_nat and chain.hook == "postrouting" and chain.rules for chain in read_ruleset().chains.values())
-
-
-def read_rules_if_tunnel_is_masqueraded() -> list[str]:
-    """Return the container's own rules if weave has masqueraded a VPN client; empty if not, or if they are unknown."""
-    if not Nftables().sum_rule_packet_counters(PRIMARY_IP):
-        return []
-    has_legacy_tables = bool(read_text(THREAD_NET / "ip_tables_names"))
-    legacy = run_command("iptables-legacy-save") if has_legacy_tables else ""
-    if has_legacy_tables and not legacy:
-        return []
-    native = (rule for chain in read_ruleset().chains.values() for rule in chain.rule_texts)  # without iptables' NAT
-    return [*native, *legacy.splitlines(), *run_command("iptables-nft-save").splitlines()]

@@ -31,7 +31,7 @@ NAT_VERBS = ("dnat", "redirect", "snat", "masquerade")
 VERDICTS = ("accept", "drop", "reject", "return", "queue", "tproxy", *NAT_VERBS)
 DEAD_QUEUE = "dead-queue"
 """The verdict of a `queue` statement whose queue has no listener. The kernel drops the packet."""
-_XT_VERDICTS = {"REJECT": "reject", "REDIRECT": "redirect", "DNAT": "dnat"}
+_XT_VERDICTS = {name: name.lower() for name in ("REJECT", "REDIRECT", "DNAT", "SNAT", "MASQUERADE")}
 _SOCKET_OWNER = (SOCKET_USER, {"meta": {"key": "skgid"}}, {"meta": {"key": "cgroup"}})
 _MARKS = (MARK, {"ct": {"key": "mark"}})
 _TIMES = tuple({"meta": {"key": key}} for key in ("time", "day", "hour"))

@@ -44,6 +44,17 @@ def read_ruleset() -> FirewallRuleset:
     return replace(ruleset, bound_queues=_read_bound_queues(), is_incomplete=is_incomplete)
 
 
+def read_snat_ruleset() -> FirewallRuleset:
+    """Return the rules for the evaluation of SNAT. nft before 1.0.6 lists no targets in the NAT of iptables-nft."""
+    ruleset = read_ruleset()
+    chains = dict(ruleset.chains)
+    for family, (version, command) in _NFT_SAVE.items():
+        if (family, "nat", "POSTROUTING") in chains:
+            saved = run_command(command, "-t", "nat", must_finish=True)
+            chains |= parse_iptables_save(saved, version, with_nat=True).chains
+    return replace(ruleset, chains=chains)
+
+
 def has_filter_tables(versions: Collection[int] = (4, 6)) -> bool:
     """Return whether another program has a table that can filter these IP versions. This starts no process."""
     families = {"inet", *(family for family, (version, _) in _NFT_SAVE.items() if version in versions)}

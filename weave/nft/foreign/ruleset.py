@@ -61,11 +61,14 @@ _VERDICTS: dict[str, Json] = {
     "RETURN": {"return": None},
     "TPROXY": {"tproxy": None},
     "NOTRACK": {"notrack": None},
+    "MASQUERADE": {"masquerade": None},
+    "SNAT": {"snat": None},
 }
 _IGNORED = frozenset(
     {"--comment", "--reject-with", "--log-prefix", "--log-level"}
     | {"--queue-num", "--queue-balance", "--queue-bypass", "--queue-cpu-fanout"}
     | {"--on-port", "--on-ip", "--tproxy-mark"}
+    | {"--to-source", "--to-ports", "--random", "--random-fully", "--persistent"}
 )
 """The options that are not matches."""
 
@@ -218,9 +221,9 @@ def _parse_nft_chain(chain: Json, rules: Iterable[Sequence[Json]], texts: Iterab
 # -- iptables ----------------------------------------------------------------------------------------------------------
 
 
-def parse_iptables_save(text: str, version: int, *, legacy: bool = False) -> FirewallRuleset:
+def parse_iptables_save(text: str, version: int, *, legacy: bool = False, with_nat: bool = False) -> FirewallRuleset:
     """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6). nft lists the NAT of iptables-nft."""
-    tables = {*IPTABLES_TABLES, "nat"} if legacy else {*IPTABLES_TABLES}
+    tables = {*IPTABLES_TABLES, "nat"} if legacy or with_nat else {*IPTABLES_TABLES}
     family, table, suffix = ("ip" if version == 4 else "ip6"), "", (LEGACY if legacy else "")
     heads: dict[ObjectKey, str] = {}
     rules: dict[ObjectKey, list[str]] = {}

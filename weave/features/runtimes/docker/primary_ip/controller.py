@@ -14,6 +14,13 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.features.runtimes.docker.primary_ip.ruleset import has_missed_dnat, primary_ip_table
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat, plan_nat
+from weave.features.runtimes.docker.primary_ip.vpn import (
+    SourcesByTunnel,
+    VpnEndpoint,
+    find_masqueraded_sources,
+    has_stale_snat,
+    is_tunnel,
+)
 from weave.model.addresses import IPNetwork
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
@@ -22,14 +29,17 @@ from weave.net.host.namespace import belongs_to_initial_user_namespace
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.messages import deprecate_address
+from weave.netlink.replies import NetworkDevice
 from weave.nft.conntrack import StaleEntryFilter, delete_stale
+from weave.nft.foreign.reader import read_snat_ruleset
 from weave.nft.hooks import PRIMARY_IP
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.1
 """Lets the steps of a container's start share one run of nft."""
 REPAIR_INTERVAL_S = 15.0
-"""How long the table can be missing after `nft flush ruleset` in a container. Each repair enters all containers."""
+"""How long the table can lag behind a container's `nft flush ruleset`, tunnels and NAT rules. Each repair enters all
+containers."""
 
 
 class PrimaryIpController:
@@ -111,9 +121,13 @@ async def build_namespace_state(
     primary = netns.require_link(nat.primary_attachment, must_be_up=False)
     is_in_bridge_network = any(gateway.bridge != DOCKER_GATEWAY for gateway in nat.gateways)
     gateway_macs = {gateway.mac for gateway in nat.gateways}
+    tunnels = [link for link in netns.links if masquerades_vpn_clients and is_tunnel(link)]
+    vpn = await netns.run(partial(_read_vpn_endpoint, tunnels, primary)) if tunnels else None
+    vpn_sources = await trio.to_thread.run_sync(find_masqueraded_sources, vpn) if vpn else {}
     table = primary_ip_table(
         nat,
-        primary.index if masquerades_vpn_clients else None,
+        primary.index,
+        vpn_sources,
         await netns.run(partial(_list_gateway_subnets, nat)) if is_in_bridge_network else (),
         can_rewrite_headers=belongs_to_initial_user_namespace(netns.descriptor),  # a rule of recent kernels
     )
@@ -121,7 +135,7 @@ async def build_namespace_state(
         tables=[table],
         # A strict filter would follow the reply routes of the primary IP.
         loose_rp_filter_ifindexes=[link.index for link in netns.links if link.mac in gateway_macs],
-        after_table_loaded=partial(_move_flows_to_primary_ips, nat),
+        after_table_loaded=partial(_correct_flows, nat, vpn, vpn_sources),
         cache_s=inf,
     )
 
@@ -131,11 +145,25 @@ def _list_gateway_subnets(nat: ContainerNat) -> list[IPNetwork]:
         return [row.cidr.network for row in list_addresses(netlink) if row.cidr.ip in nat.primary_by_gateway_ip]
 
 
-def _move_flows_to_primary_ips(nat: ContainerNat) -> None:
-    """Deprecate the previous IPs, because IPv6 sends from the newest address. Delete the flows that need DNAT."""
+def _read_vpn_endpoint(tunnels: Sequence[NetworkDevice], primary: NetworkDevice) -> VpnEndpoint:
+    with Netlink() as netlink:
+        addresses = list_addresses(netlink)
+    return VpnEndpoint(
+        rules=read_snat_ruleset(),
+        tunnel_ips={link.name: [row.cidr.ip for row in addresses if row.ifindex == link.index] for link in tunnels},
+        weave_interface=primary.name,
+        weave_ips=[row.cidr.ip for row in addresses if row.ifindex == primary.index and not row.cidr.is_link_local],
+        local_ips={row.cidr.ip for row in addresses},
+    )
+
+
+def _correct_flows(nat: ContainerNat, vpn: VpnEndpoint | None, vpn_sources: SourcesByTunnel) -> None:
+    """Deprecate the previous IPs, because IPv6 sends from the newest address. Delete the flows with outdated NAT."""
     with Netlink() as netlink:
         for address in list_addresses(netlink):
             if address.cidr.version == 6 and address.cidr.ip in nat.primary_by_previous_ip:
                 netlink.run([deprecate_address(address.ifindex, address.cidr)], "deprecate a previous IP")
     with Netlink(NETLINK_NETFILTER) as netlink:
         delete_stale(netlink, StaleEntryFilter(partial(has_missed_dnat, nat), frozenset(nat.dnat_targets)))
+        if vpn is not None:
+            delete_stale(netlink, StaleEntryFilter(partial(has_stale_snat, vpn, vpn_sources)))

@@ -4,10 +4,10 @@
     previous IP ──── ethwe0 ─┴─ DNAT, unless a socket has the port ──> server on the primary IP
     VPN client ───── wg0 ────── masquerade ── ethwe0 ────────────────> other containers
 
-The kernel makes each decision, so the table needs no running router. The container's own NAT rules come first.
+The table needs no running router. The container's own NAT rules come first.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from weave.features.runtimes.docker.primary_ip.state import ContainerNat
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
@@ -16,27 +16,26 @@ from weave.nft.hooks import PRIMARY_IP
 from weave.nft.marks import VIA_PUBLISHED_PORT
 from weave.nft.table import IP, MASQUERADE, Chain, Table, anonymous_set, base_chain, commented_rule
 
-_FROM_VPN = (
-    *(f'meta iifkind "{kind}"' for kind in ("wireguard", "tun", "ppp", "xfrm")),
-    *(f'iifname "{prefix}*"' for prefix in ("wg", "tun")),  # AmneziaWG and OpenVPN's offload have their own kinds
-)
-"""Most containers inherit `ip_forward=1`. Masquerading all forwarded packets would join the networks of each one."""
 _ACCEPT_IF_LISTENING = [commented_rule(f"socket transparent {flag} accept", "a socket has the port") for flag in (0, 1)]
 
 
 def primary_ip_table(
     nat: ContainerNat,
-    vpn_egress_ifindex: int | None,
+    primary_ifindex: int,
+    vpn_sources_by_tunnel: Mapping[str, Sequence[IPNetwork]],
     bridge_subnets: Collection[IPNetwork] = (),
     *,
     can_rewrite_headers: bool = True,
 ) -> Table:
-    """Return the table of one container. Its VPN clients are masqueraded on the given interface, if any.
+    """Return the table of one container.
 
     The other containers in `bridge_subnets` get no DNAT, because they are not in the network of the primary IP.
     """
     masquerade = [
-        f"{match} meta oif {vpn_egress_ifindex} counter {MASQUERADE}" for match in _FROM_VPN if vpn_egress_ifindex
+        f'iifname "{tunnel}" {ip} saddr {addresses} meta oif {primary_ifindex} {MASQUERADE}'
+        for tunnel, sources in sorted(vpn_sources_by_tunnel.items())
+        for version, ip in IP.items()
+        if (addresses := anonymous_set(sources, version))
     ]
     searches = dict(_server_search_chains(nat)) if can_rewrite_headers else {}
     rules = {
