@@ -7,6 +7,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from weave.api.report import PeerReport, Report
 
+RMPEER_DEADLINE_S = 120.0
+"""The time for `weave rmpeer`, which first waits for as long as a host can be `restarting`."""
+
 
 class HostState(StrEnum):
     """The state of a host, as seen from this host (docs/reference/hosts.md, "Host states")."""

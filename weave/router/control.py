@@ -21,12 +21,14 @@ from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
 from weave.controllers.hosts.nicknames import match_for_removal
 from weave.controllers.peer_state import persist_dial_targets
+from weave.controllers.presence.limits import HOLD_S
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.upstream import read_host_resolvers
 from weave.ipam.encoding.entries import decode_ring_membership
 from weave.ipam.requests.takeovers import peer_alive_error
 from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
+from weave.mesh.limits import HOST_DEAD_AFTER_S
 from weave.model.addresses import IPAddress, IPInterface, ip_interface
 from weave.model.bridge_services import BridgeServices
 from weave.model.foreign_interfaces import ForeignInterface
@@ -34,8 +36,8 @@ from weave.model.names import PeerName
 from weave.router.components import RouterComponents
 from weave.system.concurrency import poll_until
 
-PRESENCE_VERDICT_S = 5.0
-"""How long `weave rmpeer` waits for the probes of a host that may just have been switched off. They take up to 3 s."""
+PRESENCE_VERDICT_S = HOST_DEAD_AFTER_S + 5.0
+"""How long a host that has just been switched off can seem alive: the mesh times out, and then the probes do."""
 
 
 class StopCallback(Protocol):
@@ -95,7 +97,7 @@ class RouterControl:
         """Remove a dead peer, given by name or nickname; return the number of addresses that were taken over."""
         ipam, mesh = self._core.ipam, self._core.mesh
         name = self._find_peer_to_remove(peer)
-        if not force:
+        if not force and name != self._core.local_peer:
             await self._refuse_live_host(name, peer)
         if ipam is not None and any(view.owners for view in ipam.views()):
             count = await ipam.take_over_ranges(name)
@@ -113,21 +115,28 @@ class RouterControl:
         return count
 
     async def _refuse_live_host(self, peer: PeerName, selector: str) -> None:
-        """Raise `Conflict` if a host is alive although its router is not connected."""
+        """Wait for the verdict on a host. Raise `Conflict` if it is alive although its router is not connected."""
         presence = self._core.presence
 
-        def is_tunnel_only() -> bool:
-            return presence.current.state_of(peer) is HostState.UP and peer not in presence.current.connected
+        def is_restarting() -> bool:
+            return presence.current.state_of(peer) is HostState.RESTARTING
+
+        def seems_alive() -> bool:
+            is_up = presence.current.state_of(peer) is HostState.UP
+            return is_up or (is_restarting() and peer in presence.current.carrying)
 
         with trio.move_on_after(PRESENCE_VERDICT_S):
-            await poll_until(lambda: not is_tunnel_only())
-        if is_tunnel_only():
+            await poll_until(lambda: not seems_alive())
+        # Silent probes prove nothing while the router may return, because the host may have no containers.
+        with trio.move_on_after(HOLD_S + PRESENCE_VERDICT_S):
+            await poll_until(lambda: seems_alive() or not is_restarting())
+        if is_restarting():
+            raise Conflict(f"the router of {selector} is restarting; if it does not return, try again in a minute")
+        if seems_alive() and peer not in presence.current.connected:
             raise Conflict(
                 f"{selector} still answers through the tunnel, although its router is unreachable; switch the host "
                 "off or run `weave reset --force` there, and try again"
             )
-        if presence.current.state_of(peer) is HostState.RESTARTING:
-            raise Conflict(f"the router of {selector} is restarting; if it does not return, try again in a minute")
 
     def _find_peer_to_remove(self, selector: str) -> PeerName:
         core = self._core

@@ -12,10 +12,11 @@ from trio.testing import MockClock
 from store import MemoryStore
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from weave.api.errors import Conflict, RouterNotReady
-from weave.api.presence import HostState
+from weave.api.presence import RMPEER_DEADLINE_S, HostState
 from weave.controllers.presence.view import Presence
 from weave.errors import LocalError
 from weave.ipam.encoding.entries import encode_free_space
+from weave.mesh.limits import HOST_DEAD_AFTER_S
 from weave.router.control import RouterControl
 
 
@@ -53,7 +54,9 @@ async def test_a_duplicate_nickname_selects_a_peer_only_if_exactly_one_is_dead(c
     components.mesh.remove_peer.assert_called_once_with("old")
 
 
-async def test_rmpeer_without_ipam_removes_only_an_unreachable_host_without_a_ring(components: Any) -> None:
+async def test_rmpeer_without_ipam_removes_only_an_unreachable_host_without_a_ring(
+    components: Any, autojump_clock: MockClock
+) -> None:
     components.ipam = None
     components.hosts.nicknames = lambda: {"up": "h1", "in-ring": "h2", "plain": "h3"}
     components.presence.current = Presence.of_connected("up")
@@ -80,16 +83,45 @@ async def test_rmpeer_refuses_a_host_that_is_alive_without_its_router(
     assert await control.take_over_ranges("alive", force=True) == 0
 
 
-async def test_rmpeer_waits_for_the_probes_of_a_host_that_was_just_lost(
-    components: Any, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+@pytest.fixture
+async def presence(components: Any, nursery: trio.Nursery) -> ScriptedPresence:
+    """The presence of a router without IPAM that is connected to h2."""
     components.ipam = None
     components.mesh.core.gossip_entries_of.return_value = []
     components.presence = presence = ScriptedPresence("me")
     await nursery.start(presence.run)
-    presence.reach("dead")
+    presence.reach("h2")
+    return presence
+
+
+async def reach_later(presence: ScriptedPresence, delay_s: float, *peers: str) -> None:
+    await trio.sleep(delay_s)
+    presence.reach(*peers)
+
+
+@pytest.mark.parametrize("has_announced_restart", [False, True])
+async def test_rmpeer_waits_for_the_verdict_on_a_host_that_was_just_switched_off(
+    components: Any,
+    presence: ScriptedPresence,
+    autojump_clock: MockClock,
+    nursery: trio.Nursery,
+    has_announced_restart: bool,
+) -> None:
+    if has_announced_restart:
+        presence.receive("dns-restart", "h2")
+    nursery.start_soon(reach_later, presence, HOST_DEAD_AFTER_S)
+    with trio.fail_after(RMPEER_DEADLINE_S):
+        assert await RouterControl(components, Mock()).take_over_ranges("h2") == 0
+
+
+async def test_rmpeer_refuses_a_restarting_host_without_containers_when_it_returns(
+    components: Any, presence: ScriptedPresence, autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    presence.receive("dns-restart", "h2")
     presence.reach()
-    assert await RouterControl(components, Mock()).take_over_ranges("dead") == 0
+    nursery.start_soon(reach_later, presence, 50, "h2")
+    with pytest.raises(LocalError, match="is reachable"):
+        await RouterControl(components, Mock()).take_over_ranges("h2")
 
 
 async def test_rmpeer_of_the_local_nickname_lists_the_dead_peers_without_a_nickname(components: Any) -> None:

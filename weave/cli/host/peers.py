@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from weave.api.client import Refused
+from weave.api.presence import RMPEER_DEADLINE_S
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_json, print_token, router_client, with_output_options
@@ -102,13 +103,13 @@ def rmpeer(peers: Sequence[str], as_json: bool) -> None:
     """Remove permanently dead hosts, and take over their address space. PEER is a peer name or a nickname.
 
     All hosts forget the containers, DNS names and nickname of a removed host, and stop dialling it. A router still
-    dials the peers in its options.
+    dials the peers in its options. If a host has just been switched off, the command waits for about a minute at most.
     """
     errors: list[Refused] = []
     done: list[object] = []
     for peer in peers:
         try:
-            response = router_client().request_json("DELETE", "peer", peer)
+            response = router_client().request_json("DELETE", "peer", peer, timeout_s=RMPEER_DEADLINE_S + 5)
         except Refused as exc:
             errors.append(exc)
             continue

@@ -2,6 +2,7 @@
 
 from dataclasses import asdict
 
+from weave.api.presence import RMPEER_DEADLINE_S
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.router.control import RouterControl
@@ -58,7 +59,8 @@ async def _hand_over_ranges(control: RouterControl, _call: ApiCall) -> ApiReply:
     "Take over the address space of a dead peer",
     "how many addresses were taken over",
     ArgumentSpec("force", ArgumentType.FLAG, "Also remove a host that restarts or still carries traffic.", True),
-    timeout_s=WAIT_DEADLINE_S,
+    timeout_s=RMPEER_DEADLINE_S,
+    may_wait_for_peers=True,
 )
 async def _take_over_ranges(control: RouterControl, call: ApiCall) -> ApiReply:
     peer = call.path_parameters["peer"]
