@@ -402,6 +402,11 @@ class IpamCore(IpamStatus):
         self._ring_member.handle_unicast(source, payload, now)
         return self._collect_effects(now)
 
+    # Backward-compatible aliases.
+    message = handle_unicast
+    others_use = record_remotely_used_ips
+    outdated = mark_state_file_stale
+
     def _may_reveal_competing_ring(self, peer: PeerName, entry: AnyEntry, now: float) -> bool:
         """Return whether a gossip entry may reveal a competing IPAM ring.
 

@@ -254,6 +254,13 @@ class IpamService:
     doubt = resync
     keep_apart = set_exclusions
     expect_nobody = assume_standalone
+    clone_seen = set_clone_running
+    entries_changed = gossip_entries_changed
+    message = handle_message
+    others_use = record_remotely_used_ips
+    outdated = mark_state_file_stale
+    reserve_one = reserve_specific_address
+    takeover = take_over_ranges
 
     # --- calling the core ------------------------------------------------------------------------------------------
 

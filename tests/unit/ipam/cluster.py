@@ -240,6 +240,11 @@ class Cluster:
         assert core is not None
         self._feed(self[number], core.assume_standalone(self.world.now))
 
+    def switch_ring(self, number: int, other: int) -> None:
+        core = self[number].core
+        assert core is not None
+        self._feed(self[number], core.switch_ring(ring_of(self[other]), self.world.now))
+
     def _request(
         self,
         number: int,

@@ -254,3 +254,18 @@ def test_outnumbered_intact_ring_is_not_advised_to_reset() -> None:
     wait(cluster, SEED_HOLDOFF_S + 3)
     for number in (1, 3):
         assert "if a host has lost its state file" in core_of(cluster, number).view().conflicts[0]
+
+
+def test_an_address_of_a_solo_ring_is_unconfirmed_while_another_host_uses_it() -> None:
+    cluster = Cluster(World(1), [ConsensusMode(1)] * 2)
+    cluster.split([1], [2])
+    cluster.start()
+    address = allocated(cluster, 1, "web", within=60)
+    assert allocated(cluster, 2, "db") == address
+    assert core_of(cluster, 2).unconfirmed_addresses() == {}
+    cluster.switch_ring(2, 1)
+    cluster.heal()
+    wait(cluster, 30)
+    [(unconfirmed, (local_user, remote_user))] = core_of(cluster, 2).unconfirmed_addresses().items()
+    assert (str(unconfirmed), local_user) == (address, "db")
+    assert "web" in remote_user

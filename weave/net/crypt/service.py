@@ -255,6 +255,16 @@ class SecureLinks:
             await nursery.start(self._vxlan_filter_table.run)
             task_status.started()
 
+    # Backward-compatible aliases.
+    accepted = accepted_vxlan_sources
+    adopted = adopted_vteps
+    inherited = adopted_vteps
+    message = handle_message
+    qualities = tunnel_qualities
+    remove_unknown = remove_leftover_tunnels
+    resize = set_segment_mtu
+    settle = reconcile
+
     # -- events -----------------------------------------------------------------------------------------------------
 
     async def _receive_vxlan_probes(self) -> None:

@@ -148,7 +148,11 @@ class DirectLinks:
         self._is_stopping = True
         self._renew_or_revoke_nft_lease([])
 
-    want = set_peers  # backward-compatible alias
+    # Backward-compatible aliases.
+    want = set_peers
+    failure = host_wide_error
+    states = inactive_reasons
+    why_not = link_unused_reason
 
     # -- probes ---------------------------------------------------------------------------------------------------
 
