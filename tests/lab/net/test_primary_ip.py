@@ -170,6 +170,7 @@ def test_a_tunnel_is_masqueraded_only_while_the_container_masquerades_it_towards
     site.container.run("ip", "route", "add", site.client, "dev", "tun0")
     site.container.run("ip", "address", "add", f"{site.gateway}9", "dev", "tun0", "nodad")
     site.host.run("sh", "-ec", f"ip link set far up; ip route add {site.weave}1 via {site.gateway}9 dev far onlink")
+    site.host.run("ip", "address", "add", site.client, "dev", "far", "nodad")
     for place in (site.container, site.host):
         wait_for_ipv6_addresses(place.run)
     family, iptables = ("ip6", "ip6tables-nft") if ":" in site.client else ("ip", "iptables-nft")
@@ -189,7 +190,11 @@ def test_a_tunnel_is_masqueraded_only_while_the_container_masquerades_it_towards
     for change, is_masqueraded in (("true", False), (add, True), (remove, False)):  # one flow throughout
         site.container.run("sh", "-ec", change)
         trio.run(site.apply)
-        assert (exchange(remote, server) != site.client) == is_masqueraded
+        if is_masqueraded:
+            assert exchange(remote, server).startswith(site.weave)
+        else:  # the source guard would drop the datagram, so there is no reply
+            remote.send(b"query")
+            assert server.recvfrom(9)[1][0] == site.client
 
 
 @pytest.mark.parametrize("is_wildcard", [False, True])
