@@ -1,8 +1,8 @@
 """The client of the control API. It opens a connection to the router's unix socket for each request.
 
-The client uses only the standard library, so that the CLI and the CNI executables start quickly. Each error message is
-one sentence that says what to do. The client raises `Unreachable` if no router responds, and `Refused` if the router
-refuses the request. Both are subclasses of `LocalError`.
+The client uses only the standard library and h11, so that the CLI starts quickly. Each error message is one sentence
+that says what to do. The client raises `Unreachable` if no router responds, and `Refused` if the router refuses the
+request. Both are subclasses of `LocalError`.
 """
 
 import contextlib

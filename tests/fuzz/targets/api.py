@@ -52,7 +52,6 @@ def _response(step: int, data: bytes) -> None:
         reader.feed(b"")
     except RemoteError:
         pass
-    assert len(reader.buffer) <= len(data)
 
 
 def _request(_: int, data: bytes) -> None:

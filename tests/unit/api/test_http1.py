@@ -51,6 +51,8 @@ def test_refuses_a_response_cut_anywhere(octets: bytes) -> None:
         b"",
         b"SSH-2.0-x\r\n\r\n",
         b"HTTP/1.1 2000 OK\r\n\r\n",
+        b"HTTP/1.1 600 OK\r\n\r\n",
+        b"HTTP/1.1 101 Switching Protocols\r\n\r\n",
         b"HTTP/1.1 OK\r\n\r\n",
         b"HTTP/1.1 002 x\r\n\r\n",
         b"HTTP/2 200\r\n\r\n",
@@ -66,6 +68,12 @@ def test_refuses_a_response_cut_anywhere(octets: bytes) -> None:
 def test_refuses_what_is_no_response(octets: bytes) -> None:
     with pytest.raises(RemoteError):
         read(octets, 100_000)
+
+
+def test_refuses_a_body_above_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weave.api.http1.MAX_BODY", 4)
+    with pytest.raises(RemoteError, match="exceeds the limit of 4 bytes"):
+        ResponseReader().feed(TO_THE_END)
 
 
 @given(st.binary(max_size=300), st.integers(1, 50))

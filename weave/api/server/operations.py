@@ -185,7 +185,11 @@ class OperationTable(Generic[*Dependencies]):
 
     def bind(self, *dependencies: *Dependencies) -> tuple[Operation, ...]:
         """Return the declared operations, with the dependencies bound to their handlers."""
-        return tuple(build(handler=partial(handler, *dependencies)) for build, handler in self._declarations)
+
+        def bind_handler(handler: UnboundHandler[*Dependencies]) -> Handler:
+            return lambda call: handler(*dependencies, call)
+
+        return tuple(build(handler=bind_handler(handler)) for build, handler in self._declarations)
 
 
 TIMEOUT = ArgumentSpec(
