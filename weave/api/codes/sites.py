@@ -42,8 +42,15 @@ SITE_OBJECT_RENAMED = FindingType(
 SITE_DEFINITIONS_DIFFER = FindingType(
     "site-definitions-differ",
     "sites",
-    "the containers {container} and {other} define the {name} differently, and the labels of {other} apply",
-    remedy="give both containers the same labels, or use another name",
+    "the containers {container} and {other} define the {name} differently; {result}",
+    remedy="remove the outdated container, give both containers the same labels, or use another name",
+)
+SITE_BACKEND_EXCLUDED = FindingType(
+    "site-backend-excluded",
+    "sites",
+    "container {container} is left out of the {router} of container {other}, which would bypass the middlewares or TLS "
+    "options of its {name}",
+    remedy="fix the other findings about {container}, or give the {router} the same middlewares and TLS options",
 )
 SITE_REFERENCE_MISSING = FindingType(
     "site-reference-missing",
@@ -87,8 +94,7 @@ SITE_LABEL_SUPPRESSED = FindingType(
 SITE_LABELS_NOT_ENABLED = FindingType(
     "site-labels-not-enabled",
     "sites",
-    "weave.site serves container {container} without its Traefik labels, such as a login, because it lacks "
-    "traefik.enable",
+    "container {container} has weave.site, but its Traefik labels have no effect, because it lacks traefik.enable",
     remedy="set the label traefik.enable to true or false, and recreate the container",
 )
 SITE_MIDDLEWARES_IGNORED = FindingType(

@@ -9,7 +9,12 @@ from dataclasses import dataclass
 
 from weave.features.traffic.sites.state import Member
 from weave.features.traffic.sites.traefik.objects import MIDDLEWARES, ProxyObject
-from weave.features.traffic.sites.traefik.rules import match_other_host_names, match_unrouted_paths, may_match_host_name
+from weave.features.traffic.sites.traefik.rules import (
+    are_disjoint,
+    match_other_host_names,
+    match_unrouted_paths,
+    may_match_host_name,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +32,7 @@ class DisabledRouter:
         router = self.router
         is_other_workload = author.container.workload != self.member.container.workload
         may_be_login = is_other_workload or router.options.get(MIDDLEWARES) or router.has_tls_options
-        if may_be_login and router.priority >= other.priority and _share_entry_point(router, other):
+        if may_be_login and router.priority >= other.priority and share_entry_point(router, other):
             for name in sorted(router.rule.host_names | other.rule.host_names):
                 if _may_match(router, name) and _may_match(other, name):
                     yield name
@@ -41,11 +46,23 @@ class DisabledRouter:
 
 def has_conflicting_tls_options(router: ProxyObject, others: Iterable[ProxyObject]) -> bool:
     """Return whether a router disagrees with other routers of its host name. An entry point can add TLS to each."""
-    options = {other.tls_options for other in others if _share_entry_point(router, other)}
+    options = {other.tls_options for other in others if share_entry_point(router, other)}
     return bool(options) and router.tls_options not in (options - {"default"} or options)
 
 
-def _share_entry_point(router: ProxyObject, other: ProxyObject) -> bool:
+def may_take_over(router: ProxyObject, login: ProxyObject, host_name: str) -> bool:
+    """Return whether a router may get the requests for a host name that a router with access control no longer gets."""
+    has_access_control = bool(login.options.get(MIDDLEWARES)) or login.has_tls_options
+    return has_access_control and share_entry_point(router, login) and _may_match(router, host_name)
+
+
+def may_overlap(router: ProxyObject, other: ProxyObject) -> bool:
+    """Return whether some request may match the rules of two routers."""
+    return router.name.protocol == other.name.protocol and not are_disjoint(router.rule, other.rule)
+
+
+def share_entry_point(router: ProxyObject, other: ProxyObject) -> bool:
+    """Return whether two routers may be on one entry point."""
     first, second = (set(candidate.options.get("entrypoints", ())) for candidate in (router, other))
     return not first or not second or not first.isdisjoint(second)
 

@@ -9,9 +9,10 @@ import json
 from hashlib import blake2s
 
 from weave.api.sites import PROVIDER_PORT, ProxyType
+from weave.features.traffic.sites.definitions import Definition
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Memberships
-from weave.features.traffic.sites.table import Definition, SiteTable
+from weave.features.traffic.sites.table import SiteTable
 from weave.features.traffic.sites.traefik.labels import Options
 from weave.features.traffic.sites.traefik.objects import SERVICES
 from weave.model.addresses import join_host_port

@@ -4,10 +4,11 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from weave.api.services import ONE_OFF_LABEL
-from weave.api.sites import SITE_LABEL, BackendState, is_traefik_enabled
+from weave.api.sites import ENABLE_LABEL, SITE_LABEL, BackendState, is_traefik_enabled
 from weave.api.workloads import identify_workload
 from weave.features.traffic.sites.gossip import MAX_ADDRESSES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME, SiteContainer
 from weave.features.traffic.sites.state import SiteSettings
+from weave.features.traffic.sites.traefik.objects import lacks_enable_label
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.labels import compose_service_of, is_label_value
 from weave.model.runtime_containers import ContainerDetails, Health
@@ -72,6 +73,8 @@ def _build_entry(details: ContainerDetails, addresses: tuple[tuple[IPInterface, 
 
 
 def _select_site_labels(labels: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    if lacks_enable_label(labels):  # older routers reject the empty value too, and no login leaves the host
+        return (ENABLE_LABEL, ""), (SITE_LABEL, labels[SITE_LABEL])
     is_enabled = is_traefik_enabled(labels)
     return tuple(
         (key, value)

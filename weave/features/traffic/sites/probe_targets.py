@@ -4,9 +4,10 @@ from collections.abc import Iterator, Sequence
 
 from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.api.sites import ProxyType
+from weave.features.traffic.sites.definitions import Definition
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
-from weave.features.traffic.sites.table import Definition, SiteTable
+from weave.features.traffic.sites.table import SiteTable
 from weave.features.traffic.sites.traefik.rules import RuleError, matches_all_requests, may_match_host_name, parse_rule
 from weave.model.go_booleans import FALSE
 

@@ -6,9 +6,10 @@ from dataclasses import dataclass, field, replace
 from weave.api import codes
 from weave.api.findings import Qualifier
 from weave.api.sites import BackendState, SiteBackendReport, SiteReport
+from weave.features.traffic.sites.definitions import Definition
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
-from weave.features.traffic.sites.table import Definition, Problem, SiteTable
+from weave.features.traffic.sites.table import Problem, SiteTable
 from weave.features.traffic.sites.traefik.objects import Server
 from weave.model.names import PeerName
 
@@ -48,10 +49,12 @@ def list_sites(table: SiteTable, settings: SiteSettings, nicknames: Mapping[Peer
                 add(name, router.author.container.project, member, row)
                 sites.proxies_by_host_name.setdefault(name, set()).update(connected)
     for problem in table.problems:
-        for name in (problem.host_names or {problem.member.container.name}) if problem.is_rejected else ():
+        if problem.state is None:
+            continue
+        for name in problem.host_names or {problem.member.container.name}:
             key = name, problem.member.container.project
             backends.get(key, {}).pop((problem.member.container.container_id, ""), None)
-            add(*key, problem.member, _backend_row(problem.member, BackendState.REJECTED))
+            add(*key, problem.member, _backend_row(problem.member, problem.state))
     sites.problems += [Problem.of(codes.SITE_NO_SHARED_NETWORK, member, names) for member, names in isolated.items()]
     sites.problems += _list_restarting_proxies(table, {name for name, _ in backends})
     sites.rows = [

@@ -5,8 +5,9 @@ A public proxy must get neither the dashboard of an internal proxy, nor the host
 
 from dataclasses import dataclass, replace
 
+from weave.features.traffic.sites.definitions import Definition
 from weave.features.traffic.sites.state import Member, Memberships
-from weave.features.traffic.sites.table import Definition, SiteTable
+from weave.features.traffic.sites.table import SiteTable
 from weave.features.traffic.sites.traefik.objects import MIDDLEWARES, ROUTERS, SERVICES, ObjectName, ProxyObject
 
 UNREACHABLE_SERVICE = ObjectName("http", SERVICES, "weave:unreachable")

@@ -9,10 +9,10 @@ A claim records the first project that has used a name. Other projects cannot ta
 A project also claims each NAME.PROJECT. So its references never fall back to the other project's object while the
 container with its own definition is down: that object may be a middleware without a login.
 
-Within a project, the oldest container that is up defines an object, and all containers are servers of its services.
+`definitions` decides among the containers of one project. The later passes only narrow or remove routers.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Any
@@ -20,7 +20,9 @@ from typing import Any
 from weave.api import codes
 from weave.api.findings import Finding, FindingType
 from weave.api.sites import BackendState, ProxyType
-from weave.features.traffic.sites.conflicts import DisabledRouter, has_conflicting_tls_options
+from weave.features.traffic.sites.conflicts import DisabledRouter, has_conflicting_tls_options, may_take_over
+from weave.features.traffic.sites.declarations import Declarations, is_complete, resolve
+from weave.features.traffic.sites.definitions import Definition, DefinitionBuilder
 from weave.features.traffic.sites.ownership import Ownership, claim_for
 from weave.features.traffic.sites.precedence import (
     PrecedingRouter,
@@ -40,7 +42,6 @@ from weave.features.traffic.sites.traefik.objects import (
     SITE_PREFIX,
     ObjectName,
     ProxyObject,
-    Server,
     guess_container_host_names,
     guess_http_routers,
 )
@@ -50,6 +51,7 @@ from weave.features.traffic.sites.traefik.rules import (
     match_unrouted_paths,
     may_match_host_name,
 )
+from weave.features.traffic.sites.versions import Availability, Exclusion
 from weave.model.networks import NetworkMap
 
 MAX_NARROWING_FINDINGS = 8
@@ -63,8 +65,8 @@ class Problem:
     member: Member
     host_names: frozenset[str]
     finding: Finding
-    is_rejected: bool = False
-    """The container does not serve these host names."""
+    state: BackendState | None = None
+    """The state to list for the container, if it does not serve these host names."""
 
     @classmethod
     def of(cls, kind: FindingType, member: Member, host_names: Iterable[str], **fields: Any) -> "Problem":
@@ -78,27 +80,7 @@ class Problem:
             codes.SITE_ENTRY_POINT_TAKEN,
             codes.SITE_TLS_OPTIONS_DIFFER,
         )
-        return cls(member, frozenset(host_names), finding, kind in rejections)
-
-
-@dataclass(slots=True)
-class Definition:
-    """An object as the proxies get it, with the containers that define it."""
-
-    proxy_object: ProxyObject
-    servers: dict[Member, Server | None]
-    """All containers that have the object. For a service, each has its server."""
-    is_suppressed: bool = False
-    """Traefik does not get this router of `weave.site`, because other routers have its whole host name."""
-
-    @property
-    def author(self) -> Member:
-        """Return the container whose labels are used."""
-        return next(iter(self.servers))
-
-    def applies_to(self, proxy_type: ProxyType) -> bool:
-        """Return whether the proxies of a type get the object."""
-        return not self.is_suppressed if proxy_type is ProxyType.TRAEFIK else self.proxy_object.is_from_site_label
+        return cls(member, frozenset(host_names), finding, BackendState.REJECTED if kind in rejections else None)
 
 
 @dataclass(slots=True)
@@ -138,14 +120,13 @@ def build_table(
         builder.claim_host_names(member)
     admitted = {member: builder.admit(member) for member in oldest_first}
     private_names = builder.find_private_names(admitted)
-    for member in sorted(admitted, key=lambda member: hosts.state_of(member) is not BackendState.UP):
-        for proxy_object in admitted[member]:
-            builder.define(member, proxy_object, private_names.get(member.container.project, {}))
+    rejected_routers = _list_rejected_routers(admitted)
+    builder.define(admitted, private_names, rejected_routers)
     builder.reject_tls_conflicts()
     builder.protect_other_projects()
     builder.restrict_site_labels(oldest_first)
     builder.check_references(private_names)
-    builder.close_disabled_routes(_list_rejected_routers(admitted))
+    builder.close_disabled_routes(rejected_routers)
     return builder.table
 
 
@@ -167,6 +148,21 @@ def _host_names_of(member: Member) -> frozenset[str]:
 def _private_name(name: ObjectName, project: str) -> ObjectName:
     separator = ":" if name.name.startswith(SITE_PREFIX) else "."  # a dot would yield the host name of another site
     return name._replace(name=f"{name.name}{separator}{project}")
+
+
+def _rename(proxy_object: ProxyObject, private_names: Mapping[ObjectName, str]) -> ProxyObject:
+    if not private_names:
+        return proxy_object
+    name = proxy_object.name
+    renamed = replace(proxy_object, name=name._replace(name=private_names.get(name, name.name)))
+    return renamed.with_references(lambda reference: private_names.get(reference, reference.name))
+
+
+def _distinct_name(member: Member, other: Member) -> str:
+    """Return the name of a container, or its ID if another container has the same name."""
+    container = member.container
+    is_ambiguous = member is not other and container.name == other.container.name
+    return container.container_id[:12] if is_ambiguous else container.name
 
 
 def _narrow_rule(router: ProxyObject, rule: str) -> ProxyObject:
@@ -290,22 +286,84 @@ class _TableBuilder:
         is_plain_middleware = proxy_object.name.kind == MIDDLEWARES and not proxy_object.references()
         return is_plain_middleware and author is not None and proxy_object in author.objects
 
-    def define(self, member: Member, proxy_object: ProxyObject, private_names: Mapping[ObjectName, str]) -> None:
-        """Add an object of a container to the table."""
-        name = proxy_object.name
-        if name not in private_names and self._owners[str(name)] != member.container.project:
-            return  # a copy of the owner's middleware
-        if private_names:
-            renamed = replace(proxy_object, name=name._replace(name=private_names.get(name, name.name)))
-            proxy_object = renamed.with_references(lambda reference: private_names.get(reference, reference.name))
-        definition = self.table.definitions.setdefault(proxy_object.name, Definition(proxy_object, {}))
-        is_same = definition.proxy_object.options == proxy_object.options
-        if is_same or name.kind == SERVICES:
-            definition.servers[member] = proxy_object.server
-        if not is_same:
-            author = definition.author.container
-            other = author.container_id[:12] if author.name == member.container.name else author.name
-            self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), name=name, other=other)
+    def define(
+        self,
+        admitted: Mapping[Member, Sequence[ProxyObject]],
+        private_names: Mapping[str, Mapping[ObjectName, str]],
+        rejected_routers: Iterable[DisabledRouter],
+    ) -> None:
+        """Add the objects of all containers to the table, and report the containers that disagree."""
+        closed = {(disabled.member, disabled.router.name) for disabled in rejected_routers}
+        declarations = [
+            self._declare(member, objects, private_names[member.container.project], closed)
+            for member, objects in admitted.items()
+        ]
+        builder = DefinitionBuilder({own: self._availability_of(own.member) for own in declarations})
+        self.table.definitions = builder.definitions
+        for exclusion in builder.exclusions:
+            self._report_exclusion(exclusion)
+        self._report_routers_without_servers(explained={exclusion.other for exclusion in builder.exclusions})
+        reported = {frozenset((exclusion.member, exclusion.other)) for exclusion in builder.exclusions}
+        for name, member, author in builder.list_differences():
+            if {member, author} not in reported:
+                other = _distinct_name(author, member)
+                fields = {"name": name, "other": other, "result": f"all other containers use that of {other}"}
+                self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), **fields)
+
+    def _declare(
+        self,
+        member: Member,
+        admitted: Sequence[ProxyObject],
+        private_names: Mapping[ObjectName, str],
+        closed: Container[tuple[Member, ObjectName]],
+    ) -> Declarations:
+        own = Declarations(member)
+        admitted_names = {proxy_object.name for proxy_object in admitted}
+        for proxy_object in member.objects:
+            name = proxy_object.name
+            renamed = _rename(proxy_object, private_names)
+            own.objects[renamed.name] = renamed
+            if name not in admitted_names:
+                own.rejected.add(renamed.name)
+            elif name not in private_names and self._owners[str(name)] != member.container.project:
+                own.copies.add(name)
+            if (member, name) in closed:
+                own.closed.add(renamed.name)
+        return own
+
+    def _availability_of(self, member: Member) -> Availability:
+        table = self.table
+        is_eligible = bool(table.hosts.select([member]))
+        addresses = (member.address_for(proxy.memberships, table.networks) for proxy in table.proxies)
+        return Availability(
+            is_reachable=is_eligible and any(addresses),
+            is_up=table.hosts.state_of(member) is BackendState.UP,
+            is_eligible=is_eligible,
+        )
+
+    def _report_exclusion(self, exclusion: Exclusion) -> None:
+        member, router = exclusion.member, exclusion.router
+        fields = {"name": exclusion.cause, "other": _distinct_name(exclusion.other, member)}
+        if exclusion.reason is codes.SITE_DEFINITIONS_DIFFER:
+            fields["result"] = f"{member.container.name} is left out"
+        else:
+            fields["router"] = router.name
+        problem = Problem.of(exclusion.reason, member, router.rule.host_names or [str(router.name)], **fields)
+        state = self.table.hosts.state_of(member)
+        self.table.problems.append(replace(problem, state=BackendState.REJECTED if state is BackendState.UP else state))
+
+    def _report_routers_without_servers(self, explained: Container[Member]) -> None:
+        """Report each router that names a service which only replicas without that router define."""
+        for router in self.table.routers():
+            service = self.table.service_of(router)
+            if service is None or service.servers or any(member in explained for member in router.servers):
+                continue
+            name, host_names = router.proxy_object.name, router.proxy_object.rule.host_names
+            reference = service.proxy_object.name
+            problem = Problem.of(
+                codes.SITE_REFERENCE_MISSING, router.author, host_names, name=name, reference=reference
+            )
+            self.table.problems.append(replace(problem, state=BackendState.REJECTED))
 
     def reject_tls_conflicts(self) -> None:
         """Leave out the routers that would reset the TLS options of a shared host name. Its owner's options apply."""
@@ -481,7 +539,7 @@ class _TableBuilder:
             if self._has_other_definition(name, project)
         }
         for definition in self.table.definitions.values():
-            for reference in definition.proxy_object.references():
+            for reference in definition.proxy_object.references() if definition.servers else ():
                 if "@" not in reference.name:
                     self._check_reference(definition, reference, copies.get(reference))
 
@@ -501,40 +559,39 @@ class _TableBuilder:
         elif is_missing:
             self._report(codes.SITE_REFERENCE_MISSING, member, host_names, **fields)
 
-    def _needs_missing_object(self, router: ProxyObject) -> bool:
-        """Return whether a router refers to an undefined object, directly or through a middleware such as `chain`."""
-        pending, visited = router.references(), set[ObjectName]()
-        while pending:
-            if (reference := pending.pop()) in visited or "@" in reference.name:
-                continue
-            if reference not in self.table.definitions:
-                return True
-            visited.add(reference)
-            pending += self.table.definitions[reference].proxy_object.references()
-        return False
-
     def close_disabled_routes(self, rejected: Iterable[DisabledRouter]) -> None:
         """Keep the requests of each router that does not apply from falling to a router without its login."""
+        objects = {name: definition.proxy_object for name, definition in self.table.definitions.items()}
         routers = []
         for router in (router for router in self.table.routers() if router.proxy_object.is_http_router):
-            if self._needs_missing_object(router.proxy_object):
+            if not is_complete(resolve(router.proxy_object, objects)):
                 self._disabled_routers.append(DisabledRouter(router.author, router.proxy_object))
             else:
                 routers.append(router)
+        routers.sort(key=lambda router: -router.proxy_object.priority)
         for disabled in chain(rejected, self._disabled_routers):
-            for router in () if disabled.router.is_from_site_label else routers:
-                self._close_route(disabled, router)
+            if not disabled.router.is_from_site_label:
+                self._close_route(disabled, routers)
 
-    def _close_route(self, disabled: DisabledRouter, router: Definition) -> None:
-        """Narrow a router of the same project, or of a project that shares the host name."""
-        projects = {disabled.member.container.project, router.author.container.project}
-        if router.proxy_object.is_from_site_label and len(projects) == 1:
-            return  # `restrict_site_labels` has narrowed it
-        for name in disabled.list_bypassed_host_names(router.proxy_object, router.author):
-            if self._ownership.is_shared(name, *projects):
-                _add_condition(router, disabled.match_other_requests(name))
-                fields = {"router": router.proxy_object.name, "name": name, "other": disabled.member.container.name}
-                self._report(codes.SITE_PATHS_CLOSED, router.author, [name], **fields)
+    def _close_route(self, disabled: DisabledRouter, routers: Iterable[Definition]) -> None:
+        """Narrow the routers of the same project, and of the projects that share the host name.
+
+        A narrowed router may be a login too, so the routers below it are narrowed as well.
+        """
+        narrowed: list[tuple[str, ProxyObject]] = []
+        for router in routers:
+            projects = {disabled.member.container.project, router.author.container.project}
+            if router.proxy_object.is_from_site_label and len(projects) == 1:
+                continue  # `restrict_site_labels` has narrowed it
+            names = {name for name, login in narrowed if may_take_over(router.proxy_object, login, name)}
+            names.update(disabled.list_bypassed_host_names(router.proxy_object, router.author))
+            for name in sorted(names):
+                if self._ownership.is_shared(name, *projects):
+                    narrowed.append((name, router.proxy_object))
+                    _add_condition(router, disabled.match_other_requests(name))
+                    other = disabled.member.container.name
+                    fields = {"router": router.proxy_object.name, "name": name, "other": other}
+                    self._report(codes.SITE_PATHS_CLOSED, router.author, [name], **fields)
 
     def _report(self, kind: FindingType, member: Member, host_names: Iterable[str], **fields: object) -> None:
         self.table.problems.append(Problem.of(kind, member, host_names, **fields))

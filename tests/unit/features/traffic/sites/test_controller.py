@@ -245,6 +245,27 @@ async def test_a_second_grant_extends_the_first(host: Host, autojump_clock) -> N
     assert host.sites.report()["Shared"] == {"a.example.com": ["dash", "radarr", "sonarr"]}
 
 
+@pytest.mark.parametrize(
+    ("key", "value", "is_served"),
+    [
+        ("traefik.http.routers.x.middlewares", "login@file", False),
+        ("Traefik.HTTP.Middlewares.x.basicauth.users", "a:hash", False),
+        ("traefik.http.routers.x.tls.options", "mtls@file", False),
+        ("traefik.http.routers.x.rule", f"{HOST} && ClientIP(`192.168.1.0/24`)", False),
+        ("traefik.http.routers.x.rule", "Host(`query.example.com`)", True),
+        ("traefik.http.routers.x.middlewares", "", True),
+    ],
+)
+async def test_a_login_without_the_enable_label_closes_the_site(
+    host: Host, key: str, value: str, is_served: bool, autojump_clock
+) -> None:
+    await host.start(2, "shop1", SITE | {key: value})
+    assert bool(host.servers()) is is_served
+    assert ("'traefik.enable' must be true or false" not in str(host.sites.report()["Findings"])) is is_served
+    [entry] = host.replica.containers.entries_by_peer("shop1").values()
+    assert key not in dict(entry.labels)
+
+
 @pytest.mark.parametrize(("labels", "is_served"), [({"traefik.enable": "1"}, False), ({"traefik.enable": "0"}, True)])
 async def test_a_login_without_effect_closes_the_site(
     host: Host, labels: dict[str, str], is_served: bool, autojump_clock

@@ -28,6 +28,15 @@ _REFERENCES: Mapping[str, tuple[tuple[str, ...], ...]] = {
 _SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9]{0,15}")
 _ENTRY_POINT = re.compile(r"[\w.-]{1,63}", re.ASCII)
 _MIDDLEWARES_LABEL = re.compile(r"(traefik\.http\.routers\.[^.]+)\.middlewares(\[\d+\])?")
+_ACCESS_CONTROL_LABEL = re.compile(
+    r"""traefik\.(http|tcp)\.(
+        [^=]*\bmiddlewares\b
+      | routers\.[^.]+\.tls\.options=
+      | routers\.[^.]+\.rule=.*\b(clientip|headers?|method|query)(regexp)?\s*\(
+    )""",
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
+)
+"""Matches `KEY=VALUE` for a label that may restrict the clients of a site."""
 _HTTP_RULE_LABEL = re.compile(r"traefik\.http\.routers\.([^.]+)\.rule", re.IGNORECASE)
 
 
@@ -65,6 +74,8 @@ class ProxyObject:
     options: Options
     rule: Rule = field(default_factory=Rule)
     server: Server | None = None
+    has_default_service: bool = False
+    """The labels of this router name no service, so it has the container's only service."""
 
     @property
     def is_from_site_label(self) -> bool:
@@ -73,8 +84,8 @@ class ProxyObject:
 
     @property
     def priority(self) -> int:
-        """Return the priority of an HTTP router. The default is the rule's length."""
-        return int(self.options.get("priority", 0)) or len(self.options["rule"].encode())
+        """Return the priority of a router. The default is the rule's length."""
+        return int(self.options.get("priority", 0)) or len(self.options.get("rule", "").encode())
 
     @property
     def has_tls_options(self) -> bool:
@@ -128,7 +139,7 @@ def derive_objects(container: SiteContainer) -> list[ProxyObject]:
     """Return a container's objects; raise `LabelError` if a label is invalid."""
     labels = dict(container.labels)
     enable = labels.get(ENABLE_LABEL, "false")
-    if enable not in TRUE | FALSE:
+    if enable not in TRUE | FALSE or lacks_enable_label(labels):
         raise LabelError(ENABLE_LABEL, "must be true or false")
     objects = list(_derive_traefik_objects(container)) if enable in TRUE else []
     if SITE_LABEL in labels:
@@ -136,6 +147,13 @@ def derive_objects(container: SiteContainer) -> list[ProxyObject]:
             _reject_bypassed_middlewares(labels)
         objects += _derive_site_objects(labels[SITE_LABEL], container)
     return objects
+
+
+def lacks_enable_label(labels: Mapping[str, str]) -> bool:
+    """Return whether `weave.site` would bypass a login or an allow list, only because `traefik.enable` is not set."""
+    if SITE_LABEL not in labels or ENABLE_LABEL in labels:
+        return False
+    return any(_ACCESS_CONTROL_LABEL.match(f"{key}={value}") for key, value in labels.items() if value)
 
 
 def _reject_bypassed_middlewares(labels: Mapping[str, str]) -> None:
@@ -181,9 +199,10 @@ def _derive_site_objects(text: str, container: SiteContainer) -> list[ProxyObjec
     name = SITE_PREFIX + host_name
     server = Server(_choose_port("".join(ports), container, SITE_LABEL))
     router = {"rule": f"Host(`{host_name}`)", "service": name}
+    rule = Rule(frozenset({host_name}), is_confined=True)
     return [
         ProxyObject(ObjectName("http", SERVICES, name), {}, server=server),
-        ProxyObject(ObjectName("http", ROUTERS, name), router, Rule(frozenset({host_name}), is_confined=True)),
+        ProxyObject(ObjectName("http", ROUTERS, name), router, rule, has_default_service=True),
     ]
 
 
@@ -244,6 +263,7 @@ def _complete_router(router: ProxyObject, services: list[str], default_name: str
         if len(services) > 1:
             raise LabelError(f"{router.name.label}.service", "is required, because the container has several services")
         options["service"] = services[0]
+        router = replace(router, has_default_service=True)
     if router.name.protocol == "udp":  # a UDP entry point has only one router, so it is owned like a host name
         if not all(map(_ENTRY_POINT.fullmatch, options.get("entrypoints", ()))):
             raise LabelError(f"{router.name.label}.entrypoints", "must list the names of entry points")

@@ -13,6 +13,7 @@ import re
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import product
 
 from weave.api.sites import normalise_host_name
 
@@ -22,6 +23,8 @@ AND, OR, NOT = "&&", "||", "!"
 _PATH_MATCHERS = {name.lower(): name for name in ("Path", "PathPrefix", "PathRegexp")}
 _VERSION_DEPENDENT = re.compile(r'\{[^0-9]|^".*\\')
 """Matches a quoted argument that may be a template of Traefik 2, or that has an escape sequence."""
+_PATH_SYNTAX = re.compile(r"[{%\\]")
+"""Matches the start of a template of Traefik 2, or of an escape sequence."""
 _TOKEN = re.compile(r'`[^`]*`|"(?:[^"\\\n]|\\.)*"|&&|\|\||[A-Za-z]+|\S')
 _LITERAL_RUN = re.compile(r"(?:[a-z0-9-]|\\\.)+")
 _HOST_CALL = re.compile(r"""\bhost(?:sni)?\(\s*[`"']([^`"']*)""", re.IGNORECASE)
@@ -96,6 +99,28 @@ def _has_literal_ends(host_name: str, expression: str) -> bool:
         if (run.start() == 0 or run.end() == len(body)) and text not in host_name:
             return False
     return True
+
+
+def are_disjoint(rule: Rule, other: Rule) -> bool:
+    """Return whether it is certain that no request matches two rules, by their host names or their path prefixes."""
+    for first, second in ((rule, other), (other, rule)):
+        if first.is_confined and first.host_names.isdisjoint(second.host_names):
+            names = () if second.is_confined else first.host_names
+            if not any(may_match_host_name(second, name) for name in names):
+                return True
+    prefixes = product(_list_path_prefixes(rule), _list_path_prefixes(other))
+    return not any(first.startswith(second) or second.startswith(first) for first, second in prefixes)
+
+
+def _list_path_prefixes(rule: Rule) -> list[str]:
+    """Return prefixes of which each matching request has at least one."""
+    if rule.operator == OR:
+        return [prefix for operand in rule.operands for prefix in _list_path_prefixes(operand)]
+    if rule.operator == AND:
+        return max(map(_list_path_prefixes, rule.operands), key=lambda prefixes: min(map(len, prefixes)))
+    if rule.operator in ("path", "pathprefix"):
+        return [_PATH_SYNTAX.split(quoted[1:-1])[0] for quoted in rule.arguments]
+    return [""]
 
 
 def match_unrouted_paths(rules: Iterable[Rule], host_name: str) -> str | bool:
