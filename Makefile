@@ -2,6 +2,7 @@
 PY := .venv/bin/python
 # The tests start thousands of processes. Without cached bytecode, each one would compile the package first.
 unexport PYTHONDONTWRITEBYTECODE
+IS_ROOT := $(filter 0,$(shell id -u))
 FUZZ_SECONDS ?= 20
 SEED ?= 1
 SOAK_EVENTS ?= 30
@@ -39,7 +40,8 @@ EVERYDAY_TARGETS := demo docs setup format test-core check test test-all bench r
 FORMAT_HELP = awk -F ':.*\#\# ' '/^\#\#@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z0-9-]+:.*\#\# / { printf "  %-17s %s\n", $$1, $$2 }'
 .PHONY: help help-all demo setup setup-check docs clean \
 	check test-fast test-core format lint lint-fast lint-web manifests bytecode lock bench \
-	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs ci nightly nightly-parts \
+	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs test-without-root \
+	ci nightly nightly-parts \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
 	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-kernel-bookworm test-kernel-trixie \
 	test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
@@ -124,9 +126,16 @@ bench:           ## list the benches; run one with: .venv/bin/python -m bench NA
 
 # Lab tests wait more than they compute, so several run at a time; tests/schedule.py groups and orders them. The other
 # tests use the remaining CPU time, at a lower priority.
-test: setup      ## every feature: unit, properties, simulation, store faults, the real kernel (needs root, and 10 minutes)
+test:            ## every feature: unit, properties, simulation, store faults, the real kernel (needs root, and 10 minutes)
+	@echo "test: setting up"
+	@scripts/setup.sh $(if $(IS_ROOT),test,check)
 	@$(PY) -m compileall -q -j 0 weave store  # otherwise the first processes all compile the same modules
-	@$(MAKE) --no-print-directory --jobs=2 --keep-going test-labs test-background
+ifdef IS_ROOT
+	@$(PY) scripts/run_suites.py --suite labs test-labs --suite "other tests" test-background
+else
+	@echo "test: without root, the labs and the tests that need further programs are left out; to run them: sudo make test"
+	@$(PY) scripts/run_suites.py --suite tests test-without-root
+endif
 
 test-all: test   ## `make test`, then lint and the tests marked `exhaustive` or `compat` (needs root, and 35 minutes)
 	@$(MAKE) --no-print-directory --keep-going lint test-exhaustive test-exhaustive-labs
@@ -143,8 +152,10 @@ test-labs: setup
 	@$(PY) -m pytest $(LAB_DIRECTORIES) --ignore=tests/lab/wan -m "$(MARKERS)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
 
 test-background: setup
-	@output=$$(nice -n 5 $(MAKE) --no-print-directory test-without-labs 2>&1); status=$$?; \
-	printf '\n%s\n' "$$output"; exit $$status
+	@nice -n 5 $(MAKE) --no-print-directory test-without-labs
+
+test-without-root: setup-check
+	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS) and not (lab or needs)" -n 2 --dist worksteal
 
 test-without-labs: setup
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS)" -n 2 --dist worksteal
