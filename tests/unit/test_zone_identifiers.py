@@ -12,7 +12,7 @@ from weave.controllers.containers.endpoints import decode_endpoint
 from weave.controllers.networks.registry import decode_network
 from weave.dns.resolv_conf import parse_name_servers
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.runtimes.docker.reattach import decode_spec
+from weave.features.runtimes.docker.reattach import SPECS
 from weave.features.traffic.services.gossip import decode_definition
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
 from weave.model import addresses
@@ -100,7 +100,7 @@ def test_only_an_operator_may_name_the_interface_of_a_link_local_peer() -> None:
 
 
 def test_a_stored_request_loses_its_zone() -> None:
-    spec = decode_spec(
+    spec = SPECS.decode(
         pack({"container": "web", "interface": "ethwe", "fqdns": [], "labels": {}, "addresses": ["fd00::50%eth0/64"]})
     )
     assert spec.address_requests == tuple(parse_address_requests([str(IPv6Interface("fd00::50/64"))]))

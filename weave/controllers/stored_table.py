@@ -4,6 +4,7 @@ The writer runs the reader's decoder on each row, so a router never stores a row
 checksums. An invalid row therefore comes from another release, and each table declares what such a row means.
 """
 
+import json
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from store import Store
 from store.changes import Change, Delete, Put
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.errors import LocalError, WeaveError
 from weave.logs import fields
 
@@ -39,7 +41,7 @@ class InvalidRow(Enum):
     """Fail closed: the router does not start, so the kernel keeps its rules, and no container is attached."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class StoredTable(Generic[K, V]):
     """The name and the format of a table. It has no state: the caller commits the changes, in any transaction."""
 
@@ -98,3 +100,13 @@ class StoredTable(Generic[K, V]):
         """Return the changes that turn the stored values `before` into `after`."""
         changes: list[Change] = [self.delete(key) for key in before if key not in after]
         return changes + [self.put(key, value) for key, value in after.items() if before.get(key) != value]
+
+
+def document_table(name: str, parse: Callable[[JsonFields], V]) -> StoredTable[str, tuple[V, JsonFields]]:
+    """Declare a table of Kubernetes objects, each with its JSON document. The agent sends a skipped object again."""
+
+    def decode(row: bytes) -> tuple[V, JsonFields]:
+        document = decode_cni_config(row)
+        return parse(document), document
+
+    return StoredTable(name, TEXT_KEY, lambda value: json.dumps(value[1].values).encode(), decode, InvalidRow.SKIP)

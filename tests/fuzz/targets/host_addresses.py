@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from store.changes import Put
-from weave.controllers.hosts.directory import FEATURE, HostDirectory, decode_host
+from weave.controllers.hosts.directory import FEATURE, HOSTS, HostDirectory
 from weave.controllers.hosts.nicknames import FORMER_NICKNAMES
 from weave.mesh.views import PeerView
 from weave.model.names import PeerName
@@ -14,7 +14,7 @@ NAME = PeerName("02:00:00:00:00:01")
 
 def target(data: bytes) -> None:
     with suppress(WireError):
-        decode_host(data)
+        HOSTS.decode(data)
     with suppress(WireError):
         directory = HostDirectory({})
         peer = PeerView(
@@ -34,7 +34,7 @@ def target(data: bytes) -> None:
         )
         [row] = directory.merge_peer_records([peer])
         assert isinstance(row, Put)
-        assert decode_host(row.value) == directory.hosts[NAME]
+        assert HOSTS.decode(row.value) == directory.hosts[NAME]
 
 
 SEEDS: list[bytes] = [pack([bytes(4), bytes(16), "fd00::1"]), pack({"a": [bytes(4)], "n": "h1"})]

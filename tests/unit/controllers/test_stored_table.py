@@ -1,12 +1,19 @@
 """A table never stores a row that it could not read, and declares what an invalid row means."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
-from store import Delete, MemoryStore, Put
+from store import Delete, MemoryStore, Put, Store
+from weave.controllers.containers.records import read_attachments
+from weave.controllers.networks.registry import NETWORKS
 from weave.controllers.stored_table import INTERFACE_KEY, TEXT_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
+from weave.features.policy.policy_set.hold.storage import LagStorage
+from weave.features.policy.policy_set.storage import ReplicaStorage
+from weave.features.revocation.controller import RECORD_KEY, RECORDS
 from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
 from weave.schema import PORT
 
@@ -55,7 +62,26 @@ def test_a_diff_has_only_the_changed_rows() -> None:
     assert changes == [Delete("ports", b"removed"), Put("ports", b"changed", b"\x04"), Put("ports", b"added", b"\x05")]
 
 
-@pytest.mark.parametrize("table", ["router.docker.networks", "router.docker.endpoints"])
-async def test_the_restrictions_of_docker_networks_fail_closed(table: str) -> None:
+def load_policies(store: Store, directory: Path) -> Awaitable[object]:
+    return ReplicaStorage(store, directory / "weave.sock", is_outdated=False).load()
+
+
+@pytest.mark.parametrize(
+    ("table", "key", "load"),
+    [
+        ("router.policy", b"set", load_policies),
+        ("router.policy", b"local", load_policies),
+        ("router.policy_lag", b"set12345678", lambda store, _: LagStorage(store).load()),
+        ("router.policy_lag", b"peer02:00:00:00:00:01", lambda store, _: LagStorage(store).load()),
+        ("router.containers", b"c0ffee\0ethwe", lambda store, _: read_attachments(store)),
+        ("router.networks", b"id", lambda store, _: NETWORKS.read(store)),
+        ("router.docker.networks", b"id", lambda store, _: ConnectivityRecords(store).load()),
+        ("router.docker.endpoints", b"id", lambda store, _: ConnectivityRecords(store).load()),
+        ("router.revocation", RECORD_KEY, lambda store, _: RECORDS.get(store, RECORD_KEY)),
+    ],
+)
+async def test_policies_isolation_and_revocations_fail_closed(
+    table: str, key: bytes, load: Callable[[Store, Path], Awaitable[object]], tmp_path: Path
+) -> None:
     with pytest.raises(LocalError, match=f"{table} in the state file is damaged"):
-        await ConnectivityRecords(await store_with(Put(table, b"id", b"\xc1"))).load()
+        await load(await store_with(Put(table, key, b"\xc1")), tmp_path)

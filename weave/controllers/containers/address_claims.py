@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from store import Store
-from store.changes import Delete, Put
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.errors import NotFound
@@ -21,20 +20,29 @@ from weave.controllers.containers.addresses import EXPOSE_OWNER_ID, AddressManag
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker, ServiceIps
+from weave.controllers.stored_table import InvalidRow, KeyFormat, StoredTable
 from weave.ipam.core import IpamCore
 from weave.logs import fields
 from weave.model.addresses import IPInterface, parse_ip_interface
+from weave.schema import row, text
 from weave.system.reconciler import Reconciler
-from weave.wire import expect_list, expect_str, pack, unpack
 
 log = logging.getLogger("weave.containers")
 
-TABLE = "router.lost_addresses"
-"""The key is the MAC of the container's interface and the lost IP; the value is a list with the IP's remote user."""
 DEBOUNCE_S = 0.1
 
 _LostAddress = tuple[str, IPInterface]
 """The MAC of a container's interface, and the IP that the interface has lost."""
+
+
+def _decode_key(key: bytes) -> _LostAddress:
+    mac, address = key.decode().split()
+    return mac, parse_ip_interface(address)
+
+
+_USER = row(text(1024)).convert(lambda columns: str(columns[0]), lambda user: (user,))
+_KEY: KeyFormat[_LostAddress] = (lambda lost: f"{lost[0]} {lost[1]}".encode(), _decode_key)
+REMOTE_USERS = StoredTable("router.lost_addresses", _KEY, _USER.pack, _USER.unpack, InvalidRow.SKIP)
 
 
 class AddressClaimController:
@@ -100,12 +108,7 @@ class AddressClaimController:
             self._reconciler.trigger()
 
     async def _load_lost_addresses(self) -> None:
-        for key, value in (await self._store.read(TABLE)).items():
-            mac, address = key.decode().split()
-            user = expect_list(unpack(value), "a lost address", size=1)[0]
-            self._remote_user_by_lost_address[mac, parse_ip_interface(address)] = expect_str(
-                user, "a user", max_len=1024
-            )
+        self._remote_user_by_lost_address |= await REMOTE_USERS.read(self._store)
 
     def _warnings(self) -> Iterator[Finding]:
         for conflict in self._find_conflicts():
@@ -134,7 +137,7 @@ class AddressClaimController:
             if conflict.must_release:
                 await self._give_up(conflict.address, conflict.owner_id, conflict.other_user)
         for lost in [lost for lost in self._remote_user_by_lost_address if not self._disconnected_attachment(lost)]:
-            await self._store.commit([Delete(TABLE, _row_key(lost))])
+            await self._store.commit([REMOTE_USERS.delete(lost)])
             del self._remote_user_by_lost_address[lost]
 
     async def _give_up(self, address: IPInterface, owner_id: str, user: str) -> None:
@@ -142,14 +145,10 @@ class AddressClaimController:
         if owner_id == EXPOSE_OWNER_ID:
             log.warning("address conflict: removing the IP from the bridge", extra=fields(address=address, user=user))
             await self._exposure.give_up_address(address)
-        for attachment in [row for row in self._containers.attachments() if address in row.addresses]:
+        for attachment in [record for record in self._containers.attachments() if address in record.addresses]:
             lost = (attachment.mac, address)
             await self._containers.recovery.remove_conflicting_address(attachment, address, f"in use by {user}")
             self._remote_user_by_lost_address[lost] = user
             with suppress(NotFound):
                 await self._address_manager.release(owner_id, address.ip)
-            await self._store.commit([Put(TABLE, _row_key(lost), pack([user]))])
-
-
-def _row_key(lost: _LostAddress) -> bytes:
-    return f"{lost[0]} {lost[1]}".encode()
+            await self._store.commit([REMOTE_USERS.put(lost, user)])

@@ -31,6 +31,7 @@ from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.rollback import rollback_on_error
+from weave.controllers.stored_table import InvalidRow, StoredTable
 from weave.errors import EnvironmentFailure, LocalError
 from weave.hooks import Hook, QueryHook
 from weave.ipam import Reservation
@@ -48,6 +49,13 @@ DEDICATED = b"dedicated"
 """The value in `VIP_TABLE` for an IP that was allocated for the gateway, and has not become the primary IP since."""
 REPLACE_TIMEOUT_S = 10.0
 """How long to wait for another host to grant the IP that replaces a conflicting IP of the bridge."""
+EXPOSED = StoredTable[IPInterface, bool](
+    TABLE,
+    (lambda address: str(address).encode(), lambda key: parse_ip_interface(strip_zone_id(key.decode()))),
+    lambda masquerade: pack({"masquerade": masquerade}),
+    lambda row: expect_bool(expect_map(unpack(row), "an exposed address").get("masquerade"), "masquerade"),
+    InvalidRow.FAIL,
+)
 
 
 class GatewayPurpose(Enum):
@@ -142,14 +150,11 @@ class HostExposure:
 
     async def restore_addresses(self) -> None:
         """Restore the addresses from `weave expose` and the bridge's own address after a restart."""
-        for key, value in sorted((await self._store.read(TABLE)).items()):
-            row = expect_map(unpack(value), "an exposed address")
-            address = parse_ip_interface(strip_zone_id(key.decode()))
-            if key != str(address).encode():  # an older version stored a zone identifier
-                await self._store.commit([Delete(TABLE, key), Put(TABLE, str(address).encode(), value)])
-            self._exposed_addresses[address] = _ExposedAddress(
-                address, expect_bool(row.get("masquerade"), "masquerade")
-            )
+        rows = await self._store.read(TABLE)
+        for address, masquerade in EXPOSED.decode_rows(rows).items():
+            self._exposed_addresses[address] = _ExposedAddress(address, masquerade)
+        for key in [key for key in rows if b"%" in key]:  # an older version stored a zone identifier
+            await self._store.commit([Delete(TABLE, key), Put(TABLE, strip_zone_id(key.decode()).encode(), rows[key])])
         self._snat_gateways = {parse_ip_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
         allocated = self._address_manager.lookup(EXPOSE_OWNER_ID, None)
         stored = {parse_ip_interface(key.decode()): value for key, value in (await self._store.read(VIP_TABLE)).items()}
@@ -313,11 +318,11 @@ class HostExposure:
 
     async def _store_exposed_address_record(self, exposed: _ExposedAddress) -> None:
         self._exposed_addresses[exposed.address] = exposed
-        await self._store.commit([Put(TABLE, str(exposed.address).encode(), pack({"masquerade": exposed.masquerade}))])
+        await self._store.commit([EXPOSED.put(exposed.address, exposed.masquerade)])
 
     async def _delete_exposed_address_record(self, address: IPInterface) -> None:
         self._exposed_addresses.pop(address, None)
-        await self._store.commit([Delete(TABLE, str(address).encode())])
+        await self._store.commit([EXPOSED.delete(address)])
 
     async def ensure_gateway_address(self, subnet: IPNetwork, *, masquerade: bool) -> IPInterface:
         """Return the host's gateway address in a container subnet. The first call allocates the address.

@@ -8,22 +8,46 @@ from pathlib import Path
 import trio
 
 from store import Store
-from store.changes import Change, Delete, Put
+from store.changes import Change, Put
+from weave import schema
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
-from weave.errors import LocalError, WeaveError
+from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.model.addresses import parse_address, parse_ip_interface, strip_zone_id
 from weave.model.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.model.withheld_labels import withhold_labels
 from weave.net import AssignedAddresses, Endpoint
-from weave.wire import expect_list, expect_map, expect_str, pack, unpack
+from weave.schema import TEXT, Record, lenient, list_of, map_of
+from weave.wire import expect_map, unpack
 
 TABLE = "router.containers"
 UPGRADED = Put("router.containers_format", b"copied", b"")
 """Marks a state file whose attachment records have all been rewritten by a release that keeps runtime copies."""
 Key = tuple[str, str]
 """The container ID and the interface name."""
+
+STORED_ADDRESSES = list_of(TEXT.convert(strip_zone_id, str).convert(parse_ip_interface, str))
+"""Earlier releases have stored zone identifiers."""
+_NETNS = lenient(str, None).convert(lambda path: None if path is None else Path(path), lambda path: path and str(path))
+_GATEWAY = lenient(str, None).convert(lambda ip: None if ip is None else parse_address(ip), lambda ip: ip and str(ip))
+_ATTACHMENT = Record(
+    ContainerAttachment,
+    container=schema.Key("container", TEXT),
+    interface=schema.Key("interface", TEXT),
+    mac=schema.Key("mac", TEXT),
+    addresses=schema.Key("addresses", STORED_ADDRESSES),
+    mtu=schema.Key("mtu", lenient(int, 0)),
+    netns=schema.Key("netns", _NETNS),
+    gateway=schema.Key("gateway", _GATEWAY),
+    fqdns=schema.Key("fqdns", list_of(TEXT)),
+    labels=schema.Key("labels", map_of(TEXT).convert(check_labels, dict), if_missing={}),
+    withheld_labels=schema.Key("withheld_labels", map_of(TEXT), omits_default=True),
+    network=schema.Key("network", lenient(str, None)),
+    network_name=schema.Key("network_name", TEXT, omits_default=True),
+)
+ATTACHMENTS = StoredTable(TABLE, INTERFACE_KEY, _ATTACHMENT.pack, _ATTACHMENT.unpack, InvalidRow.FAIL)
+"""A skipped row would lose the labels by which policies select the container."""
 
 
 @dataclass(slots=True)
@@ -106,14 +130,15 @@ class AttachmentRecords:
 
     async def write(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment and changes to its DNS names in one transaction. The copy is never the older record."""
-        row = _attachment_to_row(attachment)
+        row = ATTACHMENTS.put(attachment_key(attachment), attachment)
         self._tmpfs_store.write(row.key, attachment)
         await self._store.commit([row, *names])
 
     async def delete(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Delete an attachment's record, and store changes to its DNS names, in one transaction."""
-        self._tmpfs_store.delete(_row_key(attachment))
-        await self._store.commit([Delete(TABLE, _row_key(attachment)), *names])
+        row = ATTACHMENTS.delete(attachment_key(attachment))
+        self._tmpfs_store.delete(row.key)
+        await self._store.commit([row, *names])
 
     async def persist_and_announce(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment, and announce it to other hosts."""
@@ -146,7 +171,7 @@ class AttachmentRecords:
 
     async def sync_tmpfs_copies(self, running: Collection[Key]) -> None:
         """After recovery, keep copies of exactly the running containers, and upgrade the rows of earlier releases."""
-        rows = {key: _attachment_to_row(attachment) for key, attachment in self.attachments.items()}
+        rows = {key: ATTACHMENTS.put(key, attachment) for key, attachment in self.attachments.items()}
         self._tmpfs_store.retain_only(rows[key].key for key in running)
         for key in running:
             self._tmpfs_store.write(rows[key].key, self.attachments[key])
@@ -159,7 +184,7 @@ class AttachmentRecords:
 def attachment_copies(control_socket: Path) -> RuntimeTable[ContainerAttachment]:
     """Return the runtime copies of the attachments."""
     return RuntimeTable(
-        control_socket, RuntimeDirectory.ATTACHMENTS, encode=_encode_attachment, decode=_decode_attachment
+        control_socket, RuntimeDirectory.ATTACHMENTS, encode=_ATTACHMENT.pack, decode=_ATTACHMENT.unpack
     )
 
 
@@ -183,11 +208,9 @@ async def _read_tmpfs_copies(store: Store, copies: RuntimeTable[ContainerAttachm
 
 async def _read_legacy_attachments(store: Store) -> dict[Key, ContainerAttachment]:
     """Return the attachments that were requested from a release without runtime copies; its rows lack `gateway`."""
-    values = (await store.read(TABLE)).values()
-    rows = [
-        _decode_attachment(value) for value in values if "gateway" not in expect_map(unpack(value), "an attachment")
-    ]
-    return {attachment_key(row): row for row in rows if row.netns is not None}
+    rows = await store.read(TABLE)
+    legacy = {key: row for key, row in rows.items() if "gateway" not in expect_map(unpack(row), "an attachment")}
+    return {key: row for key, row in ATTACHMENTS.decode_rows(legacy).items() if row.netns is not None}
 
 
 async def read_assigned_addresses(
@@ -200,7 +223,7 @@ async def read_assigned_addresses(
 
 async def read_attachments(store: Store) -> list[ContainerAttachment]:
     """Return all attachments in the state file."""
-    return [_decode_attachment(row) for row in (await store.read(TABLE)).values()]
+    return [*(await ATTACHMENTS.read(store)).values()]
 
 
 def attachment_to_endpoint(attachment: ContainerAttachment) -> Endpoint:
@@ -214,65 +237,3 @@ def attachment_to_endpoint(attachment: ContainerAttachment) -> Endpoint:
         labels=attachment.labels,
         network_name=attachment.network_name,
     )
-
-
-def _attachment_to_row(attachment: ContainerAttachment) -> Put:
-    return Put(TABLE, _row_key(attachment), _encode_attachment(attachment))
-
-
-def _row_key(attachment: ContainerAttachment) -> bytes:
-    return f"{attachment.container}\0{attachment.interface}".encode()
-
-
-def _encode_attachment(attachment: ContainerAttachment) -> bytes:
-    return pack(
-        {
-            "container": attachment.container,
-            "interface": attachment.interface,
-            "mac": attachment.mac,
-            "addresses": [str(address) for address in attachment.addresses],
-            "mtu": attachment.mtu,
-            "netns": None if attachment.netns is None else str(attachment.netns),
-            "gateway": None if attachment.gateway is None else str(attachment.gateway),
-            "fqdns": list(attachment.fqdns),
-            "labels": dict(attachment.labels),
-            **({"withheld_labels": dict(attachment.withheld_labels)} if attachment.withheld_labels else {}),
-            "network": attachment.network,
-            **({"network_name": attachment.network_name} if attachment.network_name else {}),
-        }
-    )
-
-
-def _decode_labels(encoded: object) -> dict[str, str]:
-    return {key: expect_str(value, "label") for key, value in expect_map(encoded, "labels").items()}
-
-
-def _decode_attachment(row: bytes) -> ContainerAttachment:
-    try:
-        body = expect_map(unpack(row), "an attachment")
-        netns = body.get("netns")
-        mtu = body.get("mtu")
-        network = body.get("network")
-        gateway = body.get("gateway")
-        return ContainerAttachment(
-            container=expect_str(body.get("container"), "container"),
-            interface=expect_str(body.get("interface"), "interface"),
-            mac=expect_str(body.get("mac"), "mac"),
-            addresses=tuple(
-                parse_ip_interface(strip_zone_id(expect_str(address, "address")))
-                for address in expect_list(body.get("addresses"), "addresses")
-            ),
-            mtu=mtu if isinstance(mtu, int) else 0,
-            netns=Path(netns) if isinstance(netns, str) else None,
-            gateway=parse_address(gateway) if isinstance(gateway, str) else None,
-            fqdns=tuple(expect_str(name, "name") for name in expect_list(body.get("fqdns"), "names")),
-            labels=check_labels(_decode_labels(body.get("labels", {}))),
-            withheld_labels=_decode_labels(body.get("withheld_labels", {})),
-            network=network if isinstance(network, str) else None,
-            network_name=expect_str(body.get("network_name", ""), "network_name"),
-        )
-    except WeaveError as exc:
-        raise LocalError(
-            f"a container's record in the state file is damaged ({exc}); "
-            "restore the file from a backup or run `weave reset`"
-        ) from exc

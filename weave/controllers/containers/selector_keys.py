@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Sequence
 import trio
 
 from store import Store
-from store.changes import Delete, Put
 from weave.controllers.component import Component, Stage
 from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import LocalError
 from weave.mesh.service import MeshService
@@ -23,8 +23,7 @@ from weave.wire import pack, unpack
 
 FEATURE = "selector_keys"
 """The capability with the keys that a host's policies name. Its value is nil while they are unknown."""
-TABLE = "router.selector_keys"
-ROW = b"policy"
+ROW = "policy"
 MAX_CHARACTERS = 8192
 """The limit for the keys of one host's policies, which are part of its peer record of at most 32 KiB."""
 DEBOUNCE_S = 0.05
@@ -94,9 +93,8 @@ class SelectorKeyController:
             self._reconciler.trigger()
 
     async def _restore(self) -> None:
-        if row := (await self._store.read(TABLE)).get(ROW):
-            self.policy_keys = _parse_keys(unpack(row))
-        elif not self._has_policy_rules():
+        self.policy_keys = await POLICY_KEYS.get(self._store, ROW)
+        if self.policy_keys is None and not self._has_policy_rules():
             self.policy_keys = []
         self._stored_keys = self.policy_keys
         self._publish_labels(self.policy_keys or ())
@@ -116,7 +114,7 @@ class SelectorKeyController:
         kept = frozenset[str]() if is_complete else self._containers.selector_keys
         self._containers.set_selector_keys(kept.union(*filter(None, of_policies), *self._keys_by_feature.values()))
         if (keys or []) != (self._stored_keys or []):
-            await self._store.commit([Put(TABLE, ROW, pack(keys)) if keys else Delete(TABLE, ROW)])
+            await self._store.commit([POLICY_KEYS.put(ROW, keys) if keys else POLICY_KEYS.delete(ROW)])
             self._stored_keys = keys
         await self._containers.store_public_labels()
 
@@ -127,3 +125,7 @@ def _parse_keys(value: object) -> list[str] | None:
         return None
     is_valid = sum(map(len, value)) <= MAX_CHARACTERS and traefik_keys(value) == set(value)
     return sorted(set(value)) if is_valid else None
+
+
+POLICY_KEYS = StoredTable("router.selector_keys", TEXT_KEY, pack, lambda row: _parse_keys(unpack(row)), InvalidRow.SKIP)
+"""Without its row, the keys are unknown while `weave-npc` has rules."""

@@ -17,19 +17,11 @@ from weave.api.control import HostAddresses
 from weave.api.findings import Finding
 from weave.controllers.component import Component, Stage
 from weave.controllers.disk import BackgroundStoreWriter
-from weave.controllers.hosts.directory import (
-    FEATURE,
-    MAX_ADDRESSES,
-    TABLE,
-    HostDirectory,
-    decode_host,
-    encode_addresses,
-)
+from weave.controllers.hosts.directory import FEATURE, HOSTS, MAX_ADDRESSES, HostDirectory, encode_addresses
 from weave.controllers.hosts.nicknames import FORMER_NICKNAMES, retain_former_nicknames
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import InitialGossipSync
 from weave.hooks import Hook
-from weave.logs import fields
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
@@ -42,7 +34,6 @@ from weave.netlink.connection import Netlink
 from weave.netlink.listener import ignore_routes_except_default, listen, receive_notifications
 from weave.netlink.replies import Address, read_address
 from weave.system.reconciler import Reconciler
-from weave.wire import WireError
 
 log = logging.getLogger("weave.hosts")
 
@@ -162,12 +153,7 @@ class HostController:
         return [codes.TOO_MANY_HOST_ADDRESSES.finding(count=len(self._local_addresses), limit=MAX_ADDRESSES)]
 
     async def _load_stored_hosts(self) -> None:
-        stored = {}
-        for key, row in (await self._store.read(TABLE)).items():
-            try:
-                stored[PeerName(key.decode())] = decode_host(row)
-            except (WireError, UnicodeDecodeError) as exc:
-                log.warning("ignoring an invalid host in the state file", extra=fields(reason=exc))
+        stored = await HOSTS.read(self._store)
         self.directory.restore(stored)
         self._is_host_list_complete = bool(stored)
         if self._local_peer in stored:

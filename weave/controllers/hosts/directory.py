@@ -11,18 +11,19 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from store.changes import Change, Delete, Put
+from store.changes import Change
 from weave.controllers.hosts.nicknames import FORMER_NICKNAMES, HostMatch, decode_former_nicknames, match_nicknames
 from weave.controllers.presence.view import Presence
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
 from weave.hooks import Hook
 from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.names import PeerName
-from weave.wire import Plain, expect_list, expect_map, expect_str, pack, unpack
+from weave.schema import TEXT, Codec, Key, Record
+from weave.wire import Plain, expect_list
 
 FEATURE = "addrs"
-TABLE = "router.hosts"
 MAX_ADDRESSES = 1024
 """The limit on the published addresses of one host. These addresses fill about half of a peer record."""
 
@@ -69,18 +70,15 @@ def _strip_port(target: str) -> str:
     return target.partition(":")[0] if target.count(":") == 1 else target.partition("]")[0].removeprefix("[")
 
 
-def _encode_host(host: HostRecord) -> bytes:
-    return pack({"a": encode_addresses(host.addresses), "f": [*host.former_nicknames], "n": host.nickname})
-
-
-def decode_host(row: bytes) -> HostRecord:
-    """Decode a host's nickname and addresses from a row of the state file; raise `WireError` if the row is invalid."""
-    body = expect_map(unpack(row), "a host")
-    return HostRecord(
-        expect_str(body.get("n"), "a nickname"),
-        _decode_addresses(expect_list(body.get("a"), "addresses")),
-        decode_former_nicknames(body.get("f")),
-    )
+_HOST = Record(
+    HostRecord,
+    addresses=Key("a", Codec(encode_addresses, lambda ips, subject: _decode_addresses(expect_list(ips, subject)))),
+    former_nicknames=Key("f", Codec(list, lambda nicknames, _subject: decode_former_nicknames(nicknames))),
+    nickname=Key("n", TEXT),
+)
+HOSTS: StoredTable[PeerName, HostRecord] = StoredTable(
+    "router.hosts", TEXT_KEY, _HOST.pack, _HOST.unpack, InvalidRow.SKIP
+)
 
 
 class HostDirectory:
@@ -141,7 +139,7 @@ class HostDirectory:
             )
             if self.hosts.get(peer.name) != host:
                 self.hosts[peer.name] = host
-                rows.append(Put(TABLE, peer.name.encode(), _encode_host(host)))
+                rows.append(HOSTS.put(peer.name, host))
         return rows
 
     def hosts_or_connection_targets(self, targets: Iterable[str]) -> Mapping[str, HostRecord]:
@@ -171,4 +169,4 @@ class HostDirectory:
         for name in removed:
             del self.hosts[name]
             self._last_decoded_peer_fields.pop(name, None)
-        return [Delete(TABLE, name.encode()) for name in removed]
+        return [HOSTS.delete(name) for name in removed]

@@ -5,12 +5,13 @@ The services are stored, so that their names also resolve while the API server i
 
 import json
 import logging
-from contextlib import suppress
+from operator import itemgetter
 
 from store import Store
-from store.changes import Change, Delete, Put
+from store.changes import Change, Delete
 from weave.api.errors import FeatureDisabled
 from weave.controllers.component import Component
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.dns import RecordStore
 from weave.dns.cluster.services import ClusterService, InvalidServiceJson, parse_service, parse_service_changes
 from weave.dns.cluster.zone import ClusterZone
@@ -20,6 +21,10 @@ from weave.logs import fields
 log = logging.getLogger("weave.dns")
 
 TABLE = "router.services"
+SERVICES = StoredTable(
+    TABLE, TEXT_KEY, itemgetter(1), lambda row: (parse_service(json.loads(row)), row), InvalidRow.SKIP
+)
+"""Each service with its JSON document. The agent sends a skipped service again."""
 
 
 class KubernetesDnsController:
@@ -46,9 +51,8 @@ class KubernetesDnsController:
             if rows:
                 await self._store.commit([Delete(TABLE, key) for key in sorted(rows)])
             return
-        for key, document in sorted(rows.items()):
-            with suppress(InvalidServiceJson, ValueError):  # written by another version; the agent sends it again
-                self._apply_service(key.decode(), parse_service(json.loads(document)), document)
+        for key, (service, document) in SERVICES.decode_rows(rows).items():
+            self._apply_service(key, service, document)
         self._notify_record_store()
 
     async def apply_service_changes(self, data: bytes) -> None:
@@ -73,8 +77,8 @@ class KubernetesDnsController:
                 gone |= self._services_unseen_in_resync & self._stored_services.keys()
                 self._services_unseen_in_resync = None
         changed = {key: value for key, value in message.changed.items() if self._stored_services.get(key) != value[1]}
-        rows: list[Change] = [Put(TABLE, key.encode(), document) for key, (_, document) in sorted(changed.items())]
-        rows += [Delete(TABLE, key.encode()) for key in sorted(gone)]
+        rows: list[Change] = [SERVICES.put(key, value) for key, value in sorted(changed.items())]
+        rows += map(SERVICES.delete, sorted(gone))
         if not rows:
             return
         await self._store.commit(rows)

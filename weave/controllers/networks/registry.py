@@ -12,9 +12,7 @@ A network with the option `scope=host` is published as `NAME@PEER`, so that it m
 
 key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed` for the host's static IPs;
        `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and previous IPs
-value  map {"n": name, "s": subnets, "f": static IPs, "u": unhealthy IPs, "i": whether the network is internal,
-       "p": [Compose service, digests of its configuration, repository, image and command] rows};
-       "d": true if the network is shared by default; "a": true if weave chose the subnets; unknown keys are ignored
+value  a `NetworkEntry`; unknown keys are skipped
 """
 
 import logging
@@ -24,7 +22,6 @@ from dataclasses import dataclass
 from shlex import quote
 
 from store import Store
-from store.changes import Delete, Put
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.networks import NetworkReport
@@ -33,15 +30,15 @@ from weave.controllers.lww import ChannelCodec, PerPeerMap
 from weave.controllers.networks.compose import ComposeServiceDigests, find_unrelated_services
 from weave.controllers.networks.spec import NetworkOptions
 from weave.controllers.replicated import GossipTable
-from weave.errors import LocalError
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.hooks import Hook
 from weave.mesh import channels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
-from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
+from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_network
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap, Siblings, find_siblings
-from weave.wire import Plain, WireError, expect_bool, expect_list, expect_map, expect_str, pack, unpack
+from weave.schema import BOOL, IP, TEXT, Key, Record, list_of, row_of, text
 
 log = logging.getLogger("weave.networks")
 
@@ -88,6 +85,33 @@ class NetworkEntry:
     """Whether weave chose the dedicated subnets. Earlier releases did not record that."""
 
 
+_DIGEST = text(MAX_SERVICE_CHARACTERS)
+_COMPOSE_SERVICE = row_of(
+    ComposeServiceDigests,
+    service=text(MAX_SERVICE_CHARACTERS, truncates=True),
+    config=_DIGEST,
+    repository=_DIGEST,
+    image=_DIGEST,
+    command=_DIGEST,
+)
+_ENTRY = Record(
+    NetworkEntry,
+    name=Key("n", TEXT),
+    subnets=Key("s", list_of(TEXT.convert(parse_network, str), MAX_SUBNETS)),
+    static_ips=Key("f", list_of(IP, MAX_IPS, truncates=True), omits_default=True),
+    compose_service_digests=Key("p", list_of(_COMPOSE_SERVICE, MAX_SERVICES, truncates=True), omits_default=True),
+    unhealthy_container_ips=Key("u", list_of(IP, MAX_IPS), omits_default=True),
+    is_internal=Key("i", BOOL, omits_default=True),
+    is_shared_by_default=Key("d", BOOL, omits_default=True),
+    has_automatic_subnets=Key("a", BOOL, omits_default=True),
+)
+encode_network = _ENTRY.pack
+decode_network = _ENTRY.unpack
+CODEC = ChannelCodec(CHANNEL, str.encode, bytes.decode, encode_network, lambda _key, value: decode_network(value))
+NETWORKS = StoredTable(TABLE, TEXT_KEY, encode_network, decode_network, InvalidRow.FAIL)
+"""A skipped row would end the isolation of its subnets."""
+
+
 class NetworkRegistry:
     """Gossips this host's networks in the channel `networks`, and stores the networks of all hosts."""
 
@@ -126,11 +150,8 @@ class NetworkRegistry:
 
     async def republish_stored_networks(self) -> None:
         """Gossip this host's stored networks again after a router restart."""
-        for key, value in sorted((await self._store.read(TABLE)).items()):
-            try:
-                self._gossip.publish(key.decode(), decode_network(value))
-            except WireError as exc:
-                log.warning("ignoring an invalid network in the state file: %s", exc)
+        for key, network in (await NETWORKS.read(self._store)).items():
+            self._gossip.publish(key, network)
 
     def set_restored_siblings(self, siblings: Siblings) -> None:
         """Set the siblings that the previous router process knew. Those of local subnets count as gossiped."""
@@ -187,7 +208,7 @@ class NetworkRegistry:
         is_published = self._local_networks.get(network_id) == self._gossip.validate(network_id, network)
         if is_published and network_id not in self._unpersisted_networks:
             return
-        await self._store.commit([Put(TABLE, network_id.encode(), encode_network(network))])
+        await self._store.commit([NETWORKS.put(network_id, network)])
         self._unpersisted_networks.discard(network_id)
         self._gossip.publish(network_id, network)
 
@@ -200,7 +221,7 @@ class NetworkRegistry:
         """Remove a network of this host, if it exists."""
         if network_id not in self._local_networks:
             return
-        await self._store.commit([Delete(TABLE, network_id.encode())])
+        await self._store.commit([NETWORKS.delete(network_id)])
         self._unpersisted_networks.discard(network_id)
         self._gossip.publish(network_id, None)
 
@@ -372,73 +393,7 @@ class NetworkRegistry:
             address for network in self._networks_of_all_hosts() for address in network.unhealthy_container_ips
         )
         conflicts = self.conflict_warnings()
-        for text in sorted(conflicts - self._logged_conflict_warnings):
-            log.warning(text)
+        for conflict in sorted(conflicts - self._logged_conflict_warnings):
+            log.warning(conflict)
         self._logged_conflict_warnings = conflicts
         self.on_changed()
-
-
-def encode_network(network: NetworkEntry) -> bytes:
-    """Encode a network for gossip and for the state file."""
-    body: dict[str, Plain] = {"n": network.name, "s": _to_strings(network.subnets)}
-    if network.static_ips:
-        body["f"] = _to_strings(network.static_ips[:MAX_IPS])
-    if network.compose_service_digests:
-        body["p"] = [
-            [name[:MAX_SERVICE_CHARACTERS], *digests]
-            for name, *digests in network.compose_service_digests[:MAX_SERVICES]
-        ]
-    if network.unhealthy_container_ips:
-        body["u"] = _to_strings(network.unhealthy_container_ips)
-    if network.is_internal is not None:
-        body["i"] = network.is_internal
-    if network.is_shared_by_default:
-        body["d"] = True
-    if network.has_automatic_subnets:
-        body["a"] = True
-    return pack(body)
-
-
-def decode_network(value: bytes) -> NetworkEntry:
-    """Decode a network that a peer has gossiped; raise `WireError` if it is invalid."""
-    body = expect_map(unpack(value), "a network")
-    try:
-        return NetworkEntry(
-            expect_str(body.get("n"), "the name of a network"),
-            tuple(
-                parse_network(expect_str(subnet, "a subnet"))
-                for subnet in expect_list(body.get("s"), "subnets", max_len=MAX_SUBNETS)
-            ),
-            _decode_addresses(body.get("f", []), "static IPs"),
-            tuple(
-                map(
-                    _decode_compose_service_digest,
-                    expect_list(body.get("p", []), "Compose services", max_len=MAX_SERVICES),
-                )
-            ),
-            _decode_addresses(body.get("u", []), "unhealthy IPs"),
-            expect_bool(body["i"], "whether a network is internal") if "i" in body else None,
-            is_shared_by_default=expect_bool(body.get("d", False), "whether a network is shared by default"),
-            has_automatic_subnets=expect_bool(body.get("a", False), "whether weave chose the subnets"),
-        )
-    except LocalError as exc:
-        raise WireError(str(exc)) from exc
-
-
-def _decode_addresses(value: object, subject: str) -> tuple[IPAddress, ...]:
-    texts = expect_list(value, subject, max_len=MAX_IPS)
-    return tuple(parse_address(expect_str(text, "an address")) for text in texts)
-
-
-def _decode_compose_service_digest(value: object) -> ComposeServiceDigests:
-    texts = expect_list(value, "a Compose service", size=len(ComposeServiceDigests._fields))
-    return ComposeServiceDigests(
-        *(expect_str(text, "a Compose service", max_len=MAX_SERVICE_CHARACTERS) for text in texts)
-    )
-
-
-CODEC = ChannelCodec(CHANNEL, str.encode, bytes.decode, encode_network, lambda _key, value: decode_network(value))
-
-
-def _to_strings(items: Collection[IPNetwork] | Collection[IPAddress]) -> list[str]:
-    return [str(value) for value in items]

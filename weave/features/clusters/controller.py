@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 import trio
 
 from store import Store
-from store.changes import Put
 from weave.api import codes
 from weave.api.clusters import UNREACHABLE, ClusterReport, JoinedClusterEndpointReport
 from weave.api.errors import Conflict, NotFound
@@ -24,6 +23,7 @@ from weave.controllers.containers.endpoints import endpoint_to_report
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.errors import WeaveError
 from weave.features.clusters import known_hosts
 from weave.features.clusters.exchange import GossipImportSinks, InterClusterExporter, JoinedClusterImporter
@@ -34,7 +34,6 @@ from weave.features.clusters.gossip import (
     ClusterRegistration,
     cluster_from_features,
     cluster_id_from_features,
-    decode_cluster,
 )
 from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.features.clusters.known_hosts import JoinedClusterHost
@@ -61,12 +60,12 @@ from weave.model.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.model.names import PeerName
 from weave.net import ForeignRoute
 from weave.system.reconciler import Reconciler
-from weave.wire import WireError
 
 log = logging.getLogger("weave.clusters")
 
 LOCAL_CLUSTER_TABLE = "router.cluster"
-LOCAL_CLUSTER_KEY = b"local"
+LOCAL_CLUSTER_KEY = "local"
+LOCAL_CLUSTER = StoredTable(LOCAL_CLUSTER_TABLE, TEXT_KEY, REGISTRY.encode_key, REGISTRY.decode_key, InvalidRow.SKIP)
 """This row has the name and ranges with which the router last ran, so that the next start recognises a change."""
 DEBOUNCE_S = 0.05
 DISCONNECT_DELAY_S = 1.0
@@ -212,14 +211,10 @@ class ClusterController:
 
     async def _load_stored_state(self) -> None:
         store = self._dependencies.store
-        try:
-            if (row := (await store.read(LOCAL_CLUSTER_TABLE)).get(LOCAL_CLUSTER_KEY)) is not None:
-                self._last_run_local_cluster = decode_cluster(row.decode())
-                self.state.set_last_run_local_cluster(self._last_run_local_cluster)
-            for key, row in (await store.read(known_hosts.TABLE)).items():
-                self.joined_cluster_hosts[PeerName(key.decode())] = JoinedClusterHost.decode(row)
-        except (WireError, UnicodeDecodeError) as exc:
-            log.warning("ignoring an invalid cluster in the state file", extra=fields(reason=exc))
+        if (cluster := await LOCAL_CLUSTER.get(store, LOCAL_CLUSTER_KEY)) is not None:
+            self._last_run_local_cluster = cluster
+            self.state.set_last_run_local_cluster(cluster)
+        self.joined_cluster_hosts |= await known_hosts.HOSTS.read(store)
 
     # --- requests ------------------------------------------------------------------------------------------------
 
@@ -403,7 +398,7 @@ class ClusterController:
         }
         hosts = known_hosts.merge_hosts(self.joined_cluster_hosts, current, self._unreachable_clusters())
         if hosts != self.joined_cluster_hosts:
-            self._dependencies.background_writer.enqueue(known_hosts.diff_host_rows(self.joined_cluster_hosts, hosts))
+            self._dependencies.background_writer.enqueue(known_hosts.HOSTS.diff(self.joined_cluster_hosts, hosts))
             self.joined_cluster_hosts = hosts
 
     async def _select_rendezvous_relays(self) -> None:
@@ -431,7 +426,7 @@ class ClusterController:
         if (entry := self.state.local_registration_to_publish()) is not None:
             await self._cluster_registry.put(local, entry, above_version=entry.generation)
         if self._last_run_local_cluster != local:
-            await self._dependencies.store.commit([Put(LOCAL_CLUSTER_TABLE, LOCAL_CLUSTER_KEY, str(local).encode())])
+            await self._dependencies.store.commit([LOCAL_CLUSTER.put(LOCAL_CLUSTER_KEY, local)])
             self._last_run_local_cluster = local
             self.state.set_last_run_local_cluster(local)
 

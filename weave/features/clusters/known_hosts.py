@@ -7,11 +7,11 @@ hosts of a site that is offline. So a host stays in this table for as long as it
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from store.changes import Change, Delete, Put
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.features.clusters.gossip import decode_cluster
 from weave.model.clusters import Cluster
 from weave.model.names import PeerName
-from weave.wire import expect_bytes, expect_map, expect_str, pack, unpack
+from weave.schema import BYTES, TEXT, Key, Record
 
 TABLE = "router.cluster_hosts"
 
@@ -25,19 +25,17 @@ class JoinedClusterHost:
     public_keys: bytes = field(repr=False)
     """The host's encoded public keys."""
 
-    def encode(self) -> bytes:
-        """Encode the host for the state file."""
-        return pack({"c": str(self.cluster), "i": self.public_keys, "n": self.nickname})
 
-    @classmethod
-    def decode(cls, row: bytes) -> "JoinedClusterHost":
-        """Decode a row of the state file; raise `WireError` if the row is invalid."""
-        body = expect_map(unpack(row), "a host")
-        return cls(
-            decode_cluster(body.get("c")),
-            expect_str(body.get("n"), "a nickname"),
-            expect_bytes(body.get("i"), "an identity"),
-        )
+_HOST = Record(
+    JoinedClusterHost,
+    cluster=Key("c", TEXT.convert(decode_cluster, str)),
+    public_keys=Key("i", BYTES),
+    nickname=Key("n", TEXT),
+)
+HOSTS: StoredTable[PeerName, JoinedClusterHost] = StoredTable(
+    TABLE, TEXT_KEY, _HOST.pack, _HOST.unpack, InvalidRow.SKIP
+)
+"""A revocation does not send the new password to the host of a skipped row."""
 
 
 def merge_hosts(
@@ -47,13 +45,3 @@ def merge_hosts(
 ) -> dict[PeerName, JoinedClusterHost]:
     """Return the hosts that the mesh knows (`current`), and the stored hosts of the unreachable clusters."""
     return {**{peer: host for peer, host in stored.items() if host.cluster in unreachable}, **current}
-
-
-def diff_host_rows(
-    before: Mapping[PeerName, JoinedClusterHost], after: Mapping[PeerName, JoinedClusterHost]
-) -> list[Change]:
-    """Return the state file writes that turn the hosts `before` into the hosts `after`."""
-    return [
-        *(Delete(TABLE, peer.encode()) for peer in sorted(before.keys() - after.keys())),
-        *(Put(TABLE, peer.encode(), host.encode()) for peer, host in sorted(after.items()) if before.get(peer) != host),
-    ]

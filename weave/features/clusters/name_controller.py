@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 import trio
 
 from store import Store
-from store.changes import Put
 from weave.api.errors import Conflict
 from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.options import DEFAULT_NETWORK_RANGE
 from weave.config.settings import Settings, parse_network_range
 from weave.controllers.component import Component
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
 from weave.features.clusters.assignment import (
     FEATURE,
@@ -30,13 +30,14 @@ from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress, parse_host_ip
 from weave.model.clusters import check_cluster_name
 from weave.system.reconciler import Reconciler
-from weave.wire import WireError
 
 if TYPE_CHECKING:
     from weave.features.clusters.state import ClusterState
 
-TABLE = "router.cluster_assignment"
-KEY = b"newest"
+ASSIGNMENTS = StoredTable(
+    "router.cluster_assignment", TEXT_KEY, ClusterNameAssignment.encode, ClusterNameAssignment.decode, InvalidRow.FAIL
+)
+KEY = "newest"
 DEBOUNCE_S = 0.2
 POLL_S = 0.1
 CONFIRM_S = 5.0
@@ -51,11 +52,7 @@ MAX_ROLLOUT_S = 60.0
 
 async def read_assignment(store: Store) -> ClusterNameAssignment:
     """Return the assignment in the state file; raise `LocalError` if it is damaged."""
-    row = (await store.read(TABLE)).get(KEY)
-    try:
-        return ClusterNameAssignment() if row is None else ClusterNameAssignment.decode(row)
-    except WireError as exc:
-        raise LocalError(f"the cluster name in the state file is damaged ({exc}); restore the file") from exc
+    return await ASSIGNMENTS.get(store, KEY) or ClusterNameAssignment()
 
 
 class ClusterNameController:
@@ -191,7 +188,7 @@ class ClusterNameController:
     async def _reconcile(self) -> None:
         if (newest := self._newest_assignment()) != self._stored_assignment:
             self._validate_assignment(newest)
-            await self._store.commit([Put(TABLE, KEY, newest.encode())])
+            await self._store.commit([ASSIGNMENTS.put(KEY, newest)])
             self._stored_assignment = newest
             self._mesh.set_feature(FEATURE, newest.encode())
             self._router_restart_at = trio.current_time() + self._rolling_restart_delay_s()

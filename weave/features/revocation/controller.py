@@ -19,7 +19,8 @@ from weave.api.findings import Finding
 from weave.api.revocation import RevocationHostReport, RevocationReport
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.hosts.nicknames import match_for_removal
-from weave.errors import CannotStore, LocalError, RemoteError
+from weave.controllers.stored_table import InvalidRow, StoredTable
+from weave.errors import CannotStore
 from weave.features.revocation.gate import PASSWORD_ID, RevocationAdmissionPolicy
 from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswordController, password_tag
 from weave.features.revocation.record import ID_BYTES, PasswordAndPsk, RevocationRecord
@@ -34,6 +35,7 @@ from weave.system.reconciler import Reconciler
 log = logging.getLogger("weave.revocation")
 
 TABLE = "router.revocation"
+RECORDS = StoredTable(TABLE, (bytes, bytes), RevocationRecord.encode, RevocationRecord.decode, InvalidRow.FAIL)
 RECORD_KEY = b"record"
 PENDING_KEY = b"pending"
 """This row exists until the kernel has no more tunnels and forwarding entries of evicted peers."""
@@ -154,13 +156,7 @@ class RevocationController:
         self._stored_expired_psks = frozenset(
             expired[start : start + PSK_BYTES] for start in range(0, len(expired), PSK_BYTES)
         )
-        try:
-            self._stored_record = RevocationRecord.decode(rows[RECORD_KEY]) if RECORD_KEY in rows else None
-        except RemoteError as exc:
-            raise LocalError(
-                f"the revocation record in the state file is damaged ({exc}); restore the file from a "
-                "backup, or run `weave reset --force` and join the network again"
-            ) from exc
+        self._stored_record = await RECORDS.get(self._store, RECORD_KEY)
         self._admission_policy.restore_keyring(self._stored_record, self._stored_expired_psks)
         keyring = self._admission_policy.keyring
         self._needs_tunnel_rekey = PENDING_KEY in rows
@@ -402,7 +398,7 @@ class RevocationController:
     async def _store_keyring(self, keyring: Keyring) -> None:
         changes: list[Change] = []
         if keyring.record is not None and keyring.record != self._stored_record:
-            changes += [Put(TABLE, RECORD_KEY, keyring.record.encode()), Put(TABLE, PENDING_KEY, b"")]
+            changes += [RECORDS.put(RECORD_KEY, keyring.record), Put(TABLE, PENDING_KEY, b"")]
         if keyring.expired_psks != self._stored_expired_psks:
             expired = b"".join(sorted(keyring.expired_psks))
             changes.append(Put(TABLE, EXPIRED_KEY, expired) if expired else Delete(TABLE, EXPIRED_KEY))

@@ -11,12 +11,14 @@ import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from typing import Any
 
 from weave.errors import LocalError
 from weave.mesh.handshake.password import PSK_BYTES
 from weave.mesh.limits import MAX_PAYLOAD_BYTES
 from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
-from weave.wire import WireError, expect_bytes, expect_map, expect_str, pack, unpack
+from weave.schema import BYTES, TEXT, Codec, Key, Record, binary
+from weave.wire import WireError, unpack
 
 ID_BYTES = 16
 """The size of a revocation ID, of a password ID and of an identity's fingerprint."""
@@ -68,37 +70,13 @@ class RevocationRecord:
 
     def encode(self) -> bytes:
         """Encode the revocation record for the wire and the state file."""
-        return pack(
-            {
-                "i": b"".join(sorted(self.revocation_ids)),
-                "p": self.secret.password,
-                "k": self.secret.psk,
-                "m": b"".join(sorted(self.member_fingerprints)),
-                "o": b"".join(self.retired_psks),
-                "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked_peers))),
-                "u": b"".join(sorted(self.unreachable_host_fingerprints)),
-                "b": self.unreachable_hosts_psk,
-            }
-        )
+        return _RECORD.pack(self)
 
     @classmethod
     def decode(cls, data: bytes) -> "RevocationRecord":
         """Decode a revocation record; raise `WireError` if it is invalid."""
-        body = expect_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES), "a revocation record")
-        secret = PasswordAndPsk(
-            expect_str(body.get("p"), "a password"), expect_bytes(body.get("k"), "a key", size=PSK_BYTES)
-        )
-        record = cls(
-            revocation_ids=frozenset(_split_bytes(body.get("i"), "revocation IDs", ID_BYTES)),
-            secret=secret,
-            member_fingerprints=frozenset(_split_bytes(body.get("m"), "members", ID_BYTES)),
-            revoked_peers=frozenset(
-                map(peer_name_from_bytes, _split_bytes(body.get("r"), "revoked peers", PEER_NAME_BYTES))
-            ),
-            retired_psks=_split_bytes(body.get("o"), "retired keys", PSK_BYTES),
-            unreachable_host_fingerprints=frozenset(_split_bytes(body.get("u", b""), "unreachable hosts", ID_BYTES)),
-            unreachable_hosts_psk=expect_bytes(body.get("b", b""), "a key"),
-        )
+        record = _RECORD.from_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES))
+        secret = record.secret
         if len(record.unreachable_hosts_psk) != (PSK_BYTES if record.unreachable_host_fingerprints else 0):
             raise WireError("invalid revocation record: the key of the unreachable hosts has the wrong size")
         if not (
@@ -207,9 +185,24 @@ def identity_fingerprint(identity: bytes) -> bytes:
     return hashlib.sha256(b"weave member\0" + identity).digest()[:ID_BYTES]
 
 
-def _split_bytes(value: object, subject: str, size: int) -> tuple[bytes, ...]:
-    """Split a byte string into items of equal size."""
-    data = expect_bytes(value, subject)
-    if len(data) % size:
-        raise WireError(f"invalid revocation record: the {subject} should have {size} bytes each")
-    return tuple(data[start : start + size] for start in range(0, len(data), size))
+def _concatenated(size: int) -> Codec[Any]:
+    """Declare items of equal size, which are encoded as one byte string."""
+    return BYTES.require(lambda data: len(data) % size == 0, f"items of {size} bytes each").convert(
+        lambda data: tuple(data[start : start + size] for start in range(0, len(data), size)), b"".join
+    )
+
+
+_IDS = _concatenated(ID_BYTES).convert(frozenset, sorted)
+_PEERS = _concatenated(PEER_NAME_BYTES).convert(
+    lambda names: frozenset(map(peer_name_from_bytes, names)), lambda peers: map(peer_name_to_bytes, sorted(peers))
+)
+_RECORD = Record(
+    RevocationRecord,
+    revocation_ids=Key("i", _IDS),
+    secret=Record(PasswordAndPsk, password=Key("p", TEXT), psk=Key("k", binary(size=PSK_BYTES))),
+    member_fingerprints=Key("m", _IDS),
+    retired_psks=Key("o", _concatenated(PSK_BYTES)),
+    revoked_peers=Key("r", _PEERS),
+    unreachable_host_fingerprints=Key("u", _IDS, if_missing=b""),
+    unreachable_hosts_psk=Key("b", BYTES, if_missing=b""),
+)

@@ -1,7 +1,7 @@
 """The directory of host addresses: old routers, invalid gossip, and hosts that are down."""
 
 from store.changes import Put
-from weave.controllers.hosts.directory import FEATURE, HostDirectory, decode_host, encode_addresses
+from weave.controllers.hosts.directory import FEATURE, HOSTS, HostDirectory, encode_addresses
 from weave.mesh.views import PeerView
 from weave.model.addresses import ip_address
 from weave.model.names import PeerName
@@ -24,7 +24,7 @@ def test_a_host_has_its_advertised_addresses_and_its_valid_listed_addresses() ->
 def test_a_host_stays_known_after_a_restart_until_it_is_removed() -> None:
     [row] = HostDirectory({}).merge_peer_records([peer(ONE)])
     assert isinstance(row, Put)
-    restarted = HostDirectory({ONE: decode_host(row.value)})
+    restarted = HostDirectory({ONE: HOSTS.decode(row.value)})
     assert (
         restarted.merge_peer_records([]),
         restarted.retain_peers([ONE]),

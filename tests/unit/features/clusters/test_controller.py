@@ -22,7 +22,7 @@ from weave.diagnosis.trace.endpoints import find_endpoint_pairs
 from weave.errors import LocalError
 from weave.features.clusters import controller
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, derive_cluster_id
-from weave.features.clusters.known_hosts import JoinedClusterHost
+from weave.features.clusters.known_hosts import HOSTS as HOSTS_TABLE
 from weave.install.joining import _request_settings
 from weave.mesh.invitations import JoinSettings, make_token
 from weave.mesh.limits import FORGET_AFTER_S
@@ -289,7 +289,7 @@ async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_
         w1.inter.evict_non_members(lambda _peer, _identity: False, "forgotten")
         assert (w1.clusters.hosts_of("east"), w1.clusters.joined_cluster_hosts[e1.me].nickname) == ([e1.me], "e1")
         assert (
-            JoinedClusterHost.decode(w1.clusters.joined_cluster_hosts[e1.me].encode())
+            HOSTS_TABLE.decode(w1.clusters.joined_cluster_hosts[e1.me].encode())
             == w1.clusters.joined_cluster_hosts[e1.me]
         )
         await w1.clusters.remove_cluster("east")

@@ -7,14 +7,15 @@ published only while its container is attached, so a pod that stops during an AP
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 import trio
 
 from store import Store
-from store.changes import Change, Delete, Put
 from weave.api import exports as api
 from weave.cni.reading import decode_cni_config
 from weave.controllers.replicated import GossipTable
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
 from weave.features.clusters.exports.gossip import (
     EXPORTS,
@@ -26,7 +27,6 @@ from weave.features.clusters.exports.gossip import (
     validate_service_key,
 )
 from weave.features.traffic.services.gossip import Service
-from weave.logs import fields
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError
@@ -34,6 +34,7 @@ from weave.wire import WireError
 log = logging.getLogger("weave.exports")
 
 TABLE = "router.exports"
+STORED_EXPORTS = StoredTable(TABLE, TEXT_KEY, EXPORTS.encode, partial(EXPORTS.decode, ""), InvalidRow.SKIP)
 DEBOUNCE_S = 0.02
 
 LocalServices = Callable[[], Mapping[str, tuple[Service, Sequence[IPAddress]]]]
@@ -79,11 +80,7 @@ class ExportPublisher:
 
     async def load_stored_exports(self) -> None:
         """Load the exports that the previous router process stored."""
-        for key, value in sorted((await self._store.read(TABLE)).items()):
-            try:
-                self._exports[key.decode()] = EXPORTS.decode("", value)
-            except WireError as exc:  # written by another version; the agent sends it again
-                log.warning("ignoring an invalid export in the state file", extra=fields(service=key, reason=exc))
+        self._exports |= await STORED_EXPORTS.read(self._store)
 
     async def apply_agent_update(self, data: bytes) -> Mapping[str, object]:
         """Apply a message from `weave-kube agent` that lists changed and removed exports (see `weave.kube.delta`).
@@ -122,13 +119,7 @@ class ExportPublisher:
                 exports[key] = _parse_export(key, document, len(exports))
             except WireError as exc:
                 refused[key] = str(exc)
-        rows: list[Change] = [
-            Put(TABLE, key.encode(), EXPORTS.encode(exports[key]))
-            for key in sorted(exports)
-            if exports[key] != self._exports.get(key)
-        ]
-        rows += [Delete(TABLE, key.encode()) for key in sorted(self._exports.keys() - exports.keys())]
-        if rows:
+        if rows := STORED_EXPORTS.diff(self._exports, exports):
             await self._store.commit(rows)
             self.reconciler.trigger()
         self._exports = exports

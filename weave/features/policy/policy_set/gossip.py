@@ -13,7 +13,8 @@ from weave.api.policy_set import MAX_MANIFEST_BYTES
 from weave.controllers.lww import ChannelCodec
 from weave.features.policy.policy_set.state import DIGEST_BYTES, Author, Edit, PolicySet, rank_edit
 from weave.mesh import channels
-from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, expect_str, pack, unpack
+from weave.schema import COUNT, TEXT, integer, list_of, nullable, row, text
+from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, pack, unpack
 
 FEATURE = "policy"
 CHUNK_BYTES = 30 * 1024
@@ -30,6 +31,10 @@ MAX_NAME_CHARACTERS = 600
 MAX_COUNT = 1 << 40
 """The limit on a serial number and on a time. The sum of all serial numbers then fits into 64 bits."""
 _INDEX_BYTES = 2
+_SERIALS = list_of(row(COUNT, integer(1, MAX_COUNT)), MAX_ROWS)
+_MANIFEST = nullable(text(MAX_MANIFEST_BYTES))
+_EDIT = row(text(MAX_NAME_CHARACTERS), COUNT, TEXT, integer(1), integer(1), integer(0, MAX_COUNT), _MANIFEST)
+_SET = row(_SERIALS, list_of(_EDIT, MAX_ROWS))
 
 
 def encode_set(policies: PolicySet) -> bytes:
@@ -44,14 +49,13 @@ def encode_set(policies: PolicySet) -> bytes:
 
 def decode_set(data: bytes) -> PolicySet:
     """Decode a policy set; raise `WireError` if it is invalid."""
-    value = unpack_compressed(data)
-    vector, rows = expect_list(value, "a policy set", size=2)
-    serials = dict(map(_decode_serial, expect_list(vector, "the writers", max_len=MAX_ROWS)))
+    vector, rows = _SET.decode(unpack_compressed(data), "a field of the policy set")
+    serials = dict(vector)
     edits: dict[str, set[Edit]] = {}
-    for name, edit in map(_decode_edit, expect_list(rows, "the edits", max_len=MAX_ROWS)):
-        if edit.serial > serials.get(edit.author.writer, 0):
+    for name, writer, host, serial, version, time, manifest in rows:
+        if serial > serials.get(writer, 0):
             raise WireError(f"the version vector lacks an edit of {name}")
-        edits.setdefault(name, set()).add(edit)
+        edits.setdefault(name, set()).add(Edit(Author(writer, host), serial, version, time, manifest))
     return PolicySet(serials, {name: tuple(sorted(edits[name], key=rank_edit)) for name in sorted(edits)})
 
 
@@ -65,22 +69,6 @@ def unpack_compressed(data: bytes) -> object:
     if not decompressor.eof:
         raise WireError(f"the policy set is truncated, or has more than {MAX_DECODED_BYTES} bytes")
     return unpack(plain, max_bytes=MAX_DECODED_BYTES, max_items=MAX_ROWS)
-
-
-def _decode_serial(row: object) -> tuple[int, int]:
-    writer, serial = expect_list(row, "a writer", size=2)
-    return expect_int(writer, "a writer"), expect_int(serial, "a serial number", 1, MAX_COUNT)
-
-
-def _decode_edit(row: object) -> tuple[str, Edit]:
-    name, writer, host, serial, version, time, manifest = expect_list(row, "an edit", size=7)
-    return expect_str(name, "the name of an object", max_len=MAX_NAME_CHARACTERS), Edit(
-        Author(expect_int(writer, "a writer"), expect_str(host, "a nickname")),
-        expect_int(serial, "a serial number", 1),
-        expect_int(version, "a version", 1),
-        expect_int(time, "a time", 0, MAX_COUNT),
-        None if manifest is None else expect_str(manifest, "a manifest", max_len=MAX_MANIFEST_BYTES),
-    )
 
 
 @dataclass(frozen=True, slots=True)

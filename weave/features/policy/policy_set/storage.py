@@ -3,14 +3,13 @@
 The runtime copy outlasts a restored or deleted state file. Without it, such a host's replica is incomplete.
 """
 
-import logging
 import zlib
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from store import Store
-from store.changes import Delete, Put
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.features.policy.policy_set.gossip import (
     MAX_DECODED_BYTES,
     MAX_ENCODED_BYTES,
@@ -21,14 +20,12 @@ from weave.features.policy.policy_set.gossip import (
 )
 from weave.features.policy.policy_set.local_policies import LocalPolicies, ReplacedPolicy
 from weave.features.policy.policy_set.state import PolicySet
-from weave.logs import fields
-from weave.wire import WireError, expect_bool, expect_bytes, expect_list, expect_map, expect_str, pack, unpack
-
-log = logging.getLogger("weave.policy")
+from weave.schema import BOOL, BYTES, list_of, map_of, row_of, text
+from weave.wire import WireError
 
 TABLE = "router.policy"
-_KEY = b"set"
-_LOCAL_KEY = b"local"
+_KEY = "set"
+_LOCAL_KEY = "local"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +38,17 @@ class Replica:
     local: LocalPolicies = field(default_factory=LocalPolicies)
 
 
+_TEXT = text(MAX_DECODED_BYTES)
+_REPLACED = list_of(row_of(ReplacedPolicy, name=_TEXT, was_applied_here=BOOL, manifest=_TEXT), MAX_ROWS)
+_LOCAL = row_of(LocalPolicies, manifests=map_of(_TEXT, max_len=MAX_ROWS), replaced=_REPLACED, is_joining=BOOL)
+_REPLICA = row_of(Replica, policies=BYTES.convert(decode_set, encode_set), is_complete=BOOL)
+
+
 def encode_local_policies(local: LocalPolicies) -> bytes:
     """Return the row of the local policies, which is empty if there are none; raise `WireError` if it is too large."""
     if local == LocalPolicies():
         return b""
-    plain = pack([local.manifests, local.replaced, local.is_joining])
+    plain = _LOCAL.pack(local)
     row = zlib.compress(plain)
     if len(row) > MAX_ENCODED_BYTES or len(plain) > MAX_DECODED_BYTES:
         raise WireError("this host's local policies would be too large; remove some with `weave policy rm`")
@@ -53,29 +56,12 @@ def encode_local_policies(local: LocalPolicies) -> bytes:
 
 
 def _decode_local_policies(row: bytes) -> LocalPolicies:
-    manifests, replaced, is_joining = expect_list(unpack_compressed(row), "the local policies", size=3)
-    rows = [expect_list(entry, "a policy", size=3) for entry in expect_list(replaced, "policies", max_len=MAX_ROWS)]
-    return LocalPolicies(
-        {name: _expect_text(text) for name, text in expect_map(manifests, "manifests").items()},
-        tuple(
-            ReplacedPolicy(_expect_text(name), expect_bool(here, "a flag"), _expect_text(text))
-            for name, here, text in rows
-        ),
-        expect_bool(is_joining, "a flag"),
-    )
+    return _LOCAL.decode(unpack_compressed(row), "the local policies")
 
 
-def _expect_text(value: object) -> str:
-    return expect_str(value, "a name or a manifest", max_len=MAX_DECODED_BYTES)
-
-
-def _encode_replica(replica: Replica) -> bytes:
-    return pack([encode_set(replica.policies), replica.is_complete])
-
-
-def _decode_replica(row: bytes) -> Replica:
-    policies, is_complete = expect_list(unpack(row), "the stored policy set", size=2)
-    return Replica(decode_set(expect_bytes(policies, "a policy set")), expect_bool(is_complete, "its state"))
+# Without its row, a host that has no peer would enforce no policy.
+REPLICA = StoredTable(TABLE, TEXT_KEY, _REPLICA.pack, _REPLICA.unpack, InvalidRow.FAIL)
+LOCAL_POLICIES = StoredTable(TABLE, TEXT_KEY, encode_local_policies, _decode_local_policies, InvalidRow.FAIL)
 
 
 class ReplicaStorage:
@@ -86,7 +72,7 @@ class ReplicaStorage:
         self._store = store
         self._is_outdated = is_outdated
         self._copies = RuntimeTable(
-            control_socket, RuntimeDirectory.TABLES, TABLE, encode=_encode_replica, decode=_decode_replica
+            control_socket, RuntimeDirectory.TABLES, TABLE, encode=_REPLICA.pack, decode=_REPLICA.unpack
         )
         self._local_copies = RuntimeTable(
             control_socket,
@@ -101,15 +87,9 @@ class ReplicaStorage:
 
     async def load(self) -> Replica:
         """Return the replica of the previous router process."""
-        try:
-            rows = await self._store.read(TABLE)
-            if row := rows.get(_KEY):
-                self._stored = _decode_replica(row)
-            if row := rows.get(_LOCAL_KEY):
-                self._stored = replace(self._stored, local=_decode_local_policies(row))
-        except WireError as exc:
-            log.warning("cannot read the stored policy set; waiting for a peer's set", extra=fields(reason=exc))
-            self._stored = Replica(PolicySet(), is_complete=False)
+        self._stored = await REPLICA.get(self._store, _KEY) or self._stored
+        if local := await LOCAL_POLICIES.get(self._store, _LOCAL_KEY):
+            self._stored = replace(self._stored, local=local)
         if not self._is_outdated:
             return self._stored
         if copies := self._copies.read():
@@ -119,11 +99,11 @@ class ReplicaStorage:
     async def save(self, replica: Replica) -> None:
         """Store the replica if it has changed; raise `CannotStore` if the disk does not accept it."""
         if replica != self._stored:
-            row = encode_local_policies(replica.local)
-            local = Put(TABLE, _LOCAL_KEY, row) if row else Delete(TABLE, _LOCAL_KEY)
-            await self._store.commit([Put(TABLE, _KEY, _encode_replica(replica)), local])
+            has_local = replica.local != LocalPolicies()
+            local = LOCAL_POLICIES.put(_LOCAL_KEY, replica.local) if has_local else LOCAL_POLICIES.delete(_LOCAL_KEY)
+            await self._store.commit([REPLICA.put(_KEY, replica), local])
             self._stored = replica
         if replica != self._copied:
-            self._local_copies.write(_LOCAL_KEY, replica.local)
-            self._copies.write(_KEY, replica)
+            self._local_copies.write(_LOCAL_KEY.encode(), replica.local)
+            self._copies.write(_KEY.encode(), replica)
             self._copied = replica

@@ -9,17 +9,15 @@ start, until it is detached or the container is removed.
 
 import json
 import logging
-from contextlib import suppress
 from pathlib import Path
 
 from store import Store
-from store.changes import Delete, Put
 from weave.cni.chain import read_plugin_chain
-from weave.cni.errors import CniError
 from weave.cni.extra import SecondaryInterfaceSpec, read_gateways, read_secondary_interface
 from weave.cni.network_files import find_cni_config
 from weave.cni.reading import decode_cni_config
 from weave.cni.selections import assign_interface_names, parse_network_selections
+from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
 from weave.features.runtimes.docker.engine import (
     DockerApiClient,
@@ -39,6 +37,13 @@ log = logging.getLogger("weave.docker")
 TABLE = "router.returning_extras"
 LABEL = "weave.network/networks"
 DIRECTORY = Path("/etc/weave/networks")
+INTERFACES = StoredTable[Key, SecondaryInterfaceSpec](
+    TABLE,
+    INTERFACE_KEY,
+    lambda spec: json.dumps(spec.to_json).encode(),
+    lambda row: read_secondary_interface(decode_cni_config(row)),
+    InvalidRow.SKIP,
+)
 
 
 class DockerSecondaryNetworks:
@@ -61,23 +66,19 @@ class DockerSecondaryNetworks:
 
     async def load_stored_interfaces(self) -> None:
         """Load the containers' secondary interfaces from the state file after a restart of the router."""
-        for key, value in sorted((await self._store.read(TABLE)).items()):
-            with suppress(CniError):  # written by another version; the user has to attach it again
-                container, _, interface = key.decode().partition("\0")
-                self._stored_interfaces[container, interface] = read_secondary_interface(decode_cni_config(value))
+        self._stored_interfaces = await INTERFACES.read(self._store)
 
     async def handle_attach(self, record: SecondaryInterfaceRecord) -> None:
         """Store an interface that `weave attach --plugin` created, if it belongs to a Docker container."""
         if DOCKER_ID.fullmatch(record.cni_context.container):
-            value = json.dumps(record.spec.to_json).encode()
-            await self._store.commit([Put(TABLE, "\0".join(record.key).encode(), value)])
+            await self._store.commit([INTERFACES.put(record.key, record.spec)])
             self._stored_interfaces[record.key] = record.spec
 
     async def handle_detach(self, container: str) -> None:
         """Remove from the state file the secondary interfaces that a container no longer has."""
         present = {record.key for record in self._secondary_interfaces.records()}
         for key in [key for key in self._stored_interfaces if key[0] == container and key not in present]:
-            await self._store.commit([Delete(TABLE, "\0".join(key).encode())])
+            await self._store.commit([INTERFACES.delete(key)])
             del self._stored_interfaces[key]
 
     async def handle_event(self, event: ContainerEvent) -> None:

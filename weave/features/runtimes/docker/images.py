@@ -6,11 +6,10 @@ depends on the image is stored until the container is removed.
 
 import json
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from store import Store
-from store.changes import Delete, Put
+from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.features.runtimes.docker.engine import DockerApiClient, NoSuchObject, container_name_in_list
 from weave.model.image_labels import (
     find_inherited_namespace_keys,
@@ -19,6 +18,7 @@ from weave.model.image_labels import (
     list_namespace_keys,
 )
 from weave.model.labels import COMPOSE_IMAGE, Labels, compose_service_of
+from weave.schema import FLAG, TEXT, list_of, row_of
 
 TABLE = "router.docker.label_origins"
 
@@ -28,6 +28,17 @@ class LabelOrigin(NamedTuple):
 
     is_from_compose: bool
     inherited_namespace_keys: tuple[str, ...] = ()
+
+
+_ORIGIN = row_of(LabelOrigin, is_from_compose=FLAG, inherited_namespace_keys=list_of(TEXT))
+ORIGINS = StoredTable[str, LabelOrigin](
+    TABLE,
+    TEXT_KEY,
+    lambda origin: json.dumps(origin).encode(),
+    lambda row: _ORIGIN.decode(json.loads(row), "a row"),
+    InvalidRow.SKIP,
+)
+"""The image of a skipped row is inspected again."""
 
 
 class LabelOriginRecord:
@@ -45,16 +56,13 @@ class LabelOriginRecord:
 
     async def load(self) -> None:
         """Read the results of earlier router processes."""
-        for key, value in (await self._store.read(TABLE)).items():
-            with suppress(ValueError, TypeError):  # written by another version; the image is inspected again
-                is_from_compose, keys = json.loads(value)
-                self._origins[key.decode()] = LabelOrigin(is_from_compose is True, tuple(keys))
+        self._origins |= await ORIGINS.read(self._store)
 
     async def forget(self, containers: Iterable[str]) -> None:
         """Delete the results of removed containers."""
         known = [container for container in containers if self._origins.pop(container, None)]
         if known:
-            await self._store.commit([Delete(TABLE, container.encode()) for container in known])
+            await self._store.commit([ORIGINS.delete(container) for container in known])
 
     async def find_origin(self, entry: Mapping[str, Any]) -> LabelOrigin:
         """Return the result for an entry of `GET /containers/json`."""
@@ -72,7 +80,7 @@ class LabelOriginRecord:
         is_from_compose = is_service and has_own_compose_labels(labels, image_labels)
         keys = find_inherited_namespace_keys(labels, image_labels, is_from_compose=is_from_compose)
         origin = self._origins[container] = LabelOrigin(is_from_compose, keys)
-        await self._store.commit([Put(TABLE, container.encode(), json.dumps(origin).encode())])
+        await self._store.commit([ORIGINS.put(container, origin)])
         return origin
 
     async def _read_image_labels(self, image: str) -> Labels | None:

@@ -8,20 +8,20 @@ driver.
 
 import logging
 import re
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from store import Store
-from store.changes import Delete, Put
+from weave import schema
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
 from weave.controllers.containers.lifecycle import AttachmentManager
-from weave.controllers.containers.records import attachment_key
-from weave.errors import LocalError, WeaveError
+from weave.controllers.containers.records import STORED_ADDRESSES, attachment_key
+from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
+from weave.errors import WeaveError
 from weave.features.runtimes.docker.engine import (
     DockerApiClient,
     NoSuchObject,
@@ -30,9 +30,9 @@ from weave.features.runtimes.docker.engine import (
 )
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.logs import fields
-from weave.model.addresses import parse_ip_interface, strip_zone_id
 from weave.net import Datapath
-from weave.wire import Plain, expect_list, expect_map, expect_str, pack, unpack
+from weave.schema import FLAG, TEXT, Record, lenient, list_of, map_of
+from weave.wire import unpack
 
 log = logging.getLogger("weave.docker")
 
@@ -46,6 +46,27 @@ DOCKER_ID = re.compile(r"[0-9a-f]{64}")
 
 Key = tuple[str, str]
 """The key of a stored attach request: container id and interface name."""
+
+_STATIC_IPS = STORED_ADDRESSES.require(len, "at least one IP").convert(
+    lambda addresses: tuple(map(StaticIpRequest, addresses)),
+    lambda requests: tuple(request.cidr for request in requests if isinstance(request, StaticIpRequest)),
+)
+_SPEC = Record(
+    AttachSpec,
+    container=schema.Key("container", TEXT),
+    interface=schema.Key("interface", TEXT),
+    fqdns=schema.Key("fqdns", list_of(TEXT)),
+    labels=schema.Key("labels", map_of(TEXT, keys=TEXT)),
+    default_route=schema.Key("default_route", FLAG),
+    multicast_route=schema.Key("multicast_route", FLAG),
+    address_requests=schema.Key("addresses", _STATIC_IPS),
+    mac=schema.Key("mac", lenient(str, None), omits_default=True),
+    mtu=schema.Key("mtu", lenient(int, None), omits_default=True),
+)
+SPECS = StoredTable(
+    TABLE, INTERFACE_KEY, _SPEC.pack, lambda row: _SPEC.from_map(unpack(row), netns=Path()), InvalidRow.SKIP
+)
+"""The user has to attach the container of a skipped row again."""
 
 
 class ContainerReattacher:
@@ -62,10 +83,7 @@ class ContainerReattacher:
 
     async def load_stored_specs(self) -> None:
         """Load the stored attach requests after a restart of the router."""
-        for value in (await self._store.read(TABLE)).values():
-            with suppress(WeaveError):  # written by another version; the user has to attach the container again
-                spec = decode_spec(value)
-                self._stored_specs[spec.container, spec.interface] = spec
+        self._stored_specs = await SPECS.read(self._store)
 
     async def handle_attach(self, spec: AttachSpec, attachment: ContainerAttachment) -> None:
         """Store an attach request, with the IP addresses and DNS names that were assigned to the container."""
@@ -161,57 +179,13 @@ class ContainerReattacher:
     async def _store_spec(self, spec: AttachSpec) -> None:
         key = spec.container, spec.interface
         if self._stored_specs.get(key) != spec:
-            await self._store.commit([Put(TABLE, "\0".join(key).encode(), encode_spec(spec))])
+            await self._store.commit([SPECS.put(key, spec)])
             self._stored_specs[key] = spec
 
     async def _delete_spec(self, key: Key) -> None:
-        await self._store.commit([Delete(TABLE, "\0".join(key).encode())])
+        await self._store.commit([SPECS.delete(key)])
         self._stored_specs.pop(key, None)
 
 
 def _to_dynamic_ip_request(request: AddressRequest) -> AddressRequest:
     return DynamicIpRequest(request.cidr.network) if isinstance(request, StaticIpRequest) else request
-
-
-def encode_spec(spec: AttachSpec) -> bytes:
-    """Encode an attach request for the state file. Only explicitly specified IP addresses are stored."""
-    body: dict[str, Plain] = {
-        "container": spec.container,
-        "interface": spec.interface,
-        "fqdns": list(spec.fqdns),
-        "labels": dict(spec.labels),
-        "default_route": spec.default_route,
-        "multicast_route": spec.multicast_route,
-        "addresses": [str(request.cidr) for request in spec.address_requests if isinstance(request, StaticIpRequest)],
-    }
-    body |= {} if spec.mac is None else {"mac": spec.mac}
-    body |= {} if spec.mtu is None else {"mtu": spec.mtu}
-    return pack(body)
-
-
-def decode_spec(row: bytes) -> AttachSpec:
-    """Decode an attach request from the state file; raise `WeaveError` if it is invalid."""
-    body = expect_map(unpack(row), "an attachment")
-    mac = body.get("mac")
-    mtu = body.get("mtu")
-    addresses = [
-        parse_ip_interface(strip_zone_id(expect_str(address, "address")))
-        for address in expect_list(body.get("addresses"), "addresses")
-    ]
-    if not addresses:
-        raise LocalError("invalid attachment in the state file: no addresses")
-    return AttachSpec(
-        container=expect_str(body.get("container"), "container"),
-        netns=Path(),
-        interface=expect_str(body.get("interface"), "interface"),
-        address_requests=tuple(map(StaticIpRequest, addresses)),
-        fqdns=tuple(expect_str(fqdn, "name") for fqdn in expect_list(body.get("fqdns"), "names")),
-        mac=mac if isinstance(mac, str) else None,
-        mtu=mtu if isinstance(mtu, int) else None,
-        default_route=body.get("default_route") is True,
-        multicast_route=body.get("multicast_route") is True,
-        labels={
-            expect_str(key, "label"): expect_str(value, "label")
-            for key, value in expect_map(body.get("labels"), "labels").items()
-        },
-    )

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 
 from store import Store
-from store.changes import Change, Delete, Put
+from store.changes import Change
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.cni.netavark import PortMapping, default_route_metric, read_port_mappings
@@ -17,6 +17,7 @@ from weave.cni.reading import decode_cni_config
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.published_ports import PORTS_TABLE
 from weave.features.runtimes.published_ports.ruleset import (
@@ -55,7 +56,7 @@ class PublishedPortController:
         self._datapath = datapath
         self._container_ranges = settings.container_ranges
         self._bridge = settings.bridge
-        self._port_mappings: dict[bytes, Sequence[PortMapping]] = {}
+        self._port_mappings: dict[tuple[str, str], Sequence[PortMapping]] = {}
         """The mappings by row key, the latest last."""
         self._is_route_localnet_set = False
         self._applied_dnat_targets: Sequence[DnatTarget] = ()
@@ -89,19 +90,13 @@ class PublishedPortController:
 
     async def publish(self, container: str, interface: str, mappings: Sequence[PortMapping]) -> None:
         """Replace the port mappings of an interface, and wait until the change is in effect."""
-        key = _row_key(container, interface)
+        key = container, interface
         if not mappings and key not in self._port_mappings:
             return
-        attached = {
-            _row_key(endpoint.container, endpoint.interface) for endpoint in self._endpoint_publisher.local_endpoints()
-        }
+        attached = {(endpoint.container, endpoint.interface) for endpoint in self._endpoint_publisher.local_endpoints()}
         removed = sorted({key, *(self._port_mappings.keys() - attached)})
-        changes: list[Change] = [
-            Delete(PORTS_TABLE, removed_key) for removed_key in removed if removed_key != key or not mappings
-        ]
-        await self._store.commit(
-            [*changes, *([Put(PORTS_TABLE, key, _encode_port_mappings(mappings))] if mappings else [])]
-        )
+        changes: list[Change] = [MAPPINGS.delete(stale) for stale in removed if stale != key or not mappings]
+        await self._store.commit([*changes, MAPPINGS.put(key, mappings)] if mappings else changes)
         for removed_key in removed:
             self._port_mappings.pop(removed_key, None)
         if mappings:
@@ -115,8 +110,7 @@ class PublishedPortController:
         return [] if port is None else [codes.PUBLISHED_PORT_IPV6_UNREACHABLE.finding(port=port)]
 
     async def _load_stored_mappings(self) -> None:
-        for key, value in sorted((await self._store.read(PORTS_TABLE)).items()):
-            self._port_mappings[key] = read_port_mappings(decode_cni_config(value))
+        self._port_mappings |= await MAPPINGS.read(self._store)
         self._is_route_localnet_set = bool(self._port_mappings)
 
     def _build_tables(self) -> list[Table]:
@@ -152,7 +146,7 @@ class PublishedPortController:
         A container in several networks is reached at the interface through which it sends its replies.
         """
         endpoints = {
-            _row_key(endpoint.container, endpoint.interface): endpoint
+            (endpoint.container, endpoint.interface): endpoint
             for endpoint in self._endpoint_publisher.local_endpoints()
         }
         attached = [key for key in self._port_mappings if key in endpoints]
@@ -182,10 +176,6 @@ class PublishedPortController:
             self._is_route_localnet_set = enabled
 
 
-def _row_key(container: str, interface: str) -> bytes:
-    return f"{container}\0{interface}".encode()
-
-
 def _encode_port_mappings(mappings: Sequence[PortMapping]) -> bytes:
     """Encode port mappings in netavark's format."""
     return json.dumps(
@@ -202,3 +192,12 @@ def _encode_port_mappings(mappings: Sequence[PortMapping]) -> bytes:
             ]
         }
     ).encode()
+
+
+MAPPINGS = StoredTable(
+    PORTS_TABLE,
+    INTERFACE_KEY,
+    _encode_port_mappings,
+    lambda row: read_port_mappings(decode_cni_config(row)),
+    InvalidRow.FAIL,
+)

@@ -13,7 +13,6 @@ from pathlib import Path
 import trio
 
 from store import Store
-from store.changes import Delete, Put
 from weave.api import codes
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.errors import Conflict
@@ -32,14 +31,7 @@ from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.records import ContainerLocks
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
-from weave.features.runtimes.secondary.records import (
-    TABLE,
-    ContainerCniContext,
-    SecondaryInterfaceRecord,
-    decode_record,
-    encode_record,
-    record_key,
-)
+from weave.features.runtimes.secondary.records import RECORDS, ContainerCniContext, SecondaryInterfaceRecord
 from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.model.addresses import IPAddress
@@ -103,7 +95,7 @@ class SecondaryInterfaceController:
 
     async def load_stored_records(self) -> None:
         """Load the stored records of the secondary interfaces after a router restart."""
-        records = [decode_record(value) for value in (await self._store.read(TABLE)).values()]
+        records = (await RECORDS.read(self._store)).values()
         self._records = {record.key: record for record in sorted(records, key=lambda record: record.creation_sequence)}
 
     def records(self) -> list[SecondaryInterfaceRecord]:
@@ -270,7 +262,7 @@ class SecondaryInterfaceController:
                     container=record.cni_context.container, interface=record.spec.interface, reason=failures[0]
                 ),
             )
-        await self._store.commit([Delete(TABLE, record_key(record))])
+        await self._store.commit([RECORDS.delete(record.key)])
         self._records.pop(record.key, None)
         self._delete_errors.pop(record.key, None)
 
@@ -282,7 +274,7 @@ class SecondaryInterfaceController:
             await self._interface_manager.delete(Path(record.cni_context.netns), record.spec.interface)
 
     async def _save_record(self, record: SecondaryInterfaceRecord) -> None:
-        await self._store.commit([Put(TABLE, record_key(record), encode_record(record))])
+        await self._store.commit([RECORDS.put(record.key, record)])
         self._records[record.key] = record
 
     def _next_creation_sequence(self) -> int:

@@ -9,7 +9,6 @@ A router with a `--cluster-name` also stores the labels of the pods and of their
 clusters.
 """
 
-import json
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -25,7 +24,7 @@ from weave.cni.errors import CniError, ErrorCode
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
 from weave.controllers.component import CheckInputs, Component
-from weave.errors import LocalError
+from weave.controllers.stored_table import document_table
 from weave.logs import fields
 from weave.model.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_key_of, read_pod_labels
 
@@ -112,14 +111,8 @@ class PodNetworkSelectionStore:
         """Load from the state file the networks that each pod selects with its annotations."""
         rows = await self._store.read(TABLE)
         self._agent_reports_every_pod = USED in rows
-        for key in rows.keys() - {USED}:
-            try:
-                self._selections_by_pod[key.decode()] = _read_selection(decode_cni_config(rows[key]))
-            except LocalError as exc:  # written by another version; the agent sends the pod again
-                log.warning(
-                    "ignoring a pod's invalid network selection in the state file",
-                    extra=fields(pod=key.decode(), reason=exc),
-                )
+        rows.pop(USED, None)
+        self._selections_by_pod |= {pod: selection for pod, (selection, _) in PODS.decode_rows(rows).items()}
         self._update_labels(self._selections_by_pod, set())
 
     async def apply_agent_update(self, data: bytes) -> bool:
@@ -147,15 +140,14 @@ class PodNetworkSelectionStore:
         is_used = bool(top.get_bool("used"))
         selections = {pod: selection for pod, (selection, _) in changed.items()}
         self._update_labels(selections, gone)
-        await self._store_pod_changes(
-            {
-                pod: document
-                for pod, (selection, document) in changed.items()
-                if selection != self._selections_by_pod.get(pod)
-            },
-            gone,
-            is_used=is_used,
-        )
+        rows: list[Change] = [
+            PODS.put(pod, row) for pod, row in changed.items() if row[0] != self._selections_by_pod.get(pod)
+        ]
+        rows += map(PODS.delete, sorted(gone))
+        if is_used != self._agent_reports_every_pod:
+            rows.append(Put(TABLE, USED, b"") if is_used else Delete(TABLE, USED))
+        if rows:
+            await self._store.commit(rows)
         self._selections_by_pod |= selections
         for pod in gone:
             self._selections_by_pod.pop(pod, None)
@@ -176,16 +168,6 @@ class PodNetworkSelectionStore:
         if labels != self._uid_and_labels_by_pod:
             self._uid_and_labels_by_pod = labels
             self._on_labels_changed()
-
-    async def _store_pod_changes(self, changed: Mapping[str, JsonFields], deleted: set[str], *, is_used: bool) -> None:
-        rows: list[Change] = [
-            Put(TABLE, pod.encode(), json.dumps(document.values).encode()) for pod, document in sorted(changed.items())
-        ]
-        rows += [Delete(TABLE, pod.encode()) for pod in sorted(deleted)]
-        if is_used != self._agent_reports_every_pod:
-            rows.append(Put(TABLE, USED, b"") if is_used else Delete(TABLE, USED))
-        if rows:
-            await self._store.commit(rows)
 
     async def wait_for_selection(self, args: Mapping[str, str]) -> PodNetworkSelection:
         """Return the networks that the pod in `CNI_ARGS` selects; raise `CniError` if they are unknown or invalid."""
@@ -261,3 +243,6 @@ def _read_selection(document: JsonFields) -> PodNetworkSelection:
         read_pod_labels(document.values.get("labels")),
         document.get_strings("ignoredKeys")[:MAX_KEYS],
     )
+
+
+PODS = document_table(TABLE, _read_selection)

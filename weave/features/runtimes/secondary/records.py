@@ -9,7 +9,7 @@ from weave.cni.extra import SecondaryInterfaceSpec, extract_addresses_and_mac, r
 from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.request import parse_cni_args
 from weave.controllers.containers.leases import read_netns_inode
-from weave.errors import LocalError, WeaveError
+from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 
 TABLE = "router.extras"
 MAX_NUMBER = (1 << 53) - 1
@@ -81,13 +81,7 @@ class SecondaryInterfaceRecord:
         return replace(self, cni_result=result)
 
 
-def record_key(record: SecondaryInterfaceRecord) -> bytes:
-    """Return the key under which the state file stores a secondary interface."""
-    return "\0".join(record.key).encode()
-
-
-def encode_record(record: SecondaryInterfaceRecord) -> bytes:
-    """Encode a secondary interface as a row of the state file."""
+def _encode_record(record: SecondaryInterfaceRecord) -> bytes:
     target = record.cni_context
     return json.dumps(
         {
@@ -105,27 +99,23 @@ def encode_record(record: SecondaryInterfaceRecord) -> bytes:
     ).encode()
 
 
-def decode_record(row: bytes) -> SecondaryInterfaceRecord:
-    """Decode a secondary interface from a row of the state file. Raise `LocalError` if the row is corrupt."""
-    try:
-        top = decode_cni_config(row)
-        target = ContainerCniContext(
-            top.get_string("container"),
-            top.get_string("netns"),
-            top.get_string("owner"),
-            top.get_string("owner_network"),
-            top.get_strings("path"),
-            top.get_string("args"),
-        )
-        return SecondaryInterfaceRecord(
-            target,
-            read_secondary_interface(JsonFields(top.get_object("extra").values)),
-            top.get_string("namespace"),
-            top.get_int("number", MAX_NUMBER) or 0,
-            top.get_object("result").values if top.has("result") else None,
-        )
-    except WeaveError as exc:
-        raise LocalError(
-            f"the record of a secondary interface in the state file is corrupt ({exc}); restore the "
-            "file from a backup or run `weave reset`"
-        ) from exc
+def _decode_record(row: bytes) -> SecondaryInterfaceRecord:
+    top = decode_cni_config(row)
+    target = ContainerCniContext(
+        top.get_string("container"),
+        top.get_string("netns"),
+        top.get_string("owner"),
+        top.get_string("owner_network"),
+        top.get_strings("path"),
+        top.get_string("args"),
+    )
+    return SecondaryInterfaceRecord(
+        target,
+        read_secondary_interface(JsonFields(top.get_object("extra").values)),
+        top.get_string("namespace"),
+        top.get_int("number", MAX_NUMBER) or 0,
+        top.get_object("result").values if top.has("result") else None,
+    )
+
+
+RECORDS = StoredTable(TABLE, INTERFACE_KEY, _encode_record, _decode_record, InvalidRow.FAIL)

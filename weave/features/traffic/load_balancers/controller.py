@@ -3,16 +3,15 @@
 The services are stored in the state file, so that a restarted router needs neither the agent nor the API server.
 """
 
-import json
 import logging
 from collections.abc import Callable, Collection, Mapping
 
 from store import Store
-from store.changes import Change, Delete, Put
-from weave.cni.reading import JsonFields, decode_cni_config
+from store.changes import Change
+from weave.cni.reading import decode_cni_config
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.presence.controller import PresenceController
-from weave.errors import LocalError
+from weave.controllers.stored_table import document_table
 from weave.features.traffic.balancing.hosts import UsableBackendHosts
 from weave.features.traffic.external_ips.dnat import DnatController
 from weave.features.traffic.load_balancers.spec import (
@@ -26,13 +25,12 @@ from weave.features.traffic.load_balancers.spec import (
 )
 from weave.features.traffic.vip.controller import VipController
 from weave.features.traffic.vip.report import find_vips_without_eligible_host
-from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 
 log = logging.getLogger("weave.vip")
 
-TABLE = "router.load_balancers"
+SERVICES = document_table("router.load_balancers", parse_service)
 SOURCE = "kubernetes"
 MAX_SERVICES = 4096
 """The maximum number of services in one message from the Kubernetes agent."""
@@ -97,14 +95,7 @@ class LoadBalancerServiceTracker:
 
     async def load_stored_services(self) -> None:
         """Load the services that the previous router process stored."""
-        for key, document in sorted((await self._store.read(TABLE)).items()):
-            try:
-                self._services[key.decode()] = parse_service(decode_cni_config(document))
-            except LocalError as exc:  # written by another version; the agent sends it again
-                log.warning(
-                    "ignoring an invalid LoadBalancer service in the state file",
-                    extra=fields(service=key.decode(), reason=exc),
-                )
+        self._services = {name: service for name, (service, _) in (await SERVICES.read(self._store)).items()}
         self._update_pools_and_vips(self._services)
 
     async def update_services(self, data: bytes) -> Mapping[str, object]:
@@ -127,9 +118,12 @@ class LoadBalancerServiceTracker:
         if message.get_bool("ends"):
             gone |= self._services.keys() - self._services_seen_in_full_sync
             self._is_agent_sync_complete = True
-        await self._store_changes(
-            {name: item for name, (service, item) in changed.items() if service != self._services.get(name)}, gone
-        )
+        rows: list[Change] = [
+            SERVICES.put(name, row) for name, row in changed.items() if row[0] != self._services.get(name)
+        ]
+        rows += map(SERVICES.delete, sorted(gone))
+        if rows:
+            await self._store.commit(rows)
         self._services |= {name: service for name, (service, _) in changed.items()}
         for name in gone:
             del self._services[name]
@@ -140,15 +134,6 @@ class LoadBalancerServiceTracker:
             "held": sorted(map(str, self._vips.owned_vips())),
             "vacant": find_vips_without_eligible_host(self._vips.vip_reports()),
         }
-
-    async def _store_changes(self, changed: Mapping[str, JsonFields], gone: set[str]) -> None:
-        rows: list[Change] = [
-            Put(TABLE, name.encode(), json.dumps(document.values).encode())
-            for name, document in sorted(changed.items())
-        ]
-        rows += [Delete(TABLE, name.encode()) for name in sorted(gone)]
-        if rows:
-            await self._store.commit(rows)
 
     def _node_states(self) -> NodeStates:
         presence = self._presence.current

@@ -16,7 +16,7 @@ from weave.api.errors import Conflict
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.engine import NoSuchObject
 from weave.features.runtimes.docker.events import ContainerEvent
-from weave.features.runtimes.docker.reattach import ADDRESS_TIMEOUT_S, TABLE, ContainerReattacher, decode_spec
+from weave.features.runtimes.docker.reattach import ADDRESS_TIMEOUT_S, SPECS, TABLE, ContainerReattacher
 
 CONTAINER = "c0ffee12" * 8
 FIRST, SECOND, FREE = (ip_interface(f"10.32.0.{number}/12") for number in (1, 2, 9))
@@ -67,7 +67,7 @@ class FakeHost:
         return reattacher
 
     async def read_stored_addresses(self) -> list[tuple[object, ...]]:
-        return [decode_spec(row).address_requests for row in (await self.store.read(TABLE)).values()]
+        return [SPECS.decode(row).address_requests for row in (await self.store.read(TABLE)).values()]
 
 
 @pytest.fixture

@@ -4,24 +4,32 @@ key "set" + digest    a set that lagging hosts have last confirmed
 key "peer" + name     [digest, has missed a change, [[IP, is ingress]...]]
 """
 
-import logging
 from collections.abc import Mapping
+from typing import Any
 
 from store import Store
-from store.changes import Delete, Put
+from weave.controllers.stored_table import InvalidRow, KeyFormat, StoredTable
 from weave.features.policy.policy_set.gossip import MAX_ROWS, decode_set, encode_set
 from weave.features.policy.policy_set.hold.state import HeldAddress, Lag
 from weave.features.policy.policy_set.state import PolicySet
-from weave.logs import fields
-from weave.model.addresses import ip_address
 from weave.model.names import PeerName
-from weave.wire import WireError, expect_bool, expect_bytes, expect_list, pack, unpack
-
-log = logging.getLogger("weave.policy")
+from weave.schema import BOOL, BYTES, PACKED_IP, list_of, row, row_of
+from weave.wire import unpack
 
 TABLE = "router.policy_lag"
 _SET = b"set"
 _PEER = b"peer"
+_HELD = list_of(row_of(HeldAddress, address=PACKED_IP, is_ingress=BOOL), MAX_ROWS).convert(
+    frozenset, lambda held: tuple(sorted(held, key=lambda hold: (hold.address.packed, hold.is_ingress)))
+)
+_LAG = row(BYTES, BOOL, _HELD)
+_SET_KEY: KeyFormat[bytes] = (lambda digest: _SET + digest, lambda key: key.removeprefix(_SET))
+_PEER_KEY: KeyFormat[Any] = (lambda peer: _PEER + peer.encode(), lambda key: key.removeprefix(_PEER).decode())
+# A skipped row would end a hold.
+BASELINES = StoredTable(TABLE, _SET_KEY, encode_set, decode_set, InvalidRow.FAIL)
+LAGS = StoredTable(
+    TABLE, _PEER_KEY, _LAG.pack, lambda lag: _LAG.decode(unpack(lag, max_items=MAX_ROWS), "a lag"), InvalidRow.FAIL
+)
 
 
 class LagStorage:
@@ -29,45 +37,23 @@ class LagStorage:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._rows: Mapping[bytes, bytes] = {}
+        self._baselines: Mapping[bytes, PolicySet] = {}
+        self._lags: Mapping[PeerName, tuple[bytes, bool, frozenset[HeldAddress]]] = {}
 
     async def load(self) -> dict[PeerName, Lag]:
         """Return the lagging hosts of the previous router process."""
-        self._rows = rows = await self._store.read(TABLE)
-        try:
-            sets = {key.removeprefix(_SET): decode_set(row) for key, row in rows.items() if key.startswith(_SET)}
-            return {
-                PeerName(key.removeprefix(_PEER).decode()): _decode_lag(row, sets)
-                for key, row in rows.items()
-                if key.startswith(_PEER)
-            }
-        except (WireError, ValueError) as exc:
-            log.warning("cannot read which hosts have missed a policy change", extra=fields(reason=exc))
-            return {}
+        rows = await self._store.read(TABLE)
+        self._baselines = BASELINES.decode_rows({key: rows[key] for key in rows if key.startswith(_SET)})
+        self._lags = LAGS.decode_rows({key: rows[key] for key in rows if key.startswith(_PEER)})
+        return {
+            peer: Lag(self._baselines.get(digest, PolicySet()), has_missed_change, held)
+            for peer, (digest, has_missed_change, held) in self._lags.items()
+        }
 
     async def save(self, lags: Mapping[PeerName, Lag]) -> None:
         """Store the rows that have changed; raise `CannotStore` if the disk does not accept them."""
-        sets = {_SET + lag.baseline.digest: lag.baseline for lag in lags.values()}
-        rows = {key: self._rows.get(key) or encode_set(policies) for key, policies in sets.items()}
-        rows |= {_PEER + peer.encode(): _encode_lag(lag) for peer, lag in lags.items()}
-        if rows != self._rows:
-            changed = [Put(TABLE, key, row) for key, row in rows.items() if row != self._rows.get(key)]
-            await self._store.commit([*changed, *(Delete(TABLE, key) for key in self._rows if key not in rows)])
-            self._rows = rows
-
-
-def _encode_lag(lag: Lag) -> bytes:
-    held = sorted((address.packed, is_ingress) for address, is_ingress in lag.held)
-    return pack([lag.baseline.digest, lag.has_missed_change, held])
-
-
-def _decode_lag(row: bytes, sets: Mapping[bytes, PolicySet]) -> Lag:
-    digest, has_missed_change, held = expect_list(unpack(row, max_items=MAX_ROWS), "a lagging host", size=3)
-    pairs = [expect_list(pair, "a held IP", size=2) for pair in expect_list(held, "held IPs", max_len=MAX_ROWS)]
-    return Lag(
-        sets.get(expect_bytes(digest, "a digest"), PolicySet()),
-        expect_bool(has_missed_change, "a flag"),
-        frozenset(
-            HeldAddress(ip_address(expect_bytes(ip, "an IP")), expect_bool(flag, "a flag")) for ip, flag in pairs
-        ),
-    )
+        baselines = {lag.baseline.digest: lag.baseline for lag in lags.values()}
+        rows = {peer: (lag.baseline.digest, lag.has_missed_change, lag.held) for peer, lag in lags.items()}
+        if changes := BASELINES.diff(self._baselines, baselines) + LAGS.diff(self._lags, rows):
+            await self._store.commit(changes)
+            self._baselines, self._lags = baselines, rows
