@@ -52,7 +52,7 @@ def resolve(
 
 
 def is_complete(dependencies: Dependencies) -> bool:
-    """Return whether all dependencies are defined. weave cannot tell for those of other providers."""
+    """Return whether all dependencies are defined. Those of other providers count as defined."""
     return all(options is not None or "@" in name.name for name, options in dependencies.items())
 
 
