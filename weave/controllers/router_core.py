@@ -371,6 +371,7 @@ class RouterCore:
             ranges=settings.ipalloc_range,
             used_addresses=self._local_and_remote_used_ips,
             remote_endpoints=self.link_manager.reachable_endpoints,
+            dns_responder=None if self.name_servers is None else self.name_servers.server.responder,
             dns_standby=StandbyDnsProcess(settings.socket),
             synced=self.synced,
         )

@@ -16,7 +16,7 @@ class LookupOutcome(Enum):
     SERVFAIL = auto()
     """The name has no address, but the router has just started and may not have received the name yet."""
     FOREIGN = auto()
-    """The name is not in a local zone. The query is forwarded upstream."""
+    """The name is not in a local zone. The query goes upstream, or to the container's own name server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +30,8 @@ class LookupResult:
     """The type of the records. It differs from the requested type for ANY and for aliases."""
     rdatas: tuple[bytes, ...] = ()
     """The RDATA of each record in wire format, sorted."""
+    pinned_count: int = 0
+    """The number of leading records that round-robin rotation leaves in place."""
 
 
 FOREIGN = LookupResult(LookupOutcome.FOREIGN)

@@ -31,6 +31,8 @@ MAX_CACHED_QUERY_BYTES = 300
 """The maximum size of a query used as a cache key: a name of full length and a plain OPT record."""
 MAX_ROTATIONS = 8
 """The maximum number of round-robin rotations per answer. Further addresses are included but never listed first."""
+MAX_CONTAINER_ROTATIONS = 256
+"""The same limit for Docker and Podman containers, which balance load by DNS: a /24 of replicas."""
 MAX_KNOWN_CLIENTS = 16384
 """The size of the cache of allowed client addresses, which reduces the ACL check to one lookup."""
 

@@ -230,6 +230,12 @@ def _truncate_records(records: Sequence[bytes], capacity: int) -> tuple[Sequence
     return records, capacity
 
 
+def clear_truncation(reply: bytes) -> bytes:
+    """Return an encoded reply without its TC bit."""
+    flags = int.from_bytes(reply[2:4]) & ~TC
+    return reply[:2] + flags.to_bytes(2) + reply[4:]
+
+
 def encode_error(data: bytes, rcode: int) -> bytes:
     """Encode a header-only error reply that echoes the query's id, opcode and RD bit."""
     query_id, flags, *_ = _HEADER.unpack_from(data)

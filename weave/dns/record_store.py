@@ -20,7 +20,8 @@ the client's own project come first.
 If a service and containers in the same network share a name, the name resolves only to the service IP. A service
 with `--via` joins isolated networks unasked, so it is only a fallback there: a project's own `db` keeps its name. An
 unhealthy container is omitted while a healthy container in the same networks has the name. `tasks.web` lists the
-containers named `web` on all hosts, and never a service IP.
+containers named `web` on all hosts, and never a service IP. `replicas.web` also lists the unhealthy ones, and so does
+`web` for a client that has this name itself: the members of a cluster must find each other before they are healthy.
 
 `db.east` resolves within the cluster `east`. A name that the local cluster lacks is looked up in the joined clusters.
 
@@ -74,7 +75,9 @@ class NameRecord:
 
 
 TASKS = b"tasks"
-"""The first label of the name that lists all replicas, as in Docker Swarm."""
+"""The first label of the name that lists the healthy replicas of all hosts, as in Docker Swarm."""
+REPLICAS = b"replicas"
+"""The first label of the name that lists the unhealthy replicas too."""
 LOCALHOST: Labels = (b"localhost",)
 _SOA_TIMERS = Struct("!5I")
 _LOOPBACK = {rtypes.A: bytes((127, 0, 0, 1)), rtypes.AAAA: bytes(15) + b"\1"}
@@ -87,6 +90,8 @@ class ResolvedAddress:
     address: IPAddress
     is_local: bool
     """Whether the address belongs to this host, and takes precedence over the addresses of other hosts."""
+    is_client: bool = False
+    """Whether the address belongs to a client that asks for its own name, and comes first in the answer."""
 
 
 class RecordStore:
@@ -325,7 +330,7 @@ class RecordStore:
                 return LookupResult(LookupOutcome.SERVFAIL)
             result = self._lookup_in_zone(name, self.apex, qtype)
         elif result.outcome is LookupOutcome.FOREIGN and (own := self.resolve_own_name(name, (COMMON,))) is not None:
-            return _override_addresses(own, qtype)
+            return override_addresses(own, qtype)
         elif result.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
             return self._lookup_reverse(name, qtype)
         is_premature = any(self.is_syncing.all_results()) and self._may_exist_in_joined_cluster(name, result)
@@ -356,9 +361,9 @@ class RecordStore:
         """Look up a name in a domain that a resolver of the LAN forwards to weave. weave owns only a private domain."""
         addresses = self.resolve_own_name(name, ())
         if is_public:
-            return FOREIGN if addresses is None else _override_addresses(addresses, qtype)
+            return FOREIGN if addresses is None else override_addresses(addresses, qtype)
         if addresses is not None:
-            return _address_result(addresses, zone, qtype)
+            return address_result(addresses, zone, qtype)
         exists = name == zone or self.own_names.exists(name)
         return LookupResult(LookupOutcome.NODATA if exists else LookupOutcome.NXDOMAIN, zone)
 
@@ -397,7 +402,13 @@ class RecordStore:
         return sorted(live, key=lambda a: (a.version, a))
 
     def resolve_in_networks(
-        self, name: Labels, networks: Collection[str], named: Collection[str] | None = None, project: str = ""
+        self,
+        name: Labels,
+        networks: Collection[str],
+        named: Collection[str] | None = None,
+        project: str = "",
+        *,
+        client_ips: Collection[IPAddress] = (),
     ) -> list[ResolvedAddress]:
         """Resolve a name in the weave domain to its reachable addresses within the Docker `networks`.
 
@@ -419,17 +430,46 @@ class RecordStore:
                 break
         if not candidates and named is None and COMMON in networks and not self._has_non_isolated_address(name):
             candidates = self._resolve_multi_cluster_name(name)
-        lists_replicas = not candidates and inner == 2 and name[0] == TASKS
-        if lists_replicas:
+        if not candidates and inner == 2 and name[0] in (TASKS, REPLICAS):
             entries = self._reachable_entries(name[1:])
             replicas = [(owner, entry.address) for owner, entry in entries if entry.container != SERVICE]
-            candidates = self._select_visible(replicas, networks, project)
-        unhealthy = self.unhealthy_ips()
-        healthy = [candidate for candidate in candidates if candidate[1] not in unhealthy] if unhealthy else candidates
+            visible = self._select_visible(replicas, networks, project)
+            listed = self._prefer_healthy(visible) if name[0] == TASKS else self._omit_previous_ips(visible)
+            return [ResolvedAddress(address, is_local=False) for _, address in listed]
+        if any(address in client_ips for _, address in candidates):
+            members = self._omit_previous_ips(candidates)
+            return [ResolvedAddress(address, is_local=False, is_client=address in client_ips) for _, address in members]
         return [
-            ResolvedAddress(address, owner == self._local_peer and not lists_replicas)
-            for owner, address in healthy or candidates
+            ResolvedAddress(address, owner == self._local_peer) for owner, address in self._prefer_healthy(candidates)
         ]
+
+    def _prefer_healthy(self, candidates: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
+        unhealthy = self.unhealthy_ips()
+        return [candidate for candidate in candidates if candidate[1] not in unhealthy] or candidates
+
+    def _omit_previous_ips(self, candidates: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
+        """Omit the unhealthy IPs of healthy containers. A restarted container keeps its previous IP in that state."""
+        unhealthy = self.unhealthy_ips()
+        if not unhealthy:
+            return candidates
+        healthy = {
+            container for _, address in candidates if address not in unhealthy for container in self._owners(address)
+        }
+        return [
+            (owner, address)
+            for owner, address in candidates
+            if address not in unhealthy or healthy.isdisjoint(self._owners(address))
+        ]
+
+    def _owners(self, address: IPAddress) -> set[str]:
+        """Return the IDs of the containers that have registered an address."""
+        entries = self._reachable_entries(reverse_name_of(address))
+        return {entry.container for _, entry in entries} - {EXTERN_OWNER_ID}
+
+    def non_container_ips(self, name: Labels) -> set[IPAddress]:
+        """Return the service IPs and the external addresses of a name in the weave domain."""
+        entries = self._reachable_entries(name)
+        return {entry.address for _, entry in entries if entry.container in (SERVICE, EXTERN_OWNER_ID)}
 
     def _select_visible(
         self, candidates: list[tuple[PeerName, IPAddress]], networks: Collection[str], project: str
@@ -599,7 +639,8 @@ class RecordStore:
         return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self._recently_reachable_peers]
 
 
-def _address_result(addresses: Sequence[IPAddress], zone: Labels, qtype: int) -> LookupResult:
+def address_result(addresses: Sequence[IPAddress], zone: Labels, qtype: int) -> LookupResult:
+    """Return the records of one type for a name that has these addresses, in their order."""
     rtype = rtypes.A if qtype == rtypes.ANY else qtype
     version = {rtypes.A: 4, rtypes.AAAA: 6}.get(rtype)
     rdatas = tuple(address.packed for address in addresses if address.version == version)
@@ -608,9 +649,9 @@ def _address_result(addresses: Sequence[IPAddress], zone: Labels, qtype: int) ->
     )
 
 
-def _override_addresses(addresses: Sequence[IPAddress], qtype: int) -> LookupResult:
+def override_addresses(addresses: Sequence[IPAddress], qtype: int) -> LookupResult:
     """Answer the address queries for a name in a public zone, and leave its other records to the upstream servers."""
-    return _address_result(addresses, (), qtype) if qtype in ADDRESS_QUERIES else FOREIGN
+    return address_result(addresses, (), qtype) if qtype in ADDRESS_QUERIES else FOREIGN
 
 
 def _lookup_localhost(qtype: int) -> LookupResult:

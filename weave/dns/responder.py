@@ -1,24 +1,26 @@
-"""Decide how to handle each DNS query: answer from local records, return an error, or forward upstream. No I/O.
+"""Encode, rotate, cache and count the answers of `answer_query`, for all transports. No I/O.
 
-A reply from local records is encoded once for each round-robin rotation, and cached for the next identical query. The
-cache is in C (`table`) if the native library is available, and otherwise in a dictionary. Any change to the records
-flushes the cache. For a name outside the local zones, the result is `ForwardedQuery`, and the I/O layer forwards the
-query.
+A reply from local records is encoded once for each round-robin rotation, and cached for the next identical query from
+the same view. The cache is a dictionary; the replies to the server's UDP clients are in C if the native library is
+available. Any change to the records flushes the cache. For a name outside the local zones, the server gets a
+`ForwardedQuery`, and a container's query is passed on to its own name server.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import cycle
+from itertools import chain, cycle
 
 from weave.dns import rtypes
 from weave.dns.alias import CnameQuery
+from weave.dns.answer import PODMAN_DOMAIN, ContainerView, ServerView, answer_query
 from weave.dns.finding import LookupOutcome, LookupResult
-from weave.dns.labels import Labels, find_zone, labels_to_wire
+from weave.dns.labels import find_zone, labels_to_wire
 from weave.dns.limits import (
     MAX_ALIASES,
     MAX_CACHED_QUERY_BYTES,
+    MAX_CONTAINER_ROTATIONS,
     MAX_KNOWN_CLIENTS,
     MAX_REPLY_CACHE_BYTES,
     MAX_REPLY_CACHE_ENTRIES,
@@ -31,6 +33,7 @@ from weave.dns.message import (
     NotAQuery,
     Query,
     Reply,
+    clear_truncation,
     encode_error,
     encode_record,
     encode_reply,
@@ -43,12 +46,11 @@ from weave.dns.reply_cache import FORWARDED, Kind, NativeReplyCache
 from weave.model.addresses import IPNetwork, ip_address, ip_network
 
 LOOPBACK: tuple[IPNetwork, ...] = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
-_ABOUT_A_ZONE = frozenset((rtypes.NS, rtypes.SOA, rtypes.DS, rtypes.DNSKEY))
-"""The query types with which resolvers find a zone's servers. For these types, a single-label name is a TLD."""
 _TRANSFERS = frozenset((rtypes.AXFR, rtypes.IXFR))
 _BASE_OF_META_TYPES = 249
-_AARDVARK_ZONE = (b"dns", b"podman")
-"""The zone of Podman's bridge networks. After REFUSED, a container in such a network asks its next name server."""
+_RCODES = {LookupOutcome.NXDOMAIN: rtypes.NXDOMAIN, LookupOutcome.SERVFAIL: rtypes.SERVFAIL}
+_PASSED_ON: Kind = ("passed on", "")
+"""The counter key of the queries that are left to a container's own name server."""
 _REFUSED = Reply(rtypes.REFUSED)
 
 
@@ -73,18 +75,21 @@ class ForwardedQuery:
 
 
 class RoundRobinReplies:
-    """The cached wire-format replies to one query, without message ids: one for each round-robin rotation."""
+    """The cached wire-format replies to one query, without message ids: one for each round-robin rotation.
+
+    Each reply is taken from `replies` at its first use. A query that is passed on has one empty reply.
+    """
 
     __slots__ = ("hits", "kind", "rotation")
 
-    def __init__(self, replies: Sequence[bytes], kind: tuple[str, str]) -> None:
-        self.rotation: Iterator[bytes] = cycle(replies)
+    def __init__(self, replies: Iterable[bytes], kind: Kind) -> None:
+        self.rotation: Iterator[bytes] = cycle(reply[2:] for reply in replies)
         self.hits = 0
         self.kind = kind
 
 
 class Responder:
-    """Decides whether to answer, refuse or forward each DNS query. All sockets of a server share one responder."""
+    """Decides whether to answer, refuse or forward each DNS query. All transports share one responder."""
 
     def __init__(
         self,
@@ -100,14 +105,17 @@ class Responder:
         """
         self._record_store = record_store
         self._store_generation_at_last_flush = record_store.generation
-        self._reply_cache: dict[bytes, RoundRobinReplies] = {}
+        self._reply_cache: dict[tuple[ContainerView | None, bytes], RoundRobinReplies] = {}
+        """The replies by view (None: the server's) and by query without its message id."""
         self._reply_cache_bytes = 0
         self._client_acl: tuple[IPNetwork, ...] = ()
         self._allowed_source_cache: set[str] = set()
-        self._query_counts: Counter[tuple[str, str]] = Counter()
-        self._cache_hits_before_last_flush = 0
-        self._round_robin_offset = 0
-        self._zones: ZoneUpstreams | None = None
+        self._query_counts: Counter[Kind] = Counter()
+        """The queries that were not answered from the cache."""
+        self._evicted_cache_hits: Counter[Kind] = Counter()
+        self._round_robin_offsets: Counter[int] = Counter()
+        """By record type. With one offset, the A and AAAA queries of a lookup would skip every second address."""
+        self._server_view = ServerView()
         self.ignored_message_counts: Counter[str] = Counter()
         """Number of messages that got no reply, by reason."""
         self.set_client_acl(clients)
@@ -121,7 +129,7 @@ class Responder:
 
     def set_zones(self, zones: ZoneUpstreams) -> None:
         """Answer only for these domains outside the weave domain, as for the LAN, and refuse all others."""
-        self._zones = zones
+        self._server_view = ServerView(lan_zones=zones)
         self._flush_reply_cache()
 
     def flush_cache_if_stale(self) -> None:
@@ -136,7 +144,7 @@ class Responder:
         query costs a single lookup in a dictionary of replies.
         """
         self.flush_cache_if_stale()
-        cached = self._reply_cache.get(data[2:])
+        cached = self._reply_cache.get((None, data[2:]))
         if cached is not None and (source in self._allowed_source_cache or self._is_source_allowed(source)):
             cached.hits += 1
             return data[:2] + next(cached.rotation)
@@ -146,22 +154,33 @@ class Responder:
         """Handle one TCP query from `source`; return the reply, a query to forward upstream, or None to ignore it."""
         return self._handle_query(data, source, is_datagram=False)
 
+    def handle_intercepted_query(self, data: bytes, view: ContainerView) -> bytes | None:
+        """Handle one UDP query of a container; return the reply, or None to pass it on to the container's server."""
+        self.flush_cache_if_stale()
+        cached = self._reply_cache.get((view, data[2:]))
+        if cached is None:
+            return self._answer_container(data, view) or None
+        cached.hits += 1
+        reply = next(cached.rotation)
+        return data[:2] + reply if reply else None
+
     @property
-    def query_counts(self) -> Counter[tuple[str, str]]:
+    def query_counts(self) -> Counter[Kind]:
         """Return the number of locally answered queries, by query type and response code."""
-        counts = self._query_counts.copy()
-        for cached in self._reply_cache.values():
-            counts[cached.kind] += cached.hits
-        return counts + self._native_cache_hits
+        counts = self._query_counts + self._cache_hits
+        del counts[_PASSED_ON]
+        return counts
+
+    @property
+    def passed_on_count(self) -> int:
+        """Return how many queries of containers were passed on to their own name servers."""
+        return self._query_counts[_PASSED_ON] + self._cache_hits[_PASSED_ON]
 
     @property
     def reply_cache_hits(self) -> int:
         """Return how many queries were answered from the cache of encoded replies."""
-        return (
-            self._native_cache_hits.total()
-            + self._cache_hits_before_last_flush
-            + sum(cached.hits for cached in self._reply_cache.values())
-        )
+        hits = self._cache_hits
+        return hits.total() - hits[_PASSED_ON]
 
     @property
     def upstream_cache_hits(self) -> int:
@@ -169,12 +188,36 @@ class Responder:
         return 0 if self.native_cache is None else self.native_cache.hits[FORWARDED]
 
     @property
-    def _native_cache_hits(self) -> Counter[Kind]:
-        hits = Counter() if self.native_cache is None else self.native_cache.hits
+    def _cache_hits(self) -> Counter[Kind]:
+        hits = self._evicted_cache_hits.copy()
+        for cached in self._reply_cache.values():
+            hits[cached.kind] += cached.hits
+        if self.native_cache is not None:
+            hits.update(self.native_cache.hits)
         del hits[FORWARDED]
         return hits
 
-    # --- new questions ----------------------------------------------------------------------------------------
+    # --- cache misses -----------------------------------------------------------------------------------------
+
+    def _answer_container(self, data: bytes, view: ContainerView) -> bytes:
+        """Return the reply to an intercepted query; empty if the query is passed on."""
+        try:
+            query = parse_query(data)
+        except (NotAQuery, BadQuery):
+            self._query_counts[_PASSED_ON] += 1
+            return b""
+        result = answer_query(self._record_store, query, view)
+        replies: Iterator[bytes]
+        if result.outcome is LookupOutcome.FOREIGN:
+            kind, count, replies = _PASSED_ON, 1, iter([b""])
+        else:
+            kind, count = _counter_key(query, result), _count_rotations(result, MAX_CONTAINER_ROTATIONS)
+            # After a reply with the TC bit, the client's retry over TCP would reach its name server instead of weave.
+            replies = map(clear_truncation, self._encode_rotations(query, result, count, query.max_udp_reply_bytes))
+        self._query_counts[kind] += 1
+        if result.outcome is LookupOutcome.SERVFAIL or not self._is_cacheable(query, data):
+            return next(replies)
+        return self._cache_replies(view, data, replies, count, kind)
 
     def _handle_query(self, data: bytes, source: str, *, is_datagram: bool) -> bytes | ForwardedQuery | None:
         try:
@@ -189,19 +232,24 @@ class Responder:
         error = self._error_reply(query, source)
         if error is not None:
             return self._encode_and_count(query, error, limit)
-        finding = self._lookup(query)
-        if finding.outcome is LookupOutcome.FOREIGN:
+        result = self._lookup(query)
+        if result.outcome is LookupOutcome.FOREIGN:
             return self._forward(query, limit, source)
-        if finding.outcome is LookupOutcome.SERVFAIL:
-            return self._encode_and_count(query, Reply(rtypes.SERVFAIL), limit)
-        if finding.rtype == rtypes.CNAME:
-            return self._follow_cname(CnameQuery(query, limit, finding.rdatas[0], self._record_store.ttl))
-        if is_datagram and self._is_cacheable(query, data):
-            return self._cache_round_robin_replies(query, finding, data)
-        return self._encode_and_count(query, self._authoritative_reply(finding, self._next_round_robin_offset()), limit)
+        if result.rtype == rtypes.CNAME:
+            return self._follow_cname(CnameQuery(query, limit, result.rdatas[0], self._record_store.ttl))
+        kind, count = _counter_key(query, result), _count_rotations(result, MAX_ROTATIONS)
+        self._query_counts[kind] += 1
+        replies = self._encode_rotations(query, result, count, limit)
+        if not is_datagram or result.outcome is LookupOutcome.SERVFAIL or not self._is_cacheable(query, data):
+            return next(replies)
+        if self.native_cache is None:
+            return self._cache_replies(None, data, replies, count, kind)
+        first, *others = replies
+        self.native_cache.put(data, len(query.question) - 4, [*others, first], kind)
+        return first
 
     def _forward(self, query: Query, max_reply_bytes: int, source: str) -> ForwardedQuery:
-        if self._zones is None:
+        if self._server_view.lan_zones is None:
             return ForwardedQuery(query, max_reply_bytes)
         name_exists = self._record_store.own_names.exists(query.lower_case_name)
         adapt_reply = partial(adapt_public_reply, query, max_ttl_s=self._record_store.ttl, name_exists=name_exists)
@@ -209,32 +257,23 @@ class Responder:
 
     def _error_reply(self, query: Query, source: str) -> Reply | None:
         """Return the error reply for a valid query that this server does not serve, otherwise None."""
-        if not self._is_source_allowed(source) or (self._zones is not None and not self._find_zone(query)):
+        name, zones = query.lower_case_name, self._server_view.lan_zones
+        if not self._is_source_allowed(source) or (zones is not None and not find_zone(name, zones)):
             return _REFUSED
         if query.edns is not None and query.edns.version != 0:
             return Reply(rtypes.BADVERS)
-        if query.qclass != rtypes.CLASS_IN or query.qtype in _TRANSFERS or query.lower_case_name[-2:] == _AARDVARK_ZONE:
+        if query.qclass != rtypes.CLASS_IN or query.qtype in _TRANSFERS:
             return _REFUSED
+        if name[-2:] == PODMAN_DOMAIN:
+            return _REFUSED  # a container in a bridge network of Podman then asks its next name server
         if query.qtype in (0, rtypes.OPT):
             return Reply(rtypes.FORMERR)
         if _BASE_OF_META_TYPES <= query.qtype < rtypes.ANY:
             return Reply(rtypes.NOTIMP)
         return None
 
-    def _find_zone(self, query: Query) -> Labels:
-        return find_zone(query.lower_case_name, self._zones or ())
-
     def _lookup(self, query: Query) -> LookupResult:
-        name = query.lower_case_name
-        if self._zones is not None:
-            zone = self._find_zone(query)
-            return self._record_store.lookup_for_lan(name, zone, query.qtype, is_public=bool(self._zones[zone]))
-        finding = self._record_store.lookup(name, query.qtype)
-        if finding.outcome is not LookupOutcome.FOREIGN or len(name) != 1 or query.qtype in _ABOUT_A_ZONE:
-            return finding
-        local_addresses = self._record_store.lookup_single_label(name, query.qtype)
-        # Do not answer NXDOMAIN for `com`: resolvers would conclude that no name below it exists (RFC 8020).
-        return finding if local_addresses.outcome is LookupOutcome.NXDOMAIN else local_addresses
+        return answer_query(self._record_store, query, self._server_view)
 
     def _follow_cname(self, alias: CnameQuery) -> bytes | ForwardedQuery:
         """Follow a CNAME chain; return the reply, or a query to forward if the target is outside the local zones."""
@@ -253,43 +292,41 @@ class Responder:
             answers += [encode_record(alias.target, target.rtype, alias.ttl, rdata) for rdata in target.rdatas]
         return self._encode_and_count(alias.query, Reply(is_authoritative=True, answers=answers), alias.max_reply_bytes)
 
-    def _authoritative_reply(self, result: LookupResult, rotation: int) -> Reply:
-        """Return the authoritative reply, with its records rotated round-robin by `rotation`."""
+    def _encode_rotations(self, query: Query, result: LookupResult, count: int, max_bytes: int) -> Iterator[bytes]:
+        """Yield `count` encoded replies, whose first records are spread evenly over the records of `result`."""
+        rotating_count = len(result.rdatas) - result.pinned_count
+        if rotating_count <= 1:
+            yield encode_reply(query, self._build_reply(result, 0), max_bytes)
+            return
+        self._round_robin_offsets[result.rtype] += 1
+        start = self._round_robin_offsets[result.rtype]
+        for step in range(count):
+            rotation = (start + step * rotating_count // count) % rotating_count
+            yield encode_reply(query, self._build_reply(result, rotation), max_bytes)
+
+    def _build_reply(self, result: LookupResult, rotation: int) -> Reply:
         ttl = self._record_store.ttl
+        if result.outcome is LookupOutcome.SERVFAIL:
+            return Reply(rtypes.SERVFAIL)
         if result.outcome is not LookupOutcome.RECORDS:
             soa = encode_record(labels_to_wire(result.zone), rtypes.SOA, ttl, self._record_store.soa())
-            rcode = rtypes.NXDOMAIN if result.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
-            return Reply(rcode, is_authoritative=True, authority=(soa,) if result.zone else ())
-        rotation %= len(result.rdatas)
-        turned = result.rdatas[rotation:] + result.rdatas[:rotation]
-        answers = [encode_record(OWNER_IS_QUESTION, result.rtype, ttl, rdata) for rdata in turned]
+            return Reply(_rcode(result), is_authoritative=True, authority=(soa,) if result.zone else ())
+        pinned, rotating = result.rdatas[: result.pinned_count], result.rdatas[result.pinned_count :]
+        rdatas = pinned + rotating[rotation:] + rotating[:rotation]
+        answers = [encode_record(OWNER_IS_QUESTION, result.rtype, ttl, rdata) for rdata in rdatas]
         return Reply(is_authoritative=True, answers=answers)
 
-    def _cache_round_robin_replies(self, query: Query, result: LookupResult, data: bytes) -> bytes:
-        """Encode and cache all round-robin rotations of the reply; return the first rotation."""
-        size = len(result.rdatas) or 1
-        count = min(size, MAX_ROTATIONS)
-        start = self._next_round_robin_offset()
-        turns = [start + step * size // count for step in range(count)]
-        replies = [
-            encode_reply(query, self._authoritative_reply(result, turn), query.max_udp_reply_bytes) for turn in turns
-        ]
-        rcode = rtypes.NXDOMAIN if result.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
-        kind = rtypes.type_name(query.qtype), rtypes.rcode_name(rcode)
-        self._query_counts[kind] += 1
-        if self.native_cache is not None:
-            self.native_cache.put(data, len(query.question) - 4, replies[1:] + replies[:1], kind)
-            return replies[0]
-        capacity = sum(map(len, replies))
-        if (
-            len(self._reply_cache) >= MAX_REPLY_CACHE_ENTRIES
-            or self._reply_cache_bytes + capacity > MAX_REPLY_CACHE_BYTES
-        ):
-            self._flush_reply_cache()
-        self._reply_cache_bytes += capacity
-        cached = RoundRobinReplies([reply[2:] for reply in replies], kind)
-        self._reply_cache[data[2:]] = cached
-        return data[:2] + next(cached.rotation)
+    def _cache_replies(
+        self, view: ContainerView | None, data: bytes, replies: Iterator[bytes], count: int, kind: Kind
+    ) -> bytes:
+        """Cache the `count` rotations of a reply; return the first rotation."""
+        first = next(replies)
+        size = count * len(first)
+        if len(self._reply_cache) >= MAX_REPLY_CACHE_ENTRIES or self._reply_cache_bytes + size > MAX_REPLY_CACHE_BYTES:
+            self._evict_cached_replies()
+        self._reply_cache_bytes += size
+        self._reply_cache[view, data[2:]] = RoundRobinReplies(chain(replies, [first]), kind)
+        return first
 
     def cache_forwarded_reply(self, forward: ForwardedQuery, data: bytes, reply: bytes, *, expires_at: float) -> None:
         """Cache the encoded reply to a forwarded query until the given expiry time."""
@@ -316,16 +353,26 @@ class Responder:
         self._query_counts[rtypes.type_name(query.qtype), rtypes.rcode_name(reply.rcode)] += 1
         return encode_reply(query, reply, max_bytes)
 
-    def _next_round_robin_offset(self) -> int:
-        self._round_robin_offset = (self._round_robin_offset + 1) % (1 << 16)
-        return self._round_robin_offset
-
-    def _flush_reply_cache(self) -> None:
+    def _evict_cached_replies(self) -> None:
         for cached in self._reply_cache.values():
-            self._query_counts[cached.kind] += cached.hits
-            self._cache_hits_before_last_flush += cached.hits
+            self._evicted_cache_hits[cached.kind] += cached.hits
         self._reply_cache.clear()
         self._reply_cache_bytes = 0
+
+    def _flush_reply_cache(self) -> None:
+        self._evict_cached_replies()
         if self.native_cache is not None:
             self.native_cache.flush()
         self._store_generation_at_last_flush = self._record_store.generation
+
+
+def _rcode(result: LookupResult) -> int:
+    return _RCODES.get(result.outcome, rtypes.NOERROR)
+
+
+def _counter_key(query: Query, result: LookupResult) -> Kind:
+    return rtypes.type_name(query.qtype), rtypes.rcode_name(_rcode(result))
+
+
+def _count_rotations(result: LookupResult, limit: int) -> int:
+    return min(len(result.rdatas) - result.pinned_count, limit) or 1

@@ -5,6 +5,7 @@ NS = 2
 CNAME = 5
 SOA = 6
 PTR = 12
+MX = 15
 TXT = 16
 AAAA = 28
 SRV = 33
@@ -31,7 +32,7 @@ _TYPES = {
     SOA: "SOA",
     PTR: "PTR",
     AAAA: "AAAA",
-    15: "MX",
+    MX: "MX",
     TXT: "TXT",
     SRV: "SRV",
     65: "HTTPS",

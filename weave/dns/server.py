@@ -66,7 +66,8 @@ class DnsServer:
         table = NativeReplyCache.create()
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
-        self._responder = Responder(catalogue, clients=config.clients, native_cache=table)
+        self.responder = Responder(catalogue, clients=config.clients, native_cache=table)
+        """Also answers the intercepted queries of containers, so that they share the reply cache and the counters."""
         self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
         if config.is_authoritative_only:
             self.set_zones(())
@@ -94,7 +95,7 @@ class DnsServer:
     def set_zones(self, zones: Sequence[Labels] | ZoneUpstreams) -> None:
         """Set the domains of a server for the LAN. A mapping also names the upstream servers of each domain."""
         upstreams = zones if isinstance(zones, Mapping) else dict.fromkeys(zones, ())
-        self._responder.set_zones(upstreams)
+        self.responder.set_zones(upstreams)
         self._forwarder.set_zones(upstreams)
 
     def set_port_redirected(self, is_rewritten: bool) -> None:
@@ -105,7 +106,7 @@ class DnsServer:
 
     def serve(self, clients: Sequence[IPNetwork]) -> None:
         """Set the client ACL: the source addresses that may query, besides this host's addresses."""
-        self._responder.set_client_acl(clients)
+        self.responder.set_client_acl(clients)
 
     # --- status -------------------------------------------------------------------------------------------------
 
@@ -142,18 +143,19 @@ class DnsServer:
 
     def counters(self) -> dict[str, int]:
         """Map the name of each DNS counter to its value."""
-        counts = self._responder.query_counts
+        counts = self.responder.query_counts
         totals: Counter[str] = Counter()
         for (qtype, rcode), number in counts.items():
             totals["queries"] += number
             totals[f"queries_{qtype}"] += number
             totals[f"replies_{rcode}"] += number
-        totals["prebuilt"] = self._responder.reply_cache_hits
-        totals["ignored"] = self._responder.ignored_message_counts.total()
+        totals["prebuilt"] = self.responder.reply_cache_hits
+        totals["passed_on"] = self.responder.passed_on_count
+        totals["ignored"] = self.responder.ignored_message_counts.total()
         totals["refused_entries"] = self._record_store.refused.total()
         totals["upstream_latency_ms"] = int(self._forwarder.total_latency_s * 1000)
         totals.update(self._forwarder.query_counts_by_metric)
-        totals["upstream_cached"] += self._responder.upstream_cache_hits
+        totals["upstream_cached"] += self.responder.upstream_cache_hits
         totals.update({f"dropped_{what}": number for what, number in self._drop_counts.items()})
         return dict(sorted(totals.items()))
 
@@ -203,10 +205,10 @@ class DnsServer:
         def on_forward(forward: ForwardedQuery, data: bytes, send: SendReply) -> None:
             self._forward_datagram(forwards, forward, data, send)
 
-        udp = UdpListener(sockets.udp, self._responder, on_forward, self._drop_counts)
+        udp = UdpListener(sockets.udp, self.responder, on_forward, self._drop_counts)
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(sockets.tcp))
         tcp = TcpListener(
-            listener, self._responder, self._resolve, drops=self._drop_counts, active=self._tcp_connections
+            listener, self.responder, self._resolve, drops=self._drop_counts, active=self._tcp_connections
         )
         try:
             async with trio.open_nursery() as nursery:
@@ -219,7 +221,7 @@ class DnsServer:
         known = self._forwarder.cached_reply(forward.query, forward.max_reply_bytes)
         if known is not None:
             reply = forward.build_client_reply(known[0])
-            self._responder.cache_forwarded_reply(forward, data, reply, expires_at=known[1])
+            self.responder.cache_forwarded_reply(forward, data, reply, expires_at=known[1])
             send(reply)
         elif self._pending_forward_count >= MAX_FORWARDED:
             self._drop_counts["forwarded"] += 1

@@ -13,6 +13,7 @@ import trio
 from weave.controllers.networks.dns_intercept import bind_standby_nfqueues, open_dns_nfqueue, serve_queries
 from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
+from weave.dns.answer import ContainerView
 from weave.dns.record_store import RecordStore
 from weave.dns.rtypes import SERVFAIL
 from weave.features.runtimes.docker.names import RESOLVER
@@ -90,7 +91,8 @@ def test_the_standby_answers_until_it_is_released(container: int, tmp_path: Path
         resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
         with resolver, client, trio.fail_after(DEADLINE_S):
             with await open_dns_nfqueue(container, RESOLVER):
-                await standby.start([InterceptedContainer(container, RESOLVER, frozenset({""}))], take_snapshot(store))
+                view = ContainerView(frozenset({""}))
+                await standby.start([InterceptedContainer(container, RESOLVER, view)], take_snapshot(store))
             await client.send(QUERY)
             assert (await client.recv(512)).endswith(bytes([10, 32, 0, 9]))
             await client.send(external_query)

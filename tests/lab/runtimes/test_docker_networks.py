@@ -92,6 +92,17 @@ def test_a_name_resolves_to_all_replicas_of_a_scaled_service(hosts: DockerHosts)
     assert all(f"Address: {address_of(hosts.docker['h2'], web)}\n" in found for web in webs)
 
 
+@pytest.mark.exhaustive
+def test_a_replica_gets_its_own_ip_first_and_its_queries_are_counted(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h2"]
+    webs = {web: address_of(docker, web) for web in docker.run("ps", "-q", "--filter=name=one.web").split()}
+    before = hosts.net.report("h2")["DNS"]["Counters"].get("queries_A", 0)
+    for web, own_ip in webs.items():
+        addresses = re.findall(r"Address: (10\.\S+)", docker.run("exec", web, "nslookup", "-type=a", "web."))
+        assert (addresses[0], set(addresses)) == (own_ip, set(webs.values()))
+    assert hosts.net.report("h2")["DNS"]["Counters"]["queries_A"] >= before + len(webs)
+
+
 def list_standby_markers(hosts: DockerHosts, host: str) -> list[Path]:
     return list(hosts.net.lab.socket(host).parent.glob("*-dns-standby.*"))
 

@@ -10,6 +10,7 @@ import dns.rcode
 import dns.rdatatype
 
 from weave.dns import RecordStore
+from weave.dns.answer import ContainerView
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.model.names import PeerName
 
@@ -62,6 +63,11 @@ def ask(responder: Responder, name: str, qtype: str = "A", **options: object) ->
     reply = responder.handle_datagram(query.to_wire(), CLIENT)
     assert isinstance(reply, bytes), "forwarded or ignored"
     return read(reply, query)
+
+
+def intercept(record_store: RecordStore, query: bytes, *networks: str) -> bytes | None:
+    """Return the reply to a query of a container in these networks; None if the query is passed on."""
+    return Responder(record_store).handle_intercepted_query(query, ContainerView(frozenset(networks)))
 
 
 def read(reply: bytes, query: dns.message.Message) -> dns.message.Message:

@@ -4,9 +4,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from tests.unit.dns.support import GONE, ME, OTHER, make_query, rcode, read, register
+from tests.unit.dns.support import GONE, ME, OTHER, intercept, make_query, rcode, read, register
 from weave.dns import NameEntry, RecordStore, rtypes
-from weave.dns.container_view import ContainerDnsView
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of, labels_to_wire, reverse_name_of
 from weave.dns.responder import Responder
@@ -96,7 +95,7 @@ def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
     def rcodes() -> set[str]:
         replies = (
             responder.handle_datagram(query.to_wire(), "127.0.0.1"),
-            ContainerDnsView(record_store).answer_query(query.to_wire(), [COMMON]),
+            intercept(record_store, query.to_wire(), COMMON),
         )
         return {rcode(read(reply, query)) for reply in replies}
 

@@ -4,10 +4,9 @@ from ipaddress import ip_address
 
 import pytest
 
-from tests.unit.dns.support import OTHER, make_query, rcode, read, records, small_catalogue
+from tests.unit.dns.support import OTHER, intercept, make_query, rcode, read, records, small_catalogue
 from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
 from weave.dns import RecordStore
-from weave.dns.container_view import ContainerDnsView
 from weave.dns.labels import labels_of
 from weave.dns.own_domains import qualify_own_name
 from weave.dns.responder import Responder
@@ -57,10 +56,10 @@ def test_answers(store: RecordStore, name: str, qtype: str, for_containers: str,
 
 
 def test_the_standby_of_a_restarting_router_answers_containers(store: RecordStore) -> None:
-    view = ContainerDnsView(restore_snapshot(take_snapshot(store)))
+    restored = restore_snapshot(take_snapshot(store))
     query = make_query("x.apps.home.arpa", "A")
-    assert records(read(view.answer_query(query.to_wire(), [""]), query)) == ["A 10.32.0.5"]
-    assert view.answer_query(make_query("other.home.arpa", "A").to_wire(), [""]) is None
+    assert records(read(intercept(restored, query.to_wire(), ""), query)) == ["A 10.32.0.5"]
+    assert intercept(restored, make_query("other.home.arpa", "A").to_wire(), "") is None
 
 
 @pytest.mark.parametrize("name", ["*", "a.*.example.com", "*.weave.local", "a.localhost", "a b.example.com"])

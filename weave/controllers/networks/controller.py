@@ -19,6 +19,7 @@ from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.synced import InitialGossipSync
+from weave.dns.responder import Responder
 from weave.model.addresses import IPInterface, IPNetwork
 from weave.net import Endpoint
 
@@ -39,6 +40,7 @@ class NetworkController:
         ranges: tuple[IPNetwork, ...],
         used_addresses: Callable[[], Collection[IPInterface]],
         remote_endpoints: Callable[[], Iterable[Endpoint]],
+        dns_responder: Responder | None,
         dns_standby: StandbyDnsProcess,
         synced: InitialGossipSync,
     ) -> None:
@@ -51,7 +53,9 @@ class NetworkController:
         self.subnet_allocator = SubnetAllocator(registry, address_manager, ranges, used_addresses)
         self.allocation_timeouts = AllocationTimeouts(registry, address_manager)
         self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnet_allocator)
-        self.dns_interceptor = DnsInterceptor(name_registrar, registry, endpoint_publisher, dns_standby, synced)
+        self.dns_interceptor = DnsInterceptor(
+            name_registrar, registry, endpoint_publisher, dns_standby, synced, dns_responder
+        )
         self._endpoint_publisher = endpoint_publisher
         self._list_remote_endpoints = remote_endpoints
         self._runtime_inventory = runtime_inventory

@@ -16,6 +16,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
@@ -23,10 +24,11 @@ import trio
 
 from weave.controllers.networks.dns_intercept import bind_standby_nfqueues, redirect_to_standby, serve_queries
 from weave.controllers.networks.dns_snapshot import DnsSnapshot, restore_snapshot
-from weave.dns.container_view import ContainerDnsView
+from weave.dns.answer import ContainerView
+from weave.dns.responder import Responder
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.model.addresses import IPAddress
+from weave.model.addresses import IPAddress, ip_address
 from weave.net.host.namespace import namespace_identity
 from weave.nft.routing import STANDBY_QUEUE
 from weave.system import process
@@ -47,9 +49,7 @@ class InterceptedContainer:
     netns_fd: int
     """A descriptor of the container's network namespace."""
     name_server: IPAddress | None
-    networks: frozenset[str]
-    bridge_names: frozenset[str] = frozenset()
-    project: str = ""
+    view: ContainerView
 
 
 class _InheritedNfqueue(TypedDict):
@@ -61,6 +61,7 @@ class _InheritedNfqueue(TypedDict):
     networks: list[str]
     bridge_names: NotRequired[list[str]]
     project: NotRequired[str]
+    addresses: NotRequired[list[str]]
 
 
 class StandbyDnsProcess:
@@ -104,9 +105,10 @@ class StandbyDnsProcess:
             "socket_fd": queue_socket.fileno(),
             "marker_fd": stack.enter_context(marker.open("wb")).fileno(),
             "marker": str(marker),
-            "networks": sorted(client.networks),
-            "bridge_names": sorted(client.bridge_names),
-            "project": client.project,
+            "networks": sorted(client.view.networks),
+            "bridge_names": sorted(client.view.bridge_names),
+            "project": client.view.project,
+            "addresses": sorted(map(str, client.view.addresses)),
         }
 
     def _marker_path(self, namespace: int) -> Path:
@@ -131,8 +133,15 @@ async def _spawn_standby(queues: Sequence[_InheritedNfqueue], snapshot: DnsSnaps
 # --- the standby process ----------------------------------------------------------------------------------------------
 
 
-async def serve_queue_until_stopped(queue: _InheritedNfqueue, view: ContainerDnsView) -> None:
+async def serve_queue_until_stopped(queue: _InheritedNfqueue, responder: Responder) -> None:
     """Answer a container's queries until its marker file is deleted, for at most `MAX_STANDBY_S`."""
+    view = ContainerView(
+        networks=frozenset(queue["networks"]),
+        bridge_names=frozenset(queue.get("bridge_names", ())),
+        project=queue.get("project", ""),
+        addresses=frozenset(map(ip_address, queue.get("addresses", ()))),
+    )
+    answer = partial(responder.handle_intercepted_query, view=view)
 
     def has_marker() -> bool:
         return os.fstat(queue["marker_fd"]).st_nlink > 0  # by now, the path may belong to the next standby
@@ -145,28 +154,22 @@ async def serve_queue_until_stopped(queue: _InheritedNfqueue, view: ContainerDns
         with socket.socket(fileno=queue["socket_fd"]) as queue_socket, trio.move_on_after(MAX_STANDBY_S):
             while has_marker():
                 with trio.move_on_after(POLL_INTERVAL_S):
-                    await serve_queries(
-                        queue_socket,
-                        lambda query: view.answer_query(
-                            query, queue["networks"], queue.get("bridge_names", ()), queue.get("project", "")
-                        ),
-                        STANDBY_QUEUE,
-                    )
+                    await serve_queries(queue_socket, answer, STANDBY_QUEUE)
     finally:
         remove_marker()
 
 
-async def _serve_all_queues(queues: Sequence[_InheritedNfqueue], view: ContainerDnsView) -> None:
+async def _serve_all_queues(queues: Sequence[_InheritedNfqueue], responder: Responder) -> None:
     async with trio.open_nursery() as nursery:
         for queue in queues:
-            nursery.start_soon(serve_queue_until_stopped, queue, view)
+            nursery.start_soon(serve_queue_until_stopped, queue, responder)
 
 
 def _run_standby() -> None:
     handover = json.load(sys.stdin)
-    view = ContainerDnsView(restore_snapshot(handover["snapshot"]))
+    responder = Responder(restore_snapshot(handover["snapshot"]))
     if os.fork() == 0:  # the exit of the parent reports readiness to the router
-        trio.run(_serve_all_queues, handover["queues"], view)
+        trio.run(_serve_all_queues, handover["queues"], responder)
 
 
 if __name__ == "__main__":

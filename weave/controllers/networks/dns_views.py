@@ -1,4 +1,4 @@
-"""Answer the DNS queries of each container with the names of its own networks (see `weave.dns.container_view`).
+"""Answer the DNS queries of each container with the names of its own networks (see `weave.dns.answer`).
 
 The router intercepts the queries in the container's network namespace, so the runtime's resolv.conf stays unchanged. A
 query that the router does not answer continues to the container's name server. During a restart of the
@@ -22,7 +22,8 @@ from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.container_view import ContainerDnsView
+from weave.dns.answer import ContainerView
+from weave.dns.responder import Responder
 from weave.errors import LocalError, WeaveError
 from weave.hooks import QueryHook
 from weave.logs import fields
@@ -42,12 +43,8 @@ class _InterceptedNamespace:
     cancel_scope: trio.CancelScope
     macs: set[str]
     """The MACs of the interfaces that a runtime has connected."""
-    network_names: frozenset[str] | None = None
-    """The names of the container's networks; None after a change, until the next query."""
-    bridge_names: frozenset[str] | None = None
-    """The names in the container's networks of other drivers; None after a change, until the next query."""
-    project: str | None = None
-    """The container's Compose project, if it has one; None after a change, until the next query."""
+    view: ContainerView | None = None
+    """None after a change of networks or interfaces, until the next query."""
     is_served_by_this_process: bool = False
     """Whether this router answers the queries. Until it has synced, the previous router's standby may answer them."""
     is_resolver_blocked: bool = False
@@ -63,13 +60,16 @@ class DnsInterceptor:
         endpoint_publisher: EndpointPublisher,
         standby: StandbyDnsProcess,
         synced: InitialGossipSync,
+        responder: Responder | None,
     ) -> None:
+        """`responder` is that of the DNS server; None if the router runs without DNS."""
         self.find_bridge_names = QueryHook[[str], frozenset[str]]()
         """Returns the names in a container's networks of other drivers. Call `invalidate_container_networks` after a
         change."""
         self.select_dns_denied = QueryHook[[Collection[IPAddress]], frozenset[IPAddress]]()
         """Returns the IPs whose policies allow no DNS. Call `sync_resolver_blocks` after a change."""
         self._name_registrar = name_registrar
+        self._responder = responder
         self._registry = registry
         self._endpoint_publisher = endpoint_publisher
         self._dns_standby = standby
@@ -110,13 +110,7 @@ class DnsInterceptor:
     def _export_for_standby(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> InterceptedContainer:
         descriptor = os.dup(namespace.netns_fd)  # the container may be detached during the handover
         descriptors.callback(os.close, descriptor)
-        return InterceptedContainer(
-            descriptor,
-            namespace.name_server,
-            self._find_container_networks(namespace),
-            self._find_bridge_names(namespace),
-            self._find_project(namespace),
-        )
+        return InterceptedContainer(descriptor, namespace.name_server, self._find_view(namespace))
 
     def names_to_fqdns(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the FQDNs in weave's domain for a container's names, omitting names that are not valid in DNS."""
@@ -161,7 +155,7 @@ class DnsInterceptor:
     def invalidate_container_networks(self) -> None:
         """Look up each container's networks again at its next query, because networks or interfaces have changed."""
         for namespace in self._intercepted_namespaces.values():
-            namespace.network_names = namespace.bridge_names = namespace.project = None
+            namespace.view = None
 
     async def sync_resolver_blocks(self) -> None:
         """Block Docker's resolver in exactly the containers whose policies allow no DNS."""
@@ -243,52 +237,36 @@ class DnsInterceptor:
             await self._answer_queries(namespace, queue)
 
     async def _answer_queries(self, namespace: _InterceptedNamespace, queue: socket.socket) -> None:
-        view = ContainerDnsView(self._name_registrar.record_store)
+        assert self._responder is not None, "a router without DNS intercepts no queries"
+        answer = self._responder.handle_intercepted_query
         with queue, namespace.cancel_scope:
             try:
-                await serve_queries(
-                    queue,
-                    lambda query: view.answer_query(
-                        query,
-                        self._find_container_networks(namespace),
-                        self._find_bridge_names(namespace),
-                        self._find_project(namespace),
-                    ),
-                )
+                await serve_queries(queue, lambda query: answer(query, self._find_view(namespace)))
             except WeaveError as exc:
                 _log_intercept_failure(", ".join(sorted(namespace.macs)), exc)
 
-    def _find_container_networks(self, namespace: _InterceptedNamespace) -> frozenset[str]:
-        """Return the networks of all of a container's interfaces, including those from `weave attach`."""
-        if namespace.network_names is None:
-            endpoints = self._endpoint_publisher.local_endpoints()
-            containers = {endpoint.container for endpoint in endpoints if endpoint.mac in namespace.macs}
-            namespace.network_names = frozenset(
-                self._registry.network_of(address.ip)
-                for endpoint in endpoints
-                if endpoint.container in containers
-                for address in endpoint.addresses
-            )
-        return namespace.network_names
+    def _find_view(self, namespace: _InterceptedNamespace) -> ContainerView:
+        if namespace.view is None:
+            namespace.view = self._build_view(namespace.macs)
+        return namespace.view
 
-    def _find_bridge_names(self, namespace: _InterceptedNamespace) -> frozenset[str]:
-        if namespace.bridge_names is None:
-            namespace.bridge_names = frozenset(
-                name
-                for endpoint in self._endpoint_publisher.local_endpoints()
-                if endpoint.mac in namespace.macs
-                for name in self.find_bridge_names.first_result(endpoint.container) or ()
-            )
-        return namespace.bridge_names
-
-    def _find_project(self, namespace: _InterceptedNamespace) -> str:
-        if namespace.project is None:
-            endpoints = self._endpoint_publisher.local_endpoints()
-            projects = (
-                endpoint.labels.get(COMPOSE_PROJECT) for endpoint in endpoints if endpoint.mac in namespace.macs
-            )
-            namespace.project = next(filter(None, projects), "")
-        return namespace.project
+    def _build_view(self, macs: Collection[str]) -> ContainerView:
+        """Return the view of the container with these interfaces. Its interfaces from `weave attach` count too."""
+        endpoints = self._endpoint_publisher.local_endpoints()
+        connected = [endpoint for endpoint in endpoints if endpoint.mac in macs]
+        containers = {endpoint.container for endpoint in connected}
+        addresses = frozenset(
+            address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses
+        )
+        projects = (endpoint.labels.get(COMPOSE_PROJECT) for endpoint in connected)
+        return ContainerView(
+            networks=frozenset(map(self._registry.network_of, addresses)),
+            bridge_names=frozenset(
+                name for container in containers for name in self.find_bridge_names.first_result(container) or ()
+            ),
+            project=next(filter(None, projects), ""),
+            addresses=addresses,
+        )
 
 
 def _log_intercept_failure(container: object, reason: WeaveError) -> None:

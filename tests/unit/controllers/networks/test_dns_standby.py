@@ -9,11 +9,12 @@ import pytest
 import trio
 import trio.testing
 
+from tests.unit.dns.support import intercept
 from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
 from weave.controllers.networks.dns_standby import MAX_STANDBY_S, serve_queue_until_stopped
-from weave.dns.container_view import ContainerDnsView
 from weave.dns.labels import labels_of, labels_to_wire
 from weave.dns.record_store import RecordStore
+from weave.dns.responder import Responder
 from weave.model.names import PeerName
 
 LOCAL, REMOTE, DEAD = (PeerName(f"02:00:00:00:01:0{number}") for number in range(3))
@@ -49,9 +50,9 @@ def test_a_snapshot_gives_the_answers_of_the_router(name: str, network: str, las
     store = build_store()
     restored = restore_snapshot(json.loads(json.dumps(take_snapshot(store))))
     query = bytes.fromhex("0007 0100 0001 0000 0000 0000") + labels_to_wire(labels_of(name)) + b"\0\1\0\1"
-    reply = ContainerDnsView(restored).answer_query(query, [network])
+    reply = intercept(restored, query, network)
     assert reply is not None
-    assert (reply, reply[-1]) == (ContainerDnsView(store).answer_query(query, [network]), last_byte)
+    assert (reply, reply[-1]) == (intercept(store, query, network), last_byte)
 
 
 def test_the_standby_closes_its_queue_and_removes_its_marker_if_no_router_returns(tmp_path: Path) -> None:
@@ -61,7 +62,7 @@ def test_the_standby_closes_its_queue_and_removes_its_marker_if_no_router_return
     async def main() -> float:
         await serve_queue_until_stopped(
             {"socket_fd": queue.detach(), "marker_fd": file.fileno(), "marker": str(marker), "networks": []},
-            ContainerDnsView(build_store()),
+            Responder(build_store()),
         )
         return trio.current_time()
 

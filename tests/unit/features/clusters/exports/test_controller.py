@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
-from tests.unit.dns.support import make_query, rcode, read
+from tests.unit.dns.support import intercept, make_query, rcode, read
 from tests.unit.features.clusters.cluster_hosts import EAST, WEST
 from tests.unit.features.clusters.exports.sites import NAME, Router, running
 from tests.unit.mesh.loopback import address_of, until
@@ -16,7 +16,6 @@ from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.api.severity import BROKEN
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers import synced
-from weave.dns.container_view import ContainerDnsView
 from weave.features.clusters.exports import addresses, controller
 from weave.features.clusters.exports.cleanup import build_cleanup_component
 from weave.features.clusters.exports.publisher import TABLE
@@ -123,12 +122,10 @@ async def test_docker_containers_resolve_exported_services_unless_their_network_
     async with running(west, east):
         await sync(east, "web")
         await until(west.resolve)
-        view, query, missing = ContainerDnsView(west.record_store), make_query(NAME, "A"), make_query(f"x.{NAME}", "A")
-        assert {
-            item.address for item in read(view.answer_query(query.to_wire(), [""]), query).answer[0]
-        } == west.resolve()
-        assert rcode(read(view.answer_query(missing.to_wire(), [""]), missing)) == "NXDOMAIN"
-        assert view.answer_query(query.to_wire(), ["shop_back"]) is None
+        store, query, missing = west.record_store, make_query(NAME, "A"), make_query(f"x.{NAME}", "A")
+        assert {item.address for item in read(intercept(store, query.to_wire(), ""), query).answer[0]} == west.resolve()
+        assert rcode(read(intercept(store, missing.to_wire(), ""), missing)) == "NXDOMAIN"
+        assert intercept(store, query.to_wire(), "shop_back") is None
 
 
 async def test_dns_waits_for_the_initial_sync_only_if_a_cluster_has_joined(monkeypatch):
