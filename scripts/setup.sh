@@ -35,7 +35,7 @@ scripts/programs.sh "${purposes[@]}" -- "${needed[@]}"
 }
 
 # .venv/.installed holds what is there: the hash of the pins and of what is compiled, one line for each file of pins
-wanted() { cat "$@" pyproject.toml weave/net/sleeve/io/*.[ch] weave/dns/reply_cache.c | sha256sum | cut -d' ' -f1; }
+wanted() { cat "$@" pyproject.toml weave/net/sleeve/io/*.[ch] weave/dns/*.[ch] | sha256sum | cut -d' ' -f1; }
 stamp=.venv/.installed
 for files in "${pins[*]}" requirements/dev.txt; do  # what the tests need is enough for the demo too
     # shellcheck disable=SC2086

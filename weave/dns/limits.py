@@ -44,6 +44,10 @@ MAX_QUICK_BURSTS = 4
 UDP_QUEUE_BYTES = 1 << 20
 """The UDP receive buffer size: queues about 2,700 queries while the router is busy. A client retries a dropped
 query only after 5 s."""
+QUEUE_BURST = 16
+"""The maximum number of a container's intercepted queries that are answered before another container has its turn."""
+QUEUE_DATAGRAM_BYTES = 4096
+"""The size of a netlink datagram with one intercepted packet and its attributes, or with one error."""
 MAX_FORWARDED = 512
 """The maximum number of forwarded queries in flight. Further queries get SERVFAIL immediately."""
 MAX_TCP_CONNECTIONS = 128

@@ -159,6 +159,8 @@ class RecordStore:
         self._service_ip_refcounts: Counter[IPAddress] = Counter()
         self.on_named = Hook[[IPAddress]]()
         """Called with each address whose names may have changed, but not when its host becomes unreachable."""
+        self.on_changed = Hook[[]]()
+        """Called with every change that may change an answer."""
 
     # --- changes ----------------------------------------------------------------------------------------------
 
@@ -168,7 +170,7 @@ class RecordStore:
             self._remove_entry((owner, key))
             if value is not None:
                 self._add_entry((owner, key), value)
-        self.generation += 1
+        self._advance_generation()
 
     def reachable(self, peers: frozenset[PeerName], recent: frozenset[PeerName] = frozenset()) -> None:
         """Set the reachable and the recently reachable peers. The local peer is always reachable."""
@@ -177,7 +179,7 @@ class RecordStore:
             returned = peers - self._reachable_peers
             self._reachable_peers = peers
             self._recently_reachable_peers = recent
-            self.generation += 1
+            self._advance_generation()
             for (owner, _), entry in self._entries.items() if returned else ():
                 if owner in returned:
                     self.on_named(entry.address)
@@ -187,24 +189,24 @@ class RecordStore:
         if (serving, last_resort) != (self.joined.reachable_peers, self.joined.recently_reachable_peers):
             self.joined.set_reachable_peers(serving)
             self.joined.set_recently_reachable_peers(last_resort)
-            self.generation += 1
+            self._advance_generation()
 
     def set_nameserver_ips(self, addresses: Sequence[IPAddress]) -> None:
         """Set the IP addresses to which the name of the local DNS server resolves."""
         self._server_addresses = tuple(sorted(addresses, key=lambda a: (a.version, a)))
-        self.generation += 1
+        self._advance_generation()
 
     def networks_changed(self) -> None:
         """Invalidate cached replies, because the mapping of IP addresses to Docker networks has changed."""
-        self.generation += 1
+        self._advance_generation()
 
     def kubernetes_services_changed(self) -> None:
         """Invalidate cached replies, because the Kubernetes services have changed."""
-        self.generation += 1
+        self._advance_generation()
 
     def joined_clusters_changed(self) -> None:
         """Invalidate cached replies, because the names of the joined clusters have changed."""
-        self.generation += 1
+        self._advance_generation()
 
     def set_own_names(self, names: Mapping[str, Collection[Target]]) -> None:
         """Set the names and wildcards of `weave dns add` outside the weave domain."""
@@ -221,7 +223,7 @@ class RecordStore:
     def _replace_own_names(self, names: OwnDomainNames) -> None:
         if names != self.own_names:
             self.own_names = names
-            self.generation += 1
+            self._advance_generation()
 
     def set_service_ips(self, name: str, addresses: Sequence[IPAddress], *, is_fallback: bool = False) -> None:
         """Set the IPs to which a service name resolves. An empty list removes the name.
@@ -232,7 +234,7 @@ class RecordStore:
         fallback_ips = self.fallback_service_ips.difference(old).union(addresses if is_fallback else ())
         if fallback_ips != self.fallback_service_ips:
             self.fallback_service_ips = fallback_ips
-            self.generation += 1
+            self._advance_generation()
         new = {}
         with suppress(LocalError):  # too long for the domain
             new = {address: self.add(SERVICE, name, address) for address in addresses}
@@ -255,7 +257,11 @@ class RecordStore:
         """Set the peers that have added the external names, which this host serves as local entries."""
         if origin_by_key != self._origin_by_key:
             self._origin_by_key = origin_by_key
-            self.generation += 1
+            self._advance_generation()
+
+    def _advance_generation(self) -> None:
+        self.generation += 1
+        self.on_changed()
 
     def _add_entry(self, entry_key: _EntryKey, value: bytes) -> None:
         try:

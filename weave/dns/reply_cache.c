@@ -13,6 +13,8 @@
 #include <string.h>
 #include <sys/socket.h>
 
+#include "reply_cache.h"
+
 enum { ID = 2, HEADER = 12, MIN_QUERY = 17, WORD = 8 };
 /* A test compares these with limits.py. */
 enum { MAX_CACHED_QUERY_BYTES = 300, MAX_ROTATIONS = 8, MAX_TABLE_BYTES = 8388608, UDP_BURST = 64,
@@ -107,8 +109,27 @@ static bool is_allowed_client(const struct table *table, const struct sockaddr *
 	return false;
 }
 
-/* Write the replies that are stored and have not expired, each with the id and the name as its client wrote them. List the
- * places of the other queries. Return how many replies there are. */
+/* Write an entry's next reply, with the id and the name as the client wrote them. Return the length of the reply. */
+static uint32_t copy_next_reply(struct table *table, struct entry *entry, const uint8_t *query, uint8_t *out)
+{
+	uint32_t start = entry->rotation ? entry->ends[entry->rotation - 1] : 0;
+	uint32_t length = entry->ends[entry->rotation] - start;
+	entry->rotation = (uint8_t)((entry->rotation + 1) % entry->count);
+	table->hits[entry->kind]++;
+	memcpy(out, entry->data + entry->query_bytes + start, length);
+	memcpy(out, query, ID);
+	memcpy(out + HEADER, query + HEADER, entry->name_bytes);
+	return length;
+}
+
+int copy_cached_reply(struct table *table, const uint8_t *query, uint32_t length, uint8_t *reply)
+{
+	struct entry *entry = find_entry(table, query, length);
+	return entry ? (int)copy_next_reply(table, entry, query, reply) : -1;
+}
+
+/* Write the replies that are stored and have not expired. List the places of the other queries. Return how many replies
+ * there are. */
 static uint32_t answer_from_cache(struct table *table, const struct mmsghdr *queries, uint32_t count, struct mmsghdr *replies,
                                   double now)
 {
@@ -122,16 +143,8 @@ static uint32_t answer_from_cache(struct table *table, const struct mmsghdr *que
 			table->others[table->other_count++] = index;
 			continue;
 		}
-		uint32_t start = entry->rotation ? entry->ends[entry->rotation - 1] : 0;
-		uint32_t length = entry->ends[entry->rotation] - start;
-		entry->rotation = (uint8_t)((entry->rotation + 1) % entry->count);
-		table->hits[entry->kind]++;
 		struct msghdr *reply = &replies[answered++].msg_hdr;
-		uint8_t *out = reply->msg_iov->iov_base;
-		memcpy(out, entry->data + entry->query_bytes + start, length);
-		memcpy(out, query_data, ID);
-		memcpy(out + HEADER, query_data + HEADER, entry->name_bytes);
-		reply->msg_iov->iov_len = length;
+		reply->msg_iov->iov_len = copy_next_reply(table, entry, query_data, reply->msg_iov->iov_base);
 		reply->msg_name = query->msg_name;
 	}
 	return answered;

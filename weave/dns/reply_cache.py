@@ -49,11 +49,11 @@ class NativeReplyCache:
         return None if library is None else cls(library)
 
     def __init__(self, library: ctypes.CDLL) -> None:
-        self._library = library
+        self.library = library
         # An anonymous mapping uses memory only for pages that were written.
         self._table_memory = mmap.mmap(-1, ctypes.c_uint32.in_dll(library, "table_bytes").value)
         self._table_header = _TableHeader.from_buffer(self._table_memory)
-        self._table_pointer = ctypes.addressof(self._table_header)
+        self.table_pointer = ctypes.addressof(self._table_header)
         self._hit_index_by_qtype_and_rcode: dict[Kind, int] = {}
 
     @property
@@ -69,7 +69,7 @@ class NativeReplyCache:
         The ACL holds at most `NETWORKS` subnets. Clients in the remaining subnets are served in Python.
         """
         masked = [_address_and_mask(network) for network in networks[:NETWORKS]]
-        self._library.set_client_acl(self._table_pointer, b"".join(masked), len(masked))
+        self.library.set_client_acl(self.table_pointer, b"".join(masked), len(masked))
 
     def put(
         self, query: bytes, name_bytes: int, replies: Sequence[bytes], kind: Kind, *, expires_at: float = inf
@@ -79,13 +79,13 @@ class NativeReplyCache:
             return  # the library does not check this
         index = self._hit_index_by_qtype_and_rcode.setdefault(kind, len(self._hit_index_by_qtype_and_rcode))
         ends = (ctypes.c_uint16 * len(replies))(*accumulate(map(len, replies)))
-        self._library.put_replies(
-            self._table_pointer, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, expires_at
+        self.library.put_replies(
+            self.table_pointer, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, expires_at
         )
 
     def flush(self) -> None:
         """Flush the cache of encoded DNS replies."""
-        self._library.flush_cache(self._table_pointer)
+        self.library.flush_cache(self.table_pointer)
 
     def serve(self, descriptor: int, queries_pointer: int, replies_pointer: int, now: float) -> tuple[int, list[int]]:
         """Receive batches of queries and answer them from the cache; stop at the first batch with a cache miss.
@@ -94,7 +94,7 @@ class NativeReplyCache:
         queries remain, and -1 after an error (see `ctypes.get_errno()`). The replies to that batch's cache hits are
         left in the buffer at `replies_pointer`, and the caller must send them.
         """
-        count = self._library.serve_queries(self._table_pointer, descriptor, queries_pointer, replies_pointer, now)
+        count = self.library.serve_queries(self.table_pointer, descriptor, queries_pointer, replies_pointer, now)
         return count, self._table_header.others[: self._table_header.other_count] if count > 0 else []
 
     def take_send_failure_count(self) -> int:

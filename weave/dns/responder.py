@@ -1,9 +1,9 @@
 """Encode, rotate, cache and count the answers of `answer_query`, for all transports. No I/O.
 
 A reply from local records is encoded once for each round-robin rotation, and cached for the next identical query from
-the same view. The cache is a dictionary; the replies to the server's UDP clients are in C if the native library is
-available. Any change to the records flushes the cache. For a name outside the local zones, the server gets a
-`ForwardedQuery`, and a container's query is passed on to its own name server.
+the same view. The cache is in C if the native library is available, and otherwise in a dictionary. Any change to the
+records flushes the cache. For a name outside the local zones, the server gets a `ForwardedQuery`, and a container's
+query is passed on to its own name server.
 """
 
 from collections import Counter
@@ -97,12 +97,15 @@ class Responder:
         *,
         clients: Sequence[IPNetwork] = (),
         native_cache: NativeReplyCache | None = None,
+        container_cache: NativeReplyCache | None = None,
     ) -> None:
         self.native_cache = native_cache
         """The native reply cache, which answers repeated UDP queries before the responder.
 
         Call `flush_cache_if_stale` first.
         """
+        self.container_cache = container_cache
+        """The native cache's table for intercepted queries. `QueueCache` reads it on a thread, and flushes it."""
         self._record_store = record_store
         self._store_generation_at_last_flush = record_store.generation
         self._reply_cache: dict[tuple[ContainerView | None, bytes], RoundRobinReplies] = {}
@@ -154,12 +157,15 @@ class Responder:
         """Handle one TCP query from `source`; return the reply, a query to forward upstream, or None to ignore it."""
         return self._handle_query(data, source, is_datagram=False)
 
-    def handle_intercepted_query(self, data: bytes, view: ContainerView) -> bytes | None:
-        """Handle one UDP query of a container; return the reply, or None to pass it on to the container's server."""
+    def handle_intercepted_query(self, data: bytes, view: ContainerView, key_suffix: bytes = b"") -> bytes | None:
+        """Handle one UDP query of a container; return the reply, or None to pass it on to the container's server.
+
+        With the `key_suffix` of the container's queue, the reply is cached in `container_cache`.
+        """
         self.flush_cache_if_stale()
         cached = self._reply_cache.get((view, data[2:]))
         if cached is None:
-            return self._answer_container(data, view) or None
+            return self._answer_container(data, view, key_suffix) or None
         cached.hits += 1
         reply = next(cached.rotation)
         return data[:2] + reply if reply else None
@@ -192,14 +198,14 @@ class Responder:
         hits = self._evicted_cache_hits.copy()
         for cached in self._reply_cache.values():
             hits[cached.kind] += cached.hits
-        if self.native_cache is not None:
-            hits.update(self.native_cache.hits)
+        for table in filter(None, (self.native_cache, self.container_cache)):
+            hits.update(table.hits)
         del hits[FORWARDED]
         return hits
 
     # --- cache misses -----------------------------------------------------------------------------------------
 
-    def _answer_container(self, data: bytes, view: ContainerView) -> bytes:
+    def _answer_container(self, data: bytes, view: ContainerView, key_suffix: bytes) -> bytes:
         """Return the reply to an intercepted query; empty if the query is passed on."""
         try:
             query = parse_query(data)
@@ -217,7 +223,9 @@ class Responder:
         self._query_counts[kind] += 1
         if result.outcome is LookupOutcome.SERVFAIL or not self._is_cacheable(query, data):
             return next(replies)
-        return self._cache_replies(view, data, replies, count, kind)
+        if self.container_cache is None or not key_suffix or count > MAX_ROTATIONS:
+            return self._cache_replies(view, data, replies, count, kind)
+        return _cache_natively(self.container_cache, data + key_suffix, query, replies, kind)
 
     def _handle_query(self, data: bytes, source: str, *, is_datagram: bool) -> bytes | ForwardedQuery | None:
         try:
@@ -244,9 +252,7 @@ class Responder:
             return next(replies)
         if self.native_cache is None:
             return self._cache_replies(None, data, replies, count, kind)
-        first, *others = replies
-        self.native_cache.put(data, len(query.question) - 4, [*others, first], kind)
-        return first
+        return _cache_natively(self.native_cache, data, query, replies, kind)
 
     def _forward(self, query: Query, max_reply_bytes: int, source: str) -> ForwardedQuery:
         if self._server_view.lan_zones is None:
@@ -364,6 +370,13 @@ class Responder:
         if self.native_cache is not None:
             self.native_cache.flush()
         self._store_generation_at_last_flush = self._record_store.generation
+
+
+def _cache_natively(table: NativeReplyCache, key: bytes, query: Query, replies: Iterable[bytes], kind: Kind) -> bytes:
+    """Put all rotations of a reply into a native cache; return the first rotation."""
+    first, *others = replies
+    table.put(key, len(query.question) - 4, [*others, first], kind)
+    return first
 
 
 def _rcode(result: LookupResult) -> int:

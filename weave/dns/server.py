@@ -66,8 +66,10 @@ class DnsServer:
         table = NativeReplyCache.create()
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
-        self.responder = Responder(catalogue, clients=config.clients, native_cache=table)
-        """Also answers the intercepted queries of containers, so that they share the reply cache and the counters."""
+        self.responder = Responder(
+            catalogue, clients=config.clients, native_cache=table, container_cache=NativeReplyCache.create()
+        )
+        """Also answers the intercepted queries of containers, so that they share the rotation and the counters."""
         self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
         if config.is_authoritative_only:
             self.set_zones(())

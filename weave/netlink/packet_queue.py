@@ -5,16 +5,12 @@ A verdict either accepts the packet (NF_ACCEPT), or replaces the packet and runs
 Source: linux/netfilter/nfnetlink_queue.h.
 """
 
-import errno
-import os
-import sys
-from collections.abc import Sequence
-from functools import cache
+from collections.abc import Iterator, Sequence
 from struct import Struct
-from typing import TypeAlias
+from typing import NamedTuple
 
-from weave.netlink.codec import HEADER, Message, attribute, read_attributes, read_error, split_datagram
-from weave.netlink.constants import NLM_F_REQUEST, NLMSG_ERROR
+from weave.netlink.codec import Message, attribute, read_attributes, split_datagram
+from weave.netlink.constants import NLM_F_REQUEST
 from weave.netlink.nftables import GENERIC
 
 _SUBSYSTEM = 3 << 8
@@ -38,13 +34,14 @@ _COMMAND = Struct(">BxH")
 _PARAMETERS = Struct(">IB")
 _U32 = Struct(">I")
 _ID_BYTES = 4
-_TYPE_FIELD = slice(4, 6)
-_PACKET_TYPE = _PACKET.to_bytes(2, sys.byteorder)
-_ATTRIBUTES_AT = HEADER.size + GENERIC.size
 
 
-QueuedPacket: TypeAlias = tuple[bytes, bytes]
-"""The ID of a packet that waits for its verdict, and the packet from its IP header on."""
+class QueuedPacket(NamedTuple):
+    """A packet that waits for its verdict."""
+
+    packet_id: bytes
+    data: bytes
+    """The packet, starting at the IP header."""
 
 
 def bind_queue(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Message]:
@@ -67,35 +64,29 @@ def bind_queue(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Mess
     ]
 
 
-def read_queued_packet(datagram: bytes) -> QueuedPacket | None:
-    """Return the packet of a datagram, if it has one. The kernel sends each packet and each error separately.
-
-    Raise `MalformedNetlink` if the datagram is invalid, and `OSError` if it reports an error.
-    """
-    if datagram[_TYPE_FIELD] == _PACKET_TYPE:
-        attributes = read_attributes(datagram, _ATTRIBUTES_AT)
-        return attributes.get(_PACKET_HEADER, b"")[:_ID_BYTES], attributes.get(_PAYLOAD, b"")
-    for message in split_datagram(datagram):
-        if message.message_type == NLMSG_ERROR and (code := read_error(message)[0]) not in (0, errno.ENOENT):
-            raise OSError(code, os.strerror(code))  # ENOENT: a packet was removed before its verdict
-    return None
+def read_queued_packets(datagram: bytes) -> Iterator[QueuedPacket]:
+    """Yield the packets of a datagram; raise `MalformedNetlink` if it is invalid."""
+    for notification in split_datagram(datagram):
+        if notification.message_type == _PACKET:
+            parts = read_attributes(notification.body, GENERIC.size)
+            yield QueuedPacket(parts.get(_PACKET_HEADER, b"")[:_ID_BYTES], parts.get(_PAYLOAD, b""))
 
 
-def accept_packet(queue: int, packet_id: bytes) -> bytes:
-    """Encode the verdict that accepts a packet unchanged."""
-    return _encode_verdict(_verdict_prefix(queue, NF_ACCEPT) + packet_id)
+def accept_packet(queue: int, packet: QueuedPacket) -> Message:
+    """Accept a packet unchanged."""
+    return _verdict_message(queue, packet, NF_ACCEPT)
 
 
-def replace_packet(queue: int, packet_id: bytes, data: bytes) -> bytes:
-    """Encode the verdict that replaces a packet with `data`, which needs valid checksums, and runs the hook again."""
-    return _encode_verdict(_verdict_prefix(queue, NF_REPEAT) + packet_id + attribute(_PAYLOAD, data))
+def replace_packet(queue: int, packet: QueuedPacket, data: bytes) -> Message:
+    """Replace a packet with `data`, which needs valid checksums, and run the netfilter hook again (NF_REPEAT)."""
+    return _verdict_message(queue, packet, NF_REPEAT, attribute(_PAYLOAD, data))
 
 
-def _encode_verdict(body: bytes) -> bytes:
-    return HEADER.pack(HEADER.size + len(body), _VERDICT, NLM_F_REQUEST, 0, 0) + body
-
-
-@cache
-def _verdict_prefix(queue: int, verdict: int) -> bytes:
-    """Return the body of a verdict up to the packet's ID."""
-    return GENERIC.pack(0, 0, queue) + attribute(_VERDICT_HEADER, _U32.pack(verdict) + bytes(_ID_BYTES))[:-_ID_BYTES]
+def _verdict_message(queue: int, packet: QueuedPacket, verdict: int, extra_attributes: bytes = b"") -> Message:
+    return Message(
+        _VERDICT,
+        NLM_F_REQUEST,
+        GENERIC.pack(0, 0, queue)
+        + attribute(_VERDICT_HEADER, _U32.pack(verdict) + packet.packet_id)
+        + extra_attributes,
+    )

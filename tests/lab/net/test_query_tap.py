@@ -11,10 +11,13 @@ import pytest
 import trio
 
 from weave.controllers.networks.dns_intercept import bind_standby_nfqueues, open_dns_nfqueue, serve_queries
+from weave.controllers.networks.dns_queues import DnsQueueServer
 from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
 from weave.dns.answer import ContainerView
 from weave.dns.record_store import RecordStore
+from weave.dns.reply_cache import NativeReplyCache
+from weave.dns.responder import Responder
 from weave.dns.rtypes import SERVFAIL
 from weave.features.runtimes.docker.names import RESOLVER
 from weave.model.names import PeerName
@@ -79,6 +82,30 @@ def test_unanswered_queries_reach_docker_from_the_same_port(container: int) -> N
                 nursery.cancel_scope.cancel()
 
     trio.run(main)
+
+
+@pytest.mark.exhaustive
+def test_repeated_queries_are_answered_or_passed_on_by_the_thread(container: int) -> None:
+    store = RecordStore(me=PeerName("02:00:00:00:00:07"))
+    store.set_service_ips("web", [IPv4Address("10.32.0.9")])
+    responder = Responder(store, container_cache=NativeReplyCache.create())
+    server = DnsQueueServer(responder)
+    external_query = QUERY.replace(b"web", b"org")
+
+    async def main() -> None:
+        resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
+        with resolver, client, await open_dns_nfqueue(container, RESOLVER) as queue, trio.fail_after(DEADLINE_S):
+            async with server.open_nursery() as router:
+                router.start_soon(server.serve, queue, lambda: ContainerView(frozenset({""})))
+                for _ in range(3):
+                    await client.send(QUERY)
+                    await client.send(external_query)
+                    assert (await client.recv(512)).endswith(bytes([10, 32, 0, 9]))
+                    assert await resolver.recv(512) == external_query
+                router.cancel_scope.cancel()
+
+    trio.run(main)
+    assert responder.container_cache.hits.total() == 4
 
 
 def test_the_standby_answers_until_it_is_released(container: int, tmp_path: Path) -> None:

@@ -1,8 +1,8 @@
 """Intercept the DNS queries of a container before they reach its name server.
 
 The kernel delivers the queries through an NFQUEUE in the container's network namespace (see `dns_ruleset`). A query
-continues to the name server if the router does not answer it, if the queue is full, or if `serve_queries` is not
-running. The open socket keeps the namespace alive, so it must be closed when the container is detached.
+continues to the name server if the router does not answer it, if the queue is full, or if no socket is bound
+to the queue. The open socket keeps the namespace alive, so it must be closed when the container is detached.
 """
 
 import errno
@@ -21,6 +21,7 @@ from weave.controllers.networks.dns_ruleset import (
     is_from_loopback_to_remote_ip,
     resolver_block_transaction,
 )
+from weave.dns.limits import QUEUE_BURST, QUEUE_DATAGRAM_BYTES
 from weave.dns.message import BadQuery, NotAQuery, parse_query
 from weave.dns.relay import build_servfail
 from weave.model.addresses import IPAddress
@@ -29,25 +30,19 @@ from weave.net.containers.veth import LOOPBACK
 from weave.net.host import sysctl
 from weave.net.host.namespace import run_in_netns_async
 from weave.netlink import policy_routing
-from weave.netlink.codec import encode_message
+from weave.netlink.codec import encode_message, read_error, split_datagram
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER
+from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER, NLMSG_ERROR
 from weave.netlink.messages import set_link_up
-from weave.netlink.packet_queue import QueuedPacket, accept_packet, bind_queue, read_queued_packet, replace_packet
+from weave.netlink.packet_queue import QueuedPacket, accept_packet, bind_queue, read_queued_packets, replace_packet
 from weave.nft.routing import DNS_FALLBACK_PRIORITY, DNS_FALLBACK_TABLE, DNS_QUEUE, STANDBY_QUEUE
 
 COPIED_BYTES = 2048
 """The copy range of the queue, which exceeds the size of any DNS query."""
 MAX_QUEUED = 256
 """The queue length per container. Further queries bypass the queue and reach the name server."""
-RECEIVE_BYTES = 2 * COPIED_BYTES
-"""The size of a netlink datagram with one queued packet and its attributes, or with one error."""
-MAX_BATCH = 16
-"""The number of queries that are answered before yielding to other tasks."""
 _UNSUPPORTED = frozenset({errno.ENOENT, errno.EOPNOTSUPP})
 """The errors of a kernel that was built without one of the required nftables expressions."""
-_TRANSIENT = frozenset({errno.EAGAIN, errno.ENOBUFS})
-"""The errors of an empty queue, and of an overflow whose queries have bypassed the queue."""
 PURPOSE = "answer a container's DNS queries"
 BUSY_QUEUE_TIMEOUT_S = 2.0
 """The time in which the previous standby must close its queues, if the router stops right after it took them over."""
@@ -113,43 +108,59 @@ async def redirect_to_standby(namespace: int, name_server: IPAddress | None) -> 
 
 
 async def serve_queries(queue_socket: socket.socket, answer: Answer, queue: int = DNS_QUEUE) -> None:
-    """Answer the queued DNS queries until cancelled; raise `EnvironmentFailure` if the queue fails.
-
-    A lookup sends its A and AAAA queries together. So one pass of the event loop reads all queued queries, and one
-    system call returns their verdicts.
-    """
+    """Answer the queued DNS queries until cancelled; raise `EnvironmentFailure` if the queue fails."""
     while True:
         await trio.lowlevel.wait_readable(queue_socket)
-        try:
-            if verdicts := [_encode_verdict(packet, answer, queue) for packet in _receive_packets(queue_socket)]:
-                queue_socket.send(b"".join(verdicts))
-        except OSError as exc:
-            if exc.errno not in _TRANSIENT:
-                raise NetlinkFailure(PURPOSE, exc.errno or 0) from exc
+        answer_burst(queue_socket, _receive(queue_socket), answer, queue)
 
 
-def _receive_packets(queue_socket: socket.socket) -> list[QueuedPacket]:
-    """Return the queued packets, up to `MAX_BATCH`; raise `OSError` if the queue has failed."""
+def answer_burst(queue_socket: socket.socket, datagram: bytes, answer: Answer, queue: int = DNS_QUEUE) -> None:
+    """Answer a received netlink datagram and those that follow; raise `EnvironmentFailure` if the queue fails.
+
+    A lookup sends its A and AAAA queries together, so one system call returns all verdicts.
+    """
     packets: list[QueuedPacket] = []
+    while datagram:
+        _raise_netlink_error(datagram)
+        packets += read_queued_packets(datagram)
+        datagram = _receive(queue_socket) if len(packets) < QUEUE_BURST else b""
+    if verdicts := [_encode_verdict(packet, answer, queue) for packet in packets]:
+        try:
+            queue_socket.send(b"".join(verdicts))
+        except OSError as exc:
+            check_queue_error(exc)
+
+
+def check_queue_error(error: OSError) -> None:
+    """Raise `EnvironmentFailure`, unless the queue is only empty or has overflowed."""
+    if error.errno not in (errno.EAGAIN, errno.ENOBUFS):  # ENOBUFS: lost queries, which clients repeat
+        raise NetlinkFailure(PURPOSE, error.errno or 0) from error
+
+
+def _receive(queue_socket: socket.socket) -> bytes:
+    """Return the next netlink datagram; empty if there is none."""
     try:
-        while len(packets) < MAX_BATCH and (packet := read_queued_packet(queue_socket.recv(RECEIVE_BYTES))):
-            packets.append(packet)
+        return queue_socket.recv(QUEUE_DATAGRAM_BYTES)
     except OSError as exc:
-        if exc.errno not in _TRANSIENT:
-            raise
-    return packets
+        check_queue_error(exc)
+        return b""
+
+
+def _raise_netlink_error(datagram: bytes) -> None:
+    for notice in split_datagram(datagram):
+        if notice.message_type == NLMSG_ERROR and (code := read_error(notice)[0]) not in (0, errno.ENOENT):
+            raise NetlinkFailure(PURPOSE, code)  # ENOENT: a packet was removed before its verdict
 
 
 def _encode_verdict(packet: QueuedPacket, answer: Answer, queue: int) -> bytes:
     """Return the NFQUEUE verdict for a packet: accept it, or replace it with a DNS reply."""
-    packet_id, data = packet
-    query = extract_query(data)
+    query = extract_query(packet.data)
     reply = answer(query) if query else None
-    if reply is None and query and is_from_loopback_to_remote_ip(data):
+    if reply is None and query and is_from_loopback_to_remote_ip(packet.data):
         reply = _build_servfail(query)
     if reply is None:
-        return accept_packet(queue, packet_id)
-    return replace_packet(queue, packet_id, build_reply_packet(data, reply))
+        return encode_message(accept_packet(queue, packet), 0)
+    return encode_message(replace_packet(queue, packet, build_reply_packet(packet.data, reply)), 0)
 
 
 def _build_servfail(query: bytes) -> bytes | None:
@@ -210,8 +221,11 @@ def _bind_nfqueue(queue: int) -> socket.socket:
             )
         )
         with suppress(BlockingIOError):  # the kernel replies at once, and only with an error
-            read_queued_packet(opened.recv(RECEIVE_BYTES, socket.MSG_PEEK))
+            _raise_netlink_error(opened.recv(QUEUE_DATAGRAM_BYTES, socket.MSG_PEEK))
     except OSError as exc:
         opened.close()
         raise NetlinkFailure(PURPOSE, exc.errno or 0) from exc
+    except NetlinkFailure:
+        opened.close()
+        raise
     return opened

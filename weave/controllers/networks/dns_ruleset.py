@@ -14,7 +14,6 @@ allow no DNS, a second chain drops all packets to that resolver. The router stil
 """
 
 from collections.abc import Sequence
-from functools import lru_cache
 from struct import Struct
 
 from weave.model.addresses import IPAddress
@@ -198,8 +197,6 @@ _DONT_FRAGMENT = 0x4000
 _LOOPBACK_NET = 127
 _TTL = 64
 _CHECKSUM_AT = 10
-_MAX_CACHED_HEADERS = 256
-"""With Docker, all replies have the same addresses, so their IP headers differ only in the length."""
 
 
 def _find_udp_header(packet: bytes) -> int | None:
@@ -228,17 +225,12 @@ def build_reply_packet(packet: bytes, reply: bytes) -> bytes:
     source_port, port, _, _ = _UDP_HEADER.unpack_from(packet, offset)
     length = _UDP_HEADER.size + len(reply)
     if packet[0] >> 4 == 4:
-        ip_header = _encode_ipv4_reply_header(packet[_SOURCE_AT[4] : _IPV4.size], length)
-        return ip_header + _UDP_HEADER.pack(port, source_port, length, 0) + reply
+        head = _IPV4.pack(
+            0x45, 0, _IPV4.size + length, 0, _DONT_FRAGMENT, _TTL, IPPROTO_UDP, 0, packet[16:20], packet[12:16]
+        )
+        return with_checksum(head, offset=_CHECKSUM_AT) + _UDP_HEADER.pack(port, source_port, length, 0) + reply
     *_, client, server = _IPV6.unpack_from(packet)
     pseudo_header = _IPV6_PSEUDO_HEADER.pack(server, client, length, IPPROTO_UDP)
     padded = _UDP_HEADER.pack(port, source_port, length, 0) + reply + bytes(length % 2)
     udp_header = _UDP_HEADER.pack(port, source_port, length, checksum(pseudo_header + padded) or 0xFFFF)
     return _IPV6.pack(6 << 28, length, IPPROTO_UDP, _TTL, server, client) + udp_header + reply
-
-
-@lru_cache(maxsize=_MAX_CACHED_HEADERS)
-def _encode_ipv4_reply_header(query_addresses: bytes, udp_length: int) -> bytes:
-    client, server = query_addresses[:4], query_addresses[4:]
-    header = _IPV4.pack(0x45, 0, _IPV4.size + udp_length, 0, _DONT_FRAGMENT, _TTL, IPPROTO_UDP, 0, server, client)
-    return with_checksum(header, offset=_CHECKSUM_AT)

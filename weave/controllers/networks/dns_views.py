@@ -17,7 +17,8 @@ import trio
 
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.networks.dns_intercept import block_resolver, open_dns_nfqueue, serve_queries
+from weave.controllers.networks.dns_intercept import block_resolver, open_dns_nfqueue
+from weave.controllers.networks.dns_queues import DnsQueueServer
 from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
 from weave.controllers.networks.registry import NetworkRegistry
@@ -69,7 +70,7 @@ class DnsInterceptor:
         self.select_dns_denied = QueryHook[[Collection[IPAddress]], frozenset[IPAddress]]()
         """Returns the IPs whose policies allow no DNS. Call `sync_resolver_blocks` after a change."""
         self._name_registrar = name_registrar
-        self._responder = responder
+        self._queue_server = None if responder is None else DnsQueueServer(responder)
         self._registry = registry
         self._endpoint_publisher = endpoint_publisher
         self._dns_standby = standby
@@ -79,10 +80,15 @@ class DnsInterceptor:
         self._nursery: trio.Nursery | None = None
         self._nfqueue_handover_lock = trio.Lock()
         registry.on_changed.subscribe(self.invalidate_container_networks)
+        if self._queue_server is not None:
+            name_registrar.record_store.on_changed.subscribe(self._queue_server.invalidate)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Answer queries until cancelled."""
-        async with trio.open_nursery() as self._nursery:
+        if self._queue_server is None:
+            task_status.started()
+            return
+        async with self._queue_server.open_nursery() as self._nursery:
             task_status.started()
             await trio.sleep_forever()
 
@@ -156,6 +162,8 @@ class DnsInterceptor:
         """Look up each container's networks again at its next query, because networks or interfaces have changed."""
         for namespace in self._intercepted_namespaces.values():
             namespace.view = None
+        if self._queue_server is not None:
+            self._queue_server.invalidate()
 
     async def sync_resolver_blocks(self) -> None:
         """Block Docker's resolver in exactly the containers whose policies allow no DNS."""
@@ -237,11 +245,10 @@ class DnsInterceptor:
             await self._answer_queries(namespace, queue)
 
     async def _answer_queries(self, namespace: _InterceptedNamespace, queue: socket.socket) -> None:
-        assert self._responder is not None, "a router without DNS intercepts no queries"
-        answer = self._responder.handle_intercepted_query
+        assert self._queue_server is not None, "a router without DNS intercepts no queries"
         with queue, namespace.cancel_scope:
             try:
-                await serve_queries(queue, lambda query: answer(query, self._find_view(namespace)))
+                await self._queue_server.serve(queue, lambda: self._find_view(namespace))
             except WeaveError as exc:
                 _log_intercept_failure(", ".join(sorted(namespace.macs)), exc)
 

@@ -1,15 +1,9 @@
 """The rules and packets by which a container's DNS queries come to the router."""
 
-import errno
-import struct
-
-import pytest
-
 from weave.controllers.networks.dns_ruleset import build_reply_packet, dns_intercept_transaction, extract_query
 from weave.netlink.codec import KernelReply, Message, encode_message
-from weave.netlink.constants import NLMSG_ERROR
 from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table_name
-from weave.netlink.packet_queue import accept_packet, read_queued_packet
+from weave.netlink.packet_queue import QueuedPacket, accept_packet, read_queued_packets
 from weave.system.checksum import checksum
 
 # Captured in a container: `nslookup web` asks 127.0.0.11.
@@ -45,15 +39,6 @@ def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:
 
 def test_packets_are_read_from_what_the_kernel_sends() -> None:
     body = bytes.fromhex("0200 1a7f 0b000100 0000002a 080003 00 0d000a00") + b"the packet\0\0\0"[:9] + bytes(3)
-    packet_id, packet = read_queued_packet(encode_message(Message(3 << 8, 0, body), 0))
-    assert (packet_id, packet) == (bytes.fromhex("0000002a"), b"the packe")
-    assert bytes.fromhex("00000001 0000002a") in accept_packet(6783, packet_id)
-
-
-def test_a_netlink_error_is_raised_unless_the_packet_is_merely_gone() -> None:
-    def encode_error(code: int) -> bytes:
-        return encode_message(Message(NLMSG_ERROR, 0, struct.pack("=i", -code) + bytes(16)), 0)
-
-    assert read_queued_packet(encode_error(errno.ENOENT)) is None
-    with pytest.raises(PermissionError):
-        read_queued_packet(encode_error(errno.EPERM))
+    [packet] = read_queued_packets(encode_message(Message(3 << 8, 0, body), 0))
+    assert packet == QueuedPacket(bytes.fromhex("0000002a"), b"the packe")
+    assert bytes.fromhex("00000001 0000002a") in accept_packet(6783, packet).body
