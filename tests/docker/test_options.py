@@ -1,5 +1,6 @@
-"""Docker's less common settings on two dual-stack hosts, whose daemons run with `userland-proxy: false`."""
+"""Docker's less common settings on two dual-stack hosts, with `userland-proxy: false`, an MTU and a small pool."""
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -12,6 +13,7 @@ from weave.lab.names import underlay_address
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker"), pytest.mark.timeout(900)]
 GET = ("busybox", "timeout", "3", "wget", "-qO-")
 RANGES = "--ipalloc-range=10.32.0.0/12,fd00:32::/64"
+DAEMON_OPTIONS = ("--userland-proxy=false", "--mtu=1400", "--default-address-pool=base=172.30.0.1/16,size=28")
 
 
 @pytest.fixture(scope="module", params=VERSIONS)
@@ -21,9 +23,7 @@ def version(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="module")
 def hosts(version: str) -> Iterator[DockerHosts]:
-    with docker_hosts(
-        "dockeropts", version, daemon_options=("--userland-proxy=false",), router_options=(RANGES,)
-    ) as made:
+    with docker_hosts("dockeropts", version, daemon_options=DAEMON_OPTIONS, router_options=(RANGES,)) as made:
         yield made
 
 
@@ -45,6 +45,20 @@ def test_containers_reach_published_ports_but_no_other_port(hosts: DockerHosts) 
     assert fetch(docker, "wiki", f"{underlay_address(1)}:7002") == "blog"
     gateway_side = re.findall(r"inet (172\.\S+)/", docker.run("exec", "blog", "ip", "-4", "address"))
     assert [fetch(docker, "wiki", address) for address in gateway_side] == [""]
+
+
+@pytest.mark.exhaustive
+def test_weaves_gwbridge_has_room_and_the_daemons_mtu_and_isolates_containers(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    for network in ("left", "right"):
+        docker.create_network(network, "--opt=subnet=own")
+    serve(docker, "left", "left")
+    [gwbridge] = json.loads(docker.run("network", "inspect", "docker_gwbridge"))
+    assert gwbridge["IPAM"]["Config"][0]["Subnet"] == "172.30.16.0/20"
+    eth0 = docker.run("exec", "left", "ip", "-4", "address", "show", "eth0")
+    assert " mtu 1400 " in eth0
+    [address] = re.findall(r"inet (\S+)/", eth0)
+    assert [fetch(docker, network, address) for network in ("host", "right", "bridge")] == ["left", "", ""]
 
 
 def test_expose_opens_only_the_subnets_that_it_names(hosts: DockerHosts) -> None:

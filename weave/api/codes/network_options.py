@@ -32,6 +32,41 @@ NETWORK_OPTION_IGNORED = FindingType(
     "the network {network} has settings that have no effect with weave: {options}",
     remedy="recreate the network without these settings",
 )
+NETWORK_DEFAULT_IPV6_IGNORED = FindingType(
+    "network-default-ipv6-ignored",
+    "router",
+    "the network {network} has no IPv6, because dockerd's default com.docker.network.enable_ipv6 applies only to "
+    "bridge networks",
+    remedy="recreate the network with `enable_ipv6: true`, or with com.docker.network.enable_ipv6=false in its "
+    "`driver_opts`",
+)
+GWBRIDGE_MTU_TOO_LARGE = FindingType(
+    "gwbridge-mtu-too-large",
+    "router",
+    "docker_gwbridge has the MTU {mtu}, but dockerd is configured for {daemon_mtu}, so the downloads of containers in "
+    "weave networks can hang",
+    remedy="stop these containers, run `docker network rm docker_gwbridge`, and start them again",
+)
+GWBRIDGE_TOO_SMALL = FindingType(
+    "gwbridge-too-small",
+    "router",
+    "the subnet {subnet} of docker_gwbridge limits all weave networks of this host to {capacity} running containers",
+    remedy="stop these containers, run `docker network rm docker_gwbridge`, and start them again; if this warning "
+    "remains, add a larger pool to dockerd's `default-address-pools`",
+)
+DOCKER_HAIRPIN_BLOCKED = FindingType(
+    "docker-hairpin-blocked",
+    "router",
+    "containers in weave networks cannot reach each other's published ports on this host, because Docker uses its "
+    "nftables backend without the userland proxy",
+    remedy="set `userland-proxy: true` or `firewall-backend: iptables` in daemon.json",
+)
+CONTAINER_NETWORK_MISSING = FindingType(
+    "container-network-missing",
+    "container",
+    "the container {container} runs without its network {network}; Docker 29 removes a network after a failed start",
+    remedy="recreate the container, as with `docker compose up -d --force-recreate`",
+)
 ICC_DISABLED = FindingType(
     "icc-disabled",
     "isolation",

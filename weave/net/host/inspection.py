@@ -272,13 +272,18 @@ def list_main_routes(netlink: Netlink) -> list[KernelRoute]:
 
 
 def _main_routes(netlink: Netlink, version: int) -> list[KernelRoute]:
+    return [route for route in list_routes(netlink, version) if route.table == RT_TABLE_MAIN]
+
+
+def list_routes(netlink: Netlink, version: int) -> list[KernelRoute]:
+    """Return the routes of one IP version, in all tables."""
     try:
         bodies = netlink.dump(messages.dump_routes(version), "list routes")
     except NetlinkFailure:
         if version == 6:
             return []
         raise
-    return [route for route in map(read_route, bodies) if route is not None and route.table == RT_TABLE_MAIN]
+    return [route for route in map(read_route, bodies) if route is not None]
 
 
 def _namespace_paths() -> Iterator[Path | str]:

@@ -3,12 +3,14 @@
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import trio
 
 from store import Store
 from weave.api import codes
+from weave.api.findings import Finding
 from weave.api.server.app import ApiStatistics
 from weave.api.server.serve import serve_app
 from weave.clock import sleep_aligned_to_second
@@ -24,6 +26,7 @@ from weave.errors import WeaveError
 from weave.features.runtimes.docker.bridge_names import BridgeNameTracker
 from weave.features.runtimes.docker.bridge_services import BridgeServiceTracker
 from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
+from weave.features.runtimes.docker.connectivity.gwbridge import GwbridgeCreator, list_reserved_subnets
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.aliases import DRIVER, socket_path, symlink_driver_aliases
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
@@ -91,8 +94,12 @@ class DockerIntegration:
             name="Docker",
             on_containers_changed=self._on_containers_changed,
             tasks=(self.run, self.guard_forwarding),
-            warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings),
+            warnings=self._list_warnings,
         )
+
+    def _list_warnings(self) -> list[Finding]:
+        list_label_warnings = codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings)
+        return [*list_label_warnings(), *self.hairpin_rule.list_warnings()]
 
     def _on_containers_changed(self) -> None:
         self.bridge_services.reconciler.trigger()
@@ -217,6 +224,7 @@ def build_docker_integration(
     provisioner = NetworkProvisioner(daemon, networks)
     failures = DockerFailures(daemon, provisioner.unusable_networks)
     runtime_inventory.failure_sources.subscribe(failures.list_findings)
+    watcher.on_event.subscribe(failures.handle_event)
     driver = DockerDriver(
         local_peer=local_peer,
         daemon=daemon,
@@ -232,6 +240,8 @@ def build_docker_integration(
         policy_labels=PolicyLabelRecord(store),
         gateways=gateways,
     )
+    reserved_subnets = partial(list_reserved_subnets, networks.subnet_allocator.ipam_ranges, settings.resolv_conf)
+    driver.on_gwbridge_needed.subscribe(GwbridgeCreator(daemon, reserved_subnets).ensure)
     secondary_networks = DockerSecondaryNetworks(store, engine, secondary_interfaces)
     secondary_interfaces.on_attached.subscribe(secondary_networks.handle_attach)
     return DockerIntegration(

@@ -9,6 +9,7 @@ import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -22,6 +23,7 @@ from weave.features.runtimes.docker.engine import (
     read_container_labels,
     translate_parse_errors,
 )
+from weave.features.runtimes.docker.network_store import read_requested_gateways
 from weave.hooks import Hook
 from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_ip_interface, parse_network
 
@@ -101,6 +103,8 @@ class DockerContainerInfo:
     """The image's name, or its id if the name now belongs to another image."""
     image_id: str = ""
     command: str = ""
+    network_mode: str = ""
+    """The name or id of the first network with which the container was created."""
 
     @property
     def compose_service_digests(self) -> ComposeServiceDigests | None:
@@ -144,6 +148,9 @@ class DockerDaemon:
         """Returns whether Docker has finished starting, and serves its API."""
         self.on_connected = Hook[[]]()
         """Called when Docker responds for the first time, and when it responds again after a timeout."""
+        self.on_joining = Hook[[JoiningContainer, str]]()
+        """Called with a container that Docker is connecting, and the id of the network."""
+        self._data_root = ""
         self._is_unresponsive = False
         self._became_unresponsive = trio.Event()
 
@@ -217,11 +224,25 @@ class DockerDaemon:
 
     async def list_address_pools(self) -> Sequence[DefaultAddressPool]:
         """Return Docker's default address pools; empty if Docker is unresponsive."""
-        info = await self.request_if_responsive("GET", "info")
+        info = await self._read_info()
+        if info is None:
+            return ()
         with translate_parse_errors("its address pools"):
-            named = info.get("DefaultAddressPools") or () if isinstance(info, dict) else ()
-            configured = [_parse_address_pool(pool) for pool in named]
-        return () if info is None else (*(configured or DEFAULT_POOLS), UNIQUE_LOCAL)
+            configured = [_parse_address_pool(pool) for pool in info.get("DefaultAddressPools") or ()]
+        return (*(configured or DEFAULT_POOLS), UNIQUE_LOCAL)
+
+    async def list_requested_gateways(self, network_id: str) -> Mapping[str, str]:
+        """Return the subnets that the user has set, each with the user's gateway or ""; raise `EnvironmentFailure`."""
+        if not self._data_root:  # the query is slow, and `list_address_pools` has usually just sent it
+            await self._read_info()
+        return read_requested_gateways(Path(f"/proc/{self.engine.daemon_pid}/root{self._data_root}"), network_id)
+
+    async def _read_info(self) -> Mapping[str, Any] | None:
+        info = await self.request_if_responsive("GET", "info")
+        if not isinstance(info, dict):
+            return None
+        self._data_root = str(info.get("DockerRootDir", ""))
+        return info
 
     async def list_containers(self) -> list[DockerContainerInfo] | None:
         """Return all containers, including stopped containers; None if Docker is unresponsive."""
@@ -237,7 +258,9 @@ class DockerDaemon:
         """
         if self.is_serving_api() or await self._ping():
             with trio.move_on_after(SERVING_TIMEOUT_S), suppress(EnvironmentFailure):
-                return await self.engine.find_container_by_endpoint(network, endpoint)
+                joining = await self.engine.find_container_by_endpoint(network, endpoint)
+                self.on_joining(joining, network)
+                return joining
         return None
 
     async def find_starting_containers(self, names: Collection[str]) -> frozenset[str]:
@@ -307,6 +330,7 @@ def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo
         image=str(description.get("Image") or ""),
         image_id=str(description.get("ImageID") or ""),
         command=str(description.get("Command") or ""),
+        network_mode=str((description.get("HostConfig") or {}).get("NetworkMode") or ""),
     )
 
 

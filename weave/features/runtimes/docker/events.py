@@ -46,6 +46,8 @@ class ContainerEvent:
     """Docker's action. The action of a network event has the prefix `network-`."""
     container: str
     """The container's id; empty for a network event without a container."""
+    network: str = ""
+    """The network's id, in a network event."""
 
 
 class DockerEventWatcher:
@@ -142,5 +144,6 @@ def parse_event(line: bytes) -> ContainerEvent:
         event = json.loads(line)
         kind = str(event["Action"]).partition(":")[0]  # as in `health_status: unhealthy`
         if event.get("Type") == "network":
-            return ContainerEvent(f"network-{kind}", str(event["Actor"]["Attributes"].get("container", "")))
+            actor = event["Actor"]
+            return ContainerEvent(f"network-{kind}", str(actor["Attributes"].get("container", "")), str(actor["ID"]))
         return ContainerEvent(kind, str(event["Actor"]["ID"]))

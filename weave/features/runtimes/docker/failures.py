@@ -2,6 +2,9 @@
 
 Docker stores the error of a failed start with the container, whatever the cause. A refused network, and a container of
 `docker run --rm`, leave nothing in Docker. So the driver's last error of each kind is kept, in memory.
+
+Docker 29 removes a network from a container that fails to join it, and the next start succeeds without that network.
+Docker still names the container's first network. For the other networks, the incomplete joins are kept, in memory.
 """
 
 import time
@@ -19,7 +22,8 @@ from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
 from weave.features.runtimes.docker.driver.protocol import Request
-from weave.features.runtimes.docker.engine import NoSuchObject, translate_parse_errors
+from weave.features.runtimes.docker.engine import JoiningContainer, NoSuchObject, translate_parse_errors
+from weave.features.runtimes.docker.events import ContainerEvent
 from weave.model.labels import compose_service_of
 from weave.system.concurrency import gather
 
@@ -32,6 +36,7 @@ INSPECT_TIMEOUT_S = 3.0
 MAX_ERROR_CHARACTERS = 400
 COMMAND_FAILED = (126, 127)
 """The exit codes of a container whose command cannot be executed, which is no fault of its network."""
+RECREATE_REMEDY = "correct that error and recreate the container, because Docker has removed its network"
 REFUSAL_BY_METHOD = {
     "IpamDriver.RequestPool": codes.DOCKER_NETWORK_REFUSED,
     "NetworkDriver.CreateNetwork": codes.DOCKER_NETWORK_REFUSED,
@@ -58,6 +63,20 @@ class DockerFailures:
         self._daemon = daemon
         self._unusable_networks = unusable_networks
         self._refusals: dict[FindingType, Refusal] = {}
+        self._incomplete_joins: dict[str, set[str]] = {}
+        """The ids of the networks that each container has begun to join at a start, by container id."""
+        daemon.on_joining.subscribe(self._record_join)
+
+    def _record_join(self, container: JoiningContainer, network_id: str) -> None:
+        if not container.is_running:
+            self._incomplete_joins.setdefault(container.container_id, set()).add(network_id)
+
+    async def handle_event(self, event: ContainerEvent) -> None:
+        """Forget a join that has succeeded, and the joins of a removed container."""
+        if event.action == "network-connect":
+            self._incomplete_joins.get(event.container, set()).discard(event.network)
+        elif event.action == "destroy":
+            self._incomplete_joins.pop(event.container, None)
 
     def record_response(self, method: str, request: Request, error: str) -> None:
         """Keep the error of a plugin request, until a request of the same kind succeeds."""
@@ -81,18 +100,44 @@ class DockerFailures:
             for network_id, reason in self._unusable_networks.items()
             if network_id in names
         ]
-        stopped = [row for row in containers if not row.is_running and not row.network_names.isdisjoint(names.values())]
-        failed = await gather(lambda row: self._find_start_failure(row, names.values()), stopped[:MAX_INSPECTED])
+        stopped = [
+            container
+            for container in containers
+            if not container.is_running
+            if container.network_names.intersection(names.values()) or self._list_lost_networks(container, names)
+        ]
+        failed = await gather(lambda container: self._find_start_failure(container, names), stopped[:MAX_INSPECTED])
         findings += filter(None, failed)
-        return findings + [
+        findings += [
             kind.finding(THIS_HOST, error=refusal.error, network=names.get(refusal.network_id, "a weave network"))
             for kind, refusal in self._refusals.items()
             if trio.current_time() < refusal.expires_at
             and refusal.network_id in ("", *names)
             and not (findings and kind is codes.DOCKER_JOIN_REFUSED)  # those findings have the error, and more
         ]
+        return findings + [
+            codes.CONTAINER_NETWORK_MISSING.finding(THIS_HOST, container=container.name, network=network)
+            for container in containers
+            if container.is_running
+            for network in self._list_lost_networks(container, names)
+        ]
 
-    async def _find_start_failure(self, container: DockerContainerInfo, networks: Collection[str]) -> Finding | None:
+    def _list_lost_networks(self, container: DockerContainerInfo, names_by_id: Mapping[str, str]) -> list[str]:
+        """Return the weave networks that a container should have, but lacks.
+
+        A container that Compose does not manage may have been moved from its first network to another on purpose.
+        """
+        expected = set(self._incomplete_joins.get(container.container_id, ()))
+        if not container.network_names or compose_service_of(container.labels) is not None:
+            expected.add(container.network_mode)
+        names = {name for network_id, name in names_by_id.items() if network_id in expected or name in expected}
+        return sorted(names - container.network_names)
+
+    async def _find_start_failure(
+        self, container: DockerContainerInfo, names_by_id: Mapping[str, str]
+    ) -> Finding | None:
+        lost = self._list_lost_networks(container, names_by_id)
+        networks = container.network_names.intersection(names_by_id.values()).union(lost)
         try:
             with trio.move_on_after(INSPECT_TIMEOUT_S), suppress(NoSuchObject):
                 description = await self._daemon.engine.inspect("containers", container.container_id, "json")
@@ -113,10 +158,11 @@ def _start_failure_finding(
     restart_policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
     is_declared = restart_policy != "no" or compose_service_of(container.labels) is not None
     is_recent = time.time() - datetime.fromisoformat(description["Created"]).timestamp() < RECENT_S
-    networks = ", ".join(sorted(container.network_names.intersection(weave_networks)))
     finding = codes.CONTAINER_START_FAILED.finding(
-        THIS_HOST, container=container.name, networks=networks, error=_as_one_line(error)
+        THIS_HOST, container=container.name, networks=", ".join(sorted(weave_networks)), error=_as_one_line(error)
     )
+    if not container.network_names.issuperset(weave_networks):
+        finding = replace(finding, remedy=RECREATE_REMEDY)
     return (
         replace(finding, container=ContainerRef(container.container_id, container.name))
         .qualified_if(DEFERRED in error, Qualifier.STARTING)  # see `late_start`

@@ -3,12 +3,15 @@
 Docker then DNATs such a connection from `docker_gwbridge` back to `docker_gwbridge`, and drops it, because that bridge
 forbids traffic between containers. An accept in another table cannot override that drop, so the rule goes into
 Docker's chain `DOCKER-USER`, after the operator's rules. Only DNATed connections match, so networks stay isolated.
+Docker's nftables backend has no such chain, so it gets a warning instead.
 """
 
 import logging
 
 import trio
 
+from weave.api import codes
+from weave.api.findings import Finding
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.foreign_interfaces import DOCKER_GATEWAY
@@ -25,6 +28,12 @@ def is_userland_proxy_disabled(nat_output: str) -> bool:
     return any(line.endswith("-j DOCKER") and "127.0.0.0/8" not in line for line in nat_output.splitlines())
 
 
+async def is_nftables_without_userland_proxy() -> bool:
+    """Return whether Docker uses its nftables backend, and DNATs loopback addresses there."""
+    done = await run_program(["nft", "list", "chain", "ip", "docker-bridges", "nat-OUTPUT"], b"", None, "install nft")
+    return any(b" jump " in line and b"127.0.0.0/8" not in line for line in done.stdout.splitlines())
+
+
 def hairpin_rule_position(listing: str) -> int | None:
     """Return where to insert the hairpin rule, given the output of `iptables -S`; None if the rule exists."""
     rules = [line for line in listing.splitlines() if line.startswith("-A ")]
@@ -39,7 +48,12 @@ class HairpinRule:
     def __init__(self, *, is_enabled: bool) -> None:
         self._is_enabled = is_enabled
         self._has_checked_since_docker_start = False
+        self._is_blocked_by_nftables = False
         self._lock = trio.Lock()
+
+    def list_warnings(self) -> list[Finding]:
+        """Return a warning if Docker needs the rule, but has no chain for it."""
+        return [codes.DOCKER_HAIRPIN_BLOCKED.finding()] if self._is_blocked_by_nftables else []
 
     async def ensure(self) -> None:
         """Add the hairpin rule if Docker needs it. The check runs once after each start of the router or Docker."""
@@ -48,6 +62,7 @@ class HairpinRule:
                 return
             self._has_checked_since_docker_start = True
             try:
+                self._is_blocked_by_nftables = await is_nftables_without_userland_proxy()
                 nat_output = await run_iptables("-t nat -S OUTPUT")
                 position = (
                     hairpin_rule_position(await run_iptables(f"-S {CHAIN}"))

@@ -11,10 +11,11 @@ from tests.unit.controllers.host import fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.features.runtimes.docker.test_connectivity import network
 from tests.unit.features.runtimes.docker.test_driver import FakeEngine, connectivity_of
+from weave.api.findings import Finding
 from weave.api.severity import BROKEN, WARNING
 from weave.features.runtimes.docker.connectivity import controller
 from weave.features.runtimes.docker.connectivity.daemon_defaults import read_bridge_defaults
-from weave.features.runtimes.docker.connectivity.findings import daemon_default_findings
+from weave.features.runtimes.docker.connectivity.findings import ENABLE_IPV6, daemon_default_findings
 from weave.features.runtimes.docker.connectivity.options import HOST_BINDING, ICC, BridgeOptions
 from weave.features.runtimes.docker.daemon import DockerDaemon, parse_network_info
 from weave.features.runtimes.docker.engine import JoiningContainer
@@ -71,3 +72,11 @@ async def test_a_network_gets_the_defaults_or_a_finding(tmp_path: Path, monkeypa
 )
 def test_a_default_without_effect_gets_no_finding(defaults: dict[str, str], is_internal: bool) -> None:
     assert not [*daemon_default_findings(parse_network_info(network(Internal=is_internal)), defaults, BridgeOptions())]
+
+
+def test_a_network_without_the_daemons_default_ipv6_gets_a_warning() -> None:
+    def list_findings(**fields: object) -> list[Finding]:
+        return [*daemon_default_findings(parse_network_info(network(**fields)), {ENABLE_IPV6: "true"}, BridgeOptions())]
+
+    assert_replayed("network-default-ipv6-ignored", WARNING, list_findings())
+    assert list_findings(EnableIPv6=True) == list_findings(Options={ENABLE_IPV6: "false"}) == []

@@ -12,6 +12,8 @@ from tests.unit.features.runtimes.docker.test_late_start import Engine
 from weave.api.severity import BROKEN, WARNING, Severity
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
+from weave.features.runtimes.docker.engine import JoiningContainer
+from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.failures import RECENT_S, DockerFailures
 
 ERROR = "driver failed programming external connectivity:\n port is already allocated"
@@ -66,3 +68,20 @@ async def test_the_refusal_of_a_removed_container_expires(autojump_clock: MockCl
 
 async def test_a_container_that_cannot_be_inspected_is_not_tested() -> None:
     assert_replayed("address-not-tested", WARNING, await DockerFailures(docker(State=None), {}).list_findings())
+
+
+@pytest.mark.parametrize("is_from_compose", [False, True])
+async def test_only_composes_containers_must_stay_in_their_first_network(is_from_compose: bool) -> None:
+    labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "web"} if is_from_compose else {}
+    daemon = docker(network="bridge", State="running", HostConfig={"NetworkMode": "mesh"}, Labels=labels)
+    assert len(await DockerFailures(daemon, {}).list_findings()) == is_from_compose
+
+
+async def test_a_further_network_is_missing_until_its_join_succeeds() -> None:
+    daemon = docker(network="bridge", State="running")
+    failures = DockerFailures(daemon, {})
+    daemon.on_joining(JoiningContainer("c1", "web", {}, None, (), is_running=False, is_network_internal=False), "n1")
+    await failures.handle_event(ContainerEvent("network-connect", "c1", "n2"))
+    assert_replayed("container-network-missing", WARNING, await failures.list_findings())
+    await failures.handle_event(ContainerEvent("network-connect", "c1", "n1"))
+    assert await failures.list_findings() == []

@@ -4,6 +4,8 @@ from subprocess import CompletedProcess
 
 import pytest
 
+from tests.unit.codes.assertions import assert_replayed
+from weave.api.severity import WARNING
 from weave.features.runtimes.docker.hairpin import RULE, HairpinRule, hairpin_rule_position, is_userland_proxy_disabled
 
 DROP, RETURN = "-A DOCKER-USER -s 192.0.2.0/24 -j DROP", "-A DOCKER-USER -j RETURN"
@@ -28,6 +30,7 @@ class FakeIptables:
 
     def __init__(self) -> None:
         self.rules = [DROP, RETURN]
+        self.nftables_rule = ""
         self.is_broken = False
 
     async def run(self, argv: list[str], *_arguments: object) -> CompletedProcess[bytes]:
@@ -37,6 +40,8 @@ class FakeIptables:
         match argv[2:]:
             case ["-t", "nat", "-S", "OUTPUT"]:
                 output = "-A OUTPUT -m addrtype --dst-type LOCAL -j DOCKER"
+            case ["chain", "ip", "docker-bridges", "nat-OUTPUT"]:
+                output = self.nftables_rule
             case ["-S", "DOCKER-USER"]:
                 output = "\n".join(self.rules)
             case ["-I", chain, position, *rule]:
@@ -79,3 +84,13 @@ async def test_a_failure_of_iptables_is_logged_once(iptables: FakeIptables, capl
     await rule.remove()
     [message] = caplog.messages
     assert message.startswith("cannot add a rule to DOCKER-USER")
+
+
+async def test_the_nftables_backend_gets_a_warning_without_the_userland_proxy(iptables: FakeIptables) -> None:
+    rule = HairpinRule(is_enabled=True)
+    iptables.nftables_rule = "\t\tfib daddr type local counter packets 0 bytes 0 jump nat-prerouting-and-output"
+    await rule.ensure()
+    assert_replayed("docker-hairpin-blocked", WARNING, rule.list_warnings())
+    iptables.nftables_rule = f"ip daddr != 127.0.0.0/8 {iptables.nftables_rule}"
+    await rule.recheck_after_docker_restart()
+    assert not rule.list_warnings()

@@ -24,6 +24,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.connectivity import findings
 from weave.features.runtimes.docker.connectivity.daemon_defaults import read_bridge_defaults
 from weave.features.runtimes.docker.connectivity.forwarding import list_ipv6_interfaces, list_uplinks
+from weave.features.runtimes.docker.connectivity.gwbridge_spec import gwbridge_findings
 from weave.features.runtimes.docker.connectivity.ipv6 import Ipv6Controller, endpoint_of
 from weave.features.runtimes.docker.connectivity.listing import (
     DockerListing,
@@ -44,7 +45,7 @@ from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.engine import JoiningContainer
 from weave.features.runtimes.docker.events import HEALTH_STATUS, ContainerEvent
 from weave.model.addresses import IPAddress, ip_interface, mac_bytes
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.model.runtime_containers import PublishedPort, RuntimeContainer
 from weave.system.reconciler import Reconciler
 
@@ -278,6 +279,9 @@ class ConnectivityController:
             yield from findings.network_findings(network, self._host_ips)
             enforced = self.find_settings(network.network_id, None).options
             yield from findings.daemon_default_findings(network, self._bridge_defaults, enforced)
+        if any(not network.is_internal for network in self._listing.networks):
+            used_ips = sum(interface.bridge == DOCKER_GATEWAY for interface in self._list_foreign_interfaces())
+            yield from gwbridge_findings(self._listing.bridge_networks, self._bridge_defaults, used_ips)
         if self._bridge_defaults_error and self._listing.networks:
             yield codes.NETWORK_DEFAULTS_UNKNOWN.finding(error=self._bridge_defaults_error)
         unrecorded = self._attachments_by_endpoint().keys() - self._records.endpoints.keys()

@@ -21,8 +21,10 @@ from weave.features.runtimes.docker.connectivity.state import (
 from weave.features.runtimes.docker.daemon import DockerNetworkInfo
 from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.model.addresses import EVERYWHERE, IPAddress
+from weave.model.go_booleans import TRUE
 from weave.model.runtime_containers import PublishedPort
 
+ENABLE_IPV6 = "com.docker.network.enable_ipv6"
 MAX_LISTED = 8
 MAX_OPTION_CHARACTERS = 100
 """The limits for the options that one message quotes."""
@@ -65,7 +67,9 @@ def network_findings(network: DockerNetworkInfo, host_ips: Collection[IPAddress]
 def daemon_default_findings(
     network: DockerNetworkInfo, defaults: Mapping[str, str], enforced: BridgeOptions
 ) -> Iterator[Finding]:
-    """Yield a finding if the daemon's defaults for bridge networks have restrictions that a weave network lacks."""
+    """Yield a finding if a weave network lacks a restriction, or the IPv6, of the daemon's defaults for bridges."""
+    if defaults.get(ENABLE_IPV6) in TRUE and ENABLE_IPV6 not in network.options and 6 not in network.ip_versions:
+        yield codes.NETWORK_DEFAULT_IPV6_IGNORED.finding(network=network.name)
     missing = [
         f"{key}={value}"
         for key, value in sorted(defaults.items())

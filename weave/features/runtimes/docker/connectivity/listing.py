@@ -58,6 +58,7 @@ class DockerListing:
     containers: Sequence[ListedContainer] = ()
     other_ports: Sequence[PublishedPort] = ()
     """The published ports of the containers without a weave network."""
+    bridge_networks: Sequence[DockerNetworkInfo] = ()
 
     def list_ports_outside(self, network_id: str) -> tuple[PublishedPort, ...]:
         """Return the ports that Docker publishes for the containers that are not in this weave network."""
@@ -71,9 +72,8 @@ class DockerListing:
 async def read_listing(engine: DockerApiClient) -> DockerListing:
     """Query Docker; raise `EnvironmentFailure` if that fails."""
     entries = cast("list[Mapping[str, Any]]", await engine.call("GET", "containers", "json"))
-    descriptions = cast("list[Mapping[str, Any]]", await engine.call("GET", "networks"))
-    with translate_parse_errors("containers and networks"):
-        networks = {network.network_id: network for network in map(parse_network_info, descriptions)}
+    networks = {network.network_id: network for network in await read_networks(engine)}
+    with translate_parse_errors("containers"):
         containers = [
             _parse_listed_container(entry, networks) for entry in entries if entry.get("State") != "restarting"
         ]
@@ -85,7 +85,15 @@ async def read_listing(engine: DockerApiClient) -> DockerListing:
                 if container.has_weave_network
             ],
             [port for container in containers if not container.has_weave_network for port in container.ports],
+            [network for network in networks.values() if network.driver == "bridge"],
         )
+
+
+async def read_networks(engine: DockerApiClient) -> list[DockerNetworkInfo]:
+    """Return the networks of all drivers; raise `EnvironmentFailure` if that fails."""
+    descriptions = cast("list[Mapping[str, Any]]", await engine.call("GET", "networks"))
+    with translate_parse_errors("networks"):
+        return [parse_network_info(description) for description in descriptions]
 
 
 def parse_port_map(bindings: Any) -> tuple[PublishedPort, ...]:

@@ -15,7 +15,7 @@ that start (decision 0038). So nothing slow may happen between the deletion and 
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import trio
@@ -156,12 +156,14 @@ class NetworkProvisioner:
         network = await self._wait_until_listed(network_id)
         if network is None or await self._withdraw_if_subnet_conflicts(network):
             return
+        if not network.uses_weave_ipam:
+            network = await self._drop_automatic_settings(network)
         spec = self._network_to_spec(network)
         desired = self._subnet_allocator.choose_subnets(spec)
         if network.uses_weave_ipam and (network.subnets or not self._subnet_allocator.exclude_shared_subnets(desired)):
             await self.publish_network(network)
             return
-        chosen = () if network.uses_weave_ipam or _has_automatic_subnets(network) else network.subnets
+        chosen = () if network.uses_weave_ipam else network.subnets
         try:
             for subnet in chosen:
                 self._subnet_allocator.check_subnet_in_range(subnet)
@@ -170,6 +172,26 @@ class NetworkProvisioner:
             return
         with self._subnet_allocator.reserve_subnets(spec, desired):
             await self._recreate_network(network, desired)
+
+    async def _drop_automatic_settings(self, network: DockerNetworkInfo) -> DockerNetworkInfo:
+        """Return a network without the gateways, and the subnets outside weave's range, that Docker has chosen."""
+        if not all(pool.get("Gateway") for pool in network.ipam_pools):  # Docker's own subnets have a gateway
+            return network
+        try:
+            requested = await self._daemon.list_requested_gateways(network.network_id)
+        except EnvironmentFailure as exc:
+            log.warning(
+                "cannot find out whether the user has set a network's subnets; replacing any outside weave's range",
+                extra=fields(network=network.name, subnets=",".join(map(str, network.subnets)), reason=exc),
+            )
+            requested = {}
+        kept = {*requested, *map(str, filter(self._subnet_allocator.is_in_ipam_range, network.subnets))}
+        pools = [
+            {**pool, "Gateway": requested.get(pool["Subnet"], pool["Gateway"])}
+            for pool in network.ipam_pools
+            if pool.get("Subnet") in kept
+        ]
+        return replace(network, ipam_pools=pools)
 
     async def publish_network(
         self, network: DockerNetworkInfo, containers: Collection[DockerContainerInfo] = ()
@@ -297,11 +319,3 @@ def _build_ipam_config(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict
         "Subnet": str(subnet),
         **{key: configured[key] for key in ("IPRange", "Gateway", "AuxiliaryAddresses") if configured.get(key)},
     }
-
-
-def _has_automatic_subnets(network: DockerNetworkInfo) -> bool:
-    """Return whether Docker, rather than the user, chose a network's subnets.
-
-    Docker lists a gateway for each subnet that it chose.
-    """
-    return all(pool.get("Gateway") for pool in network.ipam_pools)

@@ -42,6 +42,7 @@ from weave.features.runtimes.docker.engine import JoiningContainer
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.names import DockerDnsController
+from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.model.addresses import IPInterface, parse_ip_interface, parse_network
 from weave.model.labels import MAX_LABELS, Labels
@@ -103,6 +104,8 @@ class DockerDriver:
         gateways: Callable[[], Sequence[IPInterface]],
     ) -> None:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
+        self.on_gwbridge_needed = AsyncHook[[]]()
+        """Called before Docker connects a container to `docker_gwbridge`, unless Docker's API is unresponsive."""
         self._local_peer = local_peer
         self._daemon = daemon
         self._address_manager = address_manager
@@ -373,10 +376,13 @@ class DockerDriver:
         needs_gateway = joining is not None and not (
             joining.is_network_internal or joining.is_running or needs_gwbridge
         )
+        gateway = self._build_gateway_fields(created.addresses) if needs_gateway and created.has_subnet_route else {}
+        if joining is not None and not (gateway or joining.is_network_internal):
+            await self.on_gwbridge_needed()
         return {
             "InterfaceName": {"SrcName": temporary_ifname, "DstPrefix": prefix},
             "StaticRoutes": self._list_static_routes(created, is_first_interface=not present),
-            **(self._build_gateway_fields(created.addresses) if needs_gateway and created.has_subnet_route else {}),
+            **gateway,
         }
 
     def _list_static_routes(self, endpoint: DockerEndpoint, *, is_first_interface: bool) -> list[Mapping[str, object]]:
@@ -402,7 +408,7 @@ class DockerDriver:
         """Return addresses and MAC from Docker, for an endpoint that was created before the router restarted."""
         if joining is None:
             raise EnvironmentFailure(
-                "the router restarted while Docker was starting this container; start the container again"
+                "the router restarted while Docker was starting this container; recreate the container"
             )
         addresses = [*map(parse_ip_interface, joining.addresses)]
         return DockerEndpoint(
