@@ -35,7 +35,11 @@ from weave.features.runtimes.docker.driver.aliases import DRIVER
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.features.runtimes.docker.driver.interface_names import NAME_OPTION, choose_interface_name
 from weave.features.runtimes.docker.driver.ipam import UNUSED_S, DockerIpamDriver
-from weave.features.runtimes.docker.driver.policy_labels import PolicyLabelRecord
+from weave.features.runtimes.docker.driver.policy_labels import (
+    SERVICE_UNKNOWN,
+    PolicyLabelRecord,
+    inherit_policy_labels,
+)
 from weave.features.runtimes.docker.driver.protocol import Handler, Request
 from weave.features.runtimes.docker.driver.sandboxes import SandboxTracker
 from weave.features.runtimes.docker.engine import JoiningContainer
@@ -45,8 +49,9 @@ from weave.features.runtimes.docker.names import DockerDnsController
 from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.model.addresses import IPInterface, parse_ip_interface, parse_network
-from weave.model.labels import MAX_LABELS, Labels
+from weave.model.labels import LABELS_UNKNOWN, MAX_LABELS, Labels
 from weave.model.names import PeerName
+from weave.model.policy_labels import override_labels
 from weave.model.withheld_labels import public_labels
 from weave.net import Datapath
 from weave.net.naming import container_mac, validate_interface_name
@@ -215,12 +220,15 @@ class DockerDriver:
         await self._add_missing_labels(containers)
 
     async def _add_missing_labels(self, containers: Sequence[DockerContainerInfo]) -> None:
-        """Give running containers the labels that an earlier release omitted, such as their Compose service."""
+        """Give running containers the labels that an earlier release omitted, or that Docker has reported late."""
         labels_by_id = {container.container_id: container.labels for container in containers}
         for attachment in self._attachment_manager.attachments():
             if attachment.container in labels_by_id and (attachment.network or "").startswith(DOCKER_PREFIX):
-                from_docker = labels_for_policy_selectors(labels_by_id[attachment.container])
-                merged = from_docker | attachment.all_labels
+                listed, present = labels_by_id[attachment.container], attachment.all_labels
+                if present.get(LABELS_UNKNOWN) == SERVICE_UNKNOWN:
+                    listed, present = await inherit_policy_labels(self._daemon.engine, attachment.container, listed), {}
+                from_docker = labels_for_policy_selectors(listed)
+                merged = override_labels(from_docker, present)
                 labels = merged if len(public_labels(merged)) <= MAX_LABELS else from_docker
                 if labels != attachment.all_labels and len(public_labels(labels)) <= MAX_LABELS:
                     await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
@@ -401,8 +409,9 @@ class DockerDriver:
     async def _choose_labels(self, joining: JoiningContainer | None) -> Labels:
         if joining is None:
             return await self._policy_label_record.read_provisional_labels()
-        await self._policy_label_record.add(joining.labels)
-        return labels_for_policy_selectors(joining.labels)
+        labels = await inherit_policy_labels(self._daemon.engine, joining.container_id, joining.labels)
+        await self._policy_label_record.add(labels)
+        return labels_for_policy_selectors(labels)
 
     def _rebuild_endpoint_from_docker(self, joining: JoiningContainer | None) -> DockerEndpoint:
         """Return addresses and MAC from Docker, for an endpoint that was created before the router restarted."""

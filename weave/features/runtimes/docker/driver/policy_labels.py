@@ -1,18 +1,77 @@
-"""Record whether Docker's containers use policy labels, for the time in which Docker cannot report any labels.
+"""Supply policy labels where Docker reports none: for Compose's init containers, and while Docker starts.
+
+Compose runs `pre_start` in an init container that has its service's secrets and networks, but not its labels.
 
 Docker serves no API while it starts containers at boot. Any of these containers may have `weave.allow`, and no other
 policy may exist that would block it. So an unidentified container gets an empty value, which allows nothing, for each
 policy label that some container of this host has.
 """
 
-from collections.abc import Iterable
+import json
+import logging
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, cast
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.model.labels import LABELS_UNKNOWN, Labels
+from weave.api.services import ONE_OFF_LABEL
+from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.engine import DockerApiClient, translate_parse_errors
+from weave.logs import fields
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, LABELS_UNKNOWN, Labels, compose_service_of
 from weave.model.policy_labels import POLICY_LABELS
 
+log = logging.getLogger("weave.docker")
+
 TABLE = "router.docker.policy_labels"
+SERVICE_UNKNOWN = "service-unknown"
+"""The value of `LABELS_UNKNOWN` for an init container whose service's labels Docker has not reported."""
+_CONFIG_HASH = "com.docker.compose.config-hash"
+_COMPOSE_VERSION = "com.docker.compose.version"
+_PRE_START_SINCE = (5, 3)
+
+
+async def inherit_policy_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
+    """Return a container's labels; for an init container, with the policy labels of its service.
+
+    If Docker does not report these in time, the init container is closed and marked with `SERVICE_UNKNOWN`.
+    """
+    if not _may_be_init_container(labels):
+        return labels
+    try:
+        with translate_parse_errors(f"the Compose service of container {container[:12]}"):
+            return {**labels, **await _read_inherited_labels(engine, container, labels)}
+    except EnvironmentFailure as exc:
+        log.warning("cannot read the policy labels of a Compose service", extra=fields(container=container, reason=exc))
+        return {**labels, LABELS_UNKNOWN: SERVICE_UNKNOWN, **dict.fromkeys(POLICY_LABELS, "")}
+
+
+def _may_be_init_container(labels: Labels) -> bool:
+    """Compose 5.3 sets only the project, the service and its version, as it does on the images that it builds."""
+    version = tuple(map(int, re.findall("[0-9]{1,4}", labels.get(_COMPOSE_VERSION, ""))))
+    return compose_service_of(labels) is not None and _CONFIG_HASH not in labels and version >= _PRE_START_SINCE
+
+
+async def _read_inherited_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
+    filters = json.dumps({"label": [f"{key}={labels[key]}" for key in (COMPOSE_PROJECT, COMPOSE_SERVICE)]})
+    listed = await engine.call("GET", "containers", "json", query={"all": "1", "filters": filters})
+    entries = {entry["Id"]: entry for entry in cast("list[Mapping[str, Any]]", listed)}
+    replicas = [entry for entry in entries.values() if _is_replica(entry["Labels"])]
+    if not replicas or any(replica["State"] == "running" for replica in replicas):  # Compose runs no `pre_start` then
+        return {}
+    service_labels = max(replicas, key=lambda replica: replica["Created"])["Labels"]
+    inherited = {name: service_labels[name] for name in POLICY_LABELS if name in service_labels}
+    if inherited.keys().isdisjoint(labels):
+        return inherited
+    # As in Docker, the service's label replaces that of the image, but not one that `docker run --label` has set.
+    image = await engine.inspect("images", entries[container]["ImageID"], "json")
+    image_labels = image["Config"].get("Labels") or {}
+    return {name: text for name, text in inherited.items() if labels.get(name) == image_labels.get(name)}
+
+
+def _is_replica(labels: Labels) -> bool:
+    return _CONFIG_HASH in labels and labels.get(ONE_OFF_LABEL) != "True"
 
 
 class PolicyLabelRecord:

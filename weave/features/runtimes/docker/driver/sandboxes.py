@@ -28,6 +28,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver import interface_names
 from weave.features.runtimes.docker.driver.ipam import DockerIpamDriver
+from weave.features.runtimes.docker.driver.policy_labels import inherit_policy_labels
 from weave.features.runtimes.docker.engine import START_DEADLINE_S, JoiningContainer
 from weave.features.runtimes.docker.names import DockerDnsController
 from weave.logs import fields
@@ -265,9 +266,10 @@ class SandboxTracker:
                 await trio.sleep(IDENTITY_INTERVAL_S)
 
     async def _replace_provisional_container_id(self, sandbox: Sandbox, container: DockerContainerInfo) -> None:
+        complete = await inherit_policy_labels(self._daemon.engine, container.container_id, container.labels)
+        labels = labels_for_policy_selectors(complete)
         before = sandbox.container_id
         sandbox.container_id = container.container_id
-        labels = labels_for_policy_selectors(container.labels)
         for endpoint, spec in sandbox.attach_specs.items():
             sandbox.attach_specs[endpoint] = replace(spec, container=container.container_id, labels=labels)
         for spec in list(sandbox.attach_specs.values()):
