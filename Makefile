@@ -25,7 +25,7 @@ SUITES ?= bookworm trixie
 TRAEFIK_VERSION := 3.7.1
 SANITIZE := -g -U_FORTIFY_SOURCE -fsanitize=address,undefined -fno-sanitize-recover=all
 C_TESTS := $(addprefix tests/unit/net/sleeve/,test_aes_gcm.py test_fast_path.py test_fast_relay.py test_merging.py) \
-	tests/unit/dns/test_reply_cache.py
+	tests/unit/dns/test_reply_cache.py tests/unit/controllers/networks/test_dns_queues.py
 LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/test_tap.py dns/test_datagram_batch.py \
 	$(addprefix netlink/test_,codec.py messages.py nftables.py replies.py wireguard.py xfrm.py) system/test_pidfd.py \
 	features/flows/cache/test_state.py features/traffic/services/backends/test_sockets.py)
