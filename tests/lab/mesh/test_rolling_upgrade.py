@@ -15,9 +15,10 @@ from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of, own_na
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.timeout(600)]
 HOSTS = ("h1", "h2", "h3")
-LAST_RELEASE = "da07c15"
-RELEASES = ("eff6820", "c5849d0", "447b88c", "8397dc9", "66ec85b", LAST_RELEASE)
-RELEASES_WITH_SERVICES = ("447b88c", "8397dc9", "66ec85b", LAST_RELEASE)
+LAST_RELEASE = "3fd32a9"
+RELEASES_WITH_VIA = ("da07c15", LAST_RELEASE)
+RELEASES_WITH_SERVICES = ("447b88c", "8397dc9", "66ec85b", *RELEASES_WITH_VIA)
+RELEASES = ("eff6820", "c5849d0", *RELEASES_WITH_SERVICES)
 RELEASES_WITH_OTHER_DEPENDENCIES = ("eff6820", "c5849d0")
 TRANSPORTS = {"vxlan": TRUSTED, "encrypted": SECRET}
 CASES = [
@@ -50,10 +51,10 @@ def test_rolling_upgrade_and_rollback_under_traffic(commit: str, transport: str,
                         if commit in RELEASES_WITH_SERVICES:
                             assert "shop" in net.weave(host, "service", "ls")
                     assert Path(f"/proc/{net.pid(host)}/cwd").samefile(source)
-                    if transport == "encrypted" and commit == LAST_RELEASE:
+                    if transport == "encrypted" and commit in RELEASES_WITH_VIA:
                         net.wait_for_link("h2", "h3", encrypted_link_mode())
                     wait_for_containers(net, containers)
-                    if (source, host) == (checkout, "h2") and commit != LAST_RELEASE:
+                    if (source, host) == (checkout, "h2") and commit not in RELEASES_WITH_VIA:
                         add = ("service", "add", "nas", "445", "--to=192.0.2.20", "--via=h1")
                         assert "the weave version on h3 is too old" in net.refused(host, *add)
         assert len(set(containers.values())) == len(containers)
