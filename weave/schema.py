@@ -17,7 +17,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from weave import wire
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
-from weave.model.addresses import ip_address, parse_address, parse_ip_interface
+from weave.model.addresses import IPAddress, ip_address, parse_address, parse_ip_interface
 from weave.wire import Plain, WireError
 
 T = TypeVar("T")
@@ -213,4 +213,4 @@ TEXT = text()
 BYTES = binary()
 IP = TEXT.convert(parse_address, str)
 IP_INTERFACE = TEXT.convert(parse_ip_interface, str)
-PACKED_IP = BYTES.convert(ip_address, attrgetter("packed"))
+PACKED_IP: Codec[IPAddress] = BYTES.convert(ip_address, attrgetter("packed"))

@@ -9,20 +9,112 @@ from typing import Any
 
 import pytest
 
+from weave.controllers.containers import endpoints
 from weave.controllers.containers.leases import LEASES
+from weave.controllers.containers.records import ATTACHMENTS
+from weave.controllers.hosts import directory
+from weave.controllers.lww import ChannelCodec
+from weave.controllers.names import external_names
+from weave.controllers.networks import registry
+from weave.controllers.stored_table import StoredTable
+from weave.diagnosis.trace import messages as trace
+from weave.features.clusters import known_hosts
+from weave.features.clusters.assignment import ASSIGNMENT
+from weave.features.clusters.exports import gossip as exports
+from weave.features.flows import messages as flows
+from weave.features.policy.policy_set import storage as policy_storage
+from weave.features.policy.policy_set.gossip import CHUNKS
+from weave.features.policy.policy_set.hold import storage as lag_storage
+from weave.features.revocation.controller import RECORDS
 from weave.features.runtimes.docker.connectivity import records as docker
+from weave.features.runtimes.docker.images import ORIGINS
+from weave.features.runtimes.docker.reattach import SPECS
+from weave.features.traffic.services import gossip as services
+from weave.features.traffic.services.publish.gossip import STATUSES
 from weave.features.traffic.sites import gossip as sites
+from weave.features.traffic.vip.gossip import HOST_ENTRY
+from weave.kube.node import membership
+from weave.mesh.handshake.hello import Hello
+from weave.mesh.members.network_identity import NETWORK_CLAIM
+from weave.mesh.routing import topology
+from weave.model.names import PeerName
+from weave.net.crypt import key_messages
+from weave.net.sleeve.control import messages as sleeve
+from weave.wire import Plain, pack, unpack
 
 SAMPLES = [json.loads(line) for line in Path(__file__).with_name("encoded_samples.jsonl").read_text().splitlines()]
-FORMATS: dict[str, tuple[Callable[[bytes], Any], Callable[[Any], bytes]]] = {
-    "site container": (partial(sites.CONTAINERS.decode, "c0ffee"), sites.CONTAINERS.encode),
+Format = tuple[Callable[[bytes], Any], Callable[[Any], bytes]]
+
+
+def of_table(table: StoredTable[Any, Any]) -> Format:
+    return table.decode, table.encode
+
+
+def of_channel(codec: ChannelCodec[Any, Any], key: object) -> Format:
+    return partial(codec.decode, key), codec.encode
+
+
+def of_rpc(decode: Callable[[Any], Any], encode: Callable[[Any], Plain]) -> Format:
+    return lambda body: decode(unpack(body)), lambda value: pack(encode(value))
+
+
+FORMATS: dict[str, Format] = {
+    "site container": of_channel(sites.CONTAINERS, "c0ffee"),
     **{
-        f"site setting {kind}": (partial(sites.SETTINGS.decode, (kind, "n")), sites.SETTINGS.encode)
+        f"site setting {kind}": of_channel(sites.SETTINGS, (kind, "n"))
         for kind in ("proxy", "allow", "share", "domain", "upstream", "claim")
     },
-    "docker network": (docker.NETWORKS.decode, docker.NETWORKS.encode),
-    "docker endpoint": (docker.ENDPOINTS.decode, docker.ENDPOINTS.encode),
-    "lease": (LEASES.decode, LEASES.encode),
+    "docker network": of_table(docker.NETWORKS),
+    "docker endpoint": of_table(docker.ENDPOINTS),
+    "lease": of_table(LEASES),
+    "attachment": of_table(ATTACHMENTS),
+    "attach request": of_table(SPECS),
+    "label origin": of_table(ORIGINS),
+    "host": of_table(directory.HOSTS),
+    "cluster host": of_table(known_hosts.HOSTS),
+    "network": of_table(registry.NETWORKS),
+    "revocation": of_table(RECORDS),
+    "policy replica": of_table(policy_storage.REPLICA),
+    "local policies": of_table(policy_storage.LOCAL_POLICIES),
+    "policy set": of_table(lag_storage.BASELINES),
+    "lagging host": of_table(lag_storage.LAGS),
+    "policy chunk": of_channel(CHUNKS, 1),
+    "service": of_channel(services.DEFINITIONS, "shop"),
+    "service backends": of_channel(services.BACKENDS, "shop"),
+    "service drain": of_channel(services.DRAINS, ("shop", "c0ffee")),
+    "published ports": of_channel(STATUSES, "shop"),
+    "export": of_channel(exports.EXPORTS, "shop/web"),
+    "clusterset ips": of_channel(exports.CLUSTERSET_IPS, "shop/web"),
+    "external name": of_channel(external_names.CODEC, None),
+    "vip host": (HOST_ENTRY.unpack, HOST_ENTRY.pack),
+    "cluster assignment": (ASSIGNMENT.unpack, ASSIGNMENT.pack),
+    "network claim": (NETWORK_CLAIM.unpack, NETWORK_CLAIM.pack),
+    "flow query": (flows.QUERY.unpack, flows.QUERY.pack),
+    "trace request": (trace.TRACE_REQUEST.unpack, trace.TRACE_REQUEST.pack),
+    "listening ports": (trace.LISTENING_PORTS.unpack, trace.LISTENING_PORTS.pack),
+    "trace steps": of_rpc(trace.decode_steps, trace.encode_steps),
+    "probe results": of_rpc(trace.decode_probe_results, trace.encode_probe_results),
+    "host settings": of_rpc(trace.decode_host_settings, trace.encode_host_settings),
+    "findings": of_rpc(partial(trace.decode_findings, host="h1"), partial(trace.encode_findings, structured=True)),
+    "legacy findings": of_rpc(
+        partial(trace.decode_findings, host="h1"), partial(trace.encode_findings, structured=False)
+    ),
+    "flows": of_rpc(
+        lambda body: (flows.decode_flows(body, "h1"), flows.decode_http_request_counts(body, "h1")),
+        lambda reply: flows.encode_flows(reply[0][0], reply[0][2], reply[1]),
+    ),
+    "sleeve control": (sleeve.decode, lambda message: sleeve.encode_with_length(message)[sleeve.PREFIX_BYTES :]),
+    "key parameters": (key_messages.unpack_parameters, key_messages.pack_parameters),
+    "hello": (Hello.decode, Hello.encode),
+    "peer record": (topology.decode_peer, topology.encode_peer),
+    "endpoint": (
+        partial(endpoints.decode_endpoint, PeerName("02:00:00:00:00:09"), bytes.fromhex("020000000001")),
+        lambda endpoint: endpoints.encode_endpoint(endpoint)[1],
+    ),
+    "cluster record": (
+        lambda row: membership.decode_record(row.decode()),
+        lambda record: membership.encode_record(record).encode(),
+    ),
 }
 
 

@@ -15,7 +15,7 @@ among values. `weave.controllers.replicated` connects these tables to the mesh a
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import reduce
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from weave.model.names import PeerName
 from weave.schema import Codec, Key, Record, integer
@@ -45,7 +45,7 @@ class VersionedValue(Generic[V]):
     """None is a tombstone."""
 
 
-def versioned(key: str, codec: Codec[V] | Codec[V | None], max_version: int = MAX_INTEGER) -> Record[VersionedValue[V]]:
+def versioned(key: str, codec: Codec[Any], max_version: int = MAX_INTEGER) -> Record[VersionedValue[Any]]:
     """Declare the entry {"v": version, KEY: value}. A tombstone lacks the key."""
     return Record(VersionedValue, version=Key("v", integer(1, max_version)), value=Key(key, codec, omits_default=True))
 

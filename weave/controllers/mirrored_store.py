@@ -12,7 +12,7 @@ from pathlib import Path
 from store import Store
 from store.changes import Change, Put
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
-from weave.wire import expect_bytes, expect_list, pack, unpack
+from weave.schema import BYTES, row_of
 
 
 class MirroredStore:
@@ -45,15 +45,5 @@ class MirroredStore:
                 self._mirror_for_table(change.table).delete(change.key)
 
     def _mirror_for_table(self, table: str) -> RuntimeTable[Put]:
-        return RuntimeTable(
-            self._control_socket,
-            RuntimeDirectory.TABLES,
-            table,
-            encode=lambda row: pack([row.key, row.value]),
-            decode=partial(_decode_mirrored_row, table),
-        )
-
-
-def _decode_mirrored_row(table: str, copy: bytes) -> Put:
-    key, value = (expect_bytes(field, "a mirrored row") for field in expect_list(unpack(copy), "a row", size=2))
-    return Put(table, key, value)
+        copy = row_of(partial(Put, table), key=BYTES, value=BYTES)
+        return RuntimeTable(self._control_socket, RuntimeDirectory.TABLES, table, encode=copy.pack, decode=copy.unpack)

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from weave.controllers.lww import VersionedValue
-from weave.features.clusters.assignment import ClusterNameAssignment
+from weave.features.clusters.assignment import ASSIGNMENT, ClusterNameAssignment
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, decode_registration, encode_registration
 from weave.model.clusters import Cluster
 from weave.wire import WireError
@@ -19,13 +19,13 @@ def target(data: bytes) -> None:
         entry = decode_registration(EAST, data)
         assert decode_registration(EAST, encode_registration(entry)) == entry
     with suppress(WireError):
-        assignment = ClusterNameAssignment.decode(data)
-        assert ClusterNameAssignment.decode(assignment.encode()) == assignment
+        assignment = ASSIGNMENT.unpack(data)
+        assert ASSIGNMENT.unpack(ASSIGNMENT.pack(assignment)) == assignment
 
 
 SEEDS: list[bytes] = [
     b"hub",
     b"east 10.40.0.0/13 fd00:40::/64",
     encode_registration(VersionedValue(2, ClusterRegistration(False, "id", 1))),
-    ClusterNameAssignment(1, "west", "10.32.0.0/11").encode(),
+    ASSIGNMENT.pack(ClusterNameAssignment(1, "west", "10.32.0.0/11")),
 ]

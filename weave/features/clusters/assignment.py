@@ -12,7 +12,8 @@ from weave.config.settings import Settings, parse_network_range
 from weave.errors import LocalError
 from weave.features.clusters.gossip import MAX_VERSION
 from weave.mesh.views import PeerView
-from weave.wire import WireError, expect_int, expect_map, expect_str, pack, unpack
+from weave.schema import Key, Record, integer, text
+from weave.wire import WireError
 
 FEATURE = "cluster_assignment"
 """The key of the encoded assignment in the peer record."""
@@ -29,19 +30,14 @@ class ClusterNameAssignment:
     """Empty if no name was assigned, or if the name was removed."""
     network_range: str = ""
 
-    def encode(self) -> bytes:
-        """Encode the assignment for the peer record and the state file."""
-        return pack({"n": self.name, "r": self.network_range, "v": self.version})
 
-    @classmethod
-    def decode(cls, data: bytes) -> "ClusterNameAssignment":
-        """Decode an assignment; raise `WireError` if it is malformed."""
-        body = expect_map(unpack(data), "a cluster name")
-        return cls(
-            expect_int(body.get("v"), "the version of a cluster name", 1, MAX_VERSION),
-            expect_str(body.get("n"), "a cluster name", max_len=MAX_TEXT_CHARACTERS),
-            expect_str(body.get("r"), "a network range", max_len=MAX_TEXT_CHARACTERS),
-        )
+ASSIGNMENT = Record(
+    ClusterNameAssignment,
+    name=Key("n", text(MAX_TEXT_CHARACTERS)),
+    network_range=Key("r", text(MAX_TEXT_CHARACTERS)),
+    version=Key("v", integer(1, MAX_VERSION)),
+)
+"""The format in the peer record and in the state file."""
 
 
 def apply_assignment(settings: Settings, assignment: ClusterNameAssignment) -> Settings:
@@ -63,7 +59,7 @@ def read_peer_assignment(peer: PeerView) -> ClusterNameAssignment:
     """Return the assignment in a peer's record. A malformed assignment counts as none."""
     data = peer.features.get(FEATURE)
     try:
-        return ClusterNameAssignment.decode(data) if isinstance(data, bytes) else ClusterNameAssignment()
+        return ASSIGNMENT.unpack(data) if isinstance(data, bytes) else ClusterNameAssignment()
     except WireError:
         return ClusterNameAssignment()
 

@@ -18,6 +18,7 @@ from weave.controllers.component import Component
 from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
 from weave.features.clusters.assignment import (
+    ASSIGNMENT,
     FEATURE,
     ClusterNameAssignment,
     apply_assignment,
@@ -34,9 +35,7 @@ from weave.system.reconciler import Reconciler
 if TYPE_CHECKING:
     from weave.features.clusters.state import ClusterState
 
-ASSIGNMENTS = StoredTable(
-    "router.cluster_assignment", TEXT_KEY, ClusterNameAssignment.encode, ClusterNameAssignment.decode, InvalidRow.FAIL
-)
+TABLE = StoredTable("router.cluster_assignment", TEXT_KEY, ASSIGNMENT.pack, ASSIGNMENT.unpack, InvalidRow.FAIL)
 KEY = "newest"
 DEBOUNCE_S = 0.2
 POLL_S = 0.1
@@ -52,7 +51,7 @@ MAX_ROLLOUT_S = 60.0
 
 async def read_assignment(store: Store) -> ClusterNameAssignment:
     """Return the assignment in the state file; raise `LocalError` if it is damaged."""
-    return await ASSIGNMENTS.get(store, KEY) or ClusterNameAssignment()
+    return await TABLE.get(store, KEY) or ClusterNameAssignment()
 
 
 class ClusterNameController:
@@ -183,14 +182,14 @@ class ClusterNameController:
     async def _load_stored_assignment(self) -> None:
         self._stored_assignment = await read_assignment(self._store)
         if self._stored_assignment.version:
-            self._mesh.set_feature(FEATURE, self._stored_assignment.encode())
+            self._mesh.set_feature(FEATURE, ASSIGNMENT.pack(self._stored_assignment))
 
     async def _reconcile(self) -> None:
         if (newest := self._newest_assignment()) != self._stored_assignment:
             self._validate_assignment(newest)
-            await self._store.commit([ASSIGNMENTS.put(KEY, newest)])
+            await self._store.commit([TABLE.put(KEY, newest)])
             self._stored_assignment = newest
-            self._mesh.set_feature(FEATURE, newest.encode())
+            self._mesh.set_feature(FEATURE, ASSIGNMENT.pack(newest))
             self._router_restart_at = trio.current_time() + self._rolling_restart_delay_s()
         if not self.is_restart_pending():
             return

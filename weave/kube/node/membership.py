@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 
 from weave.errors import RemoteError
 from weave.kube import limits
+from weave.schema import Key, Record, integer, list_of, map_of, sort_map, text
 
 FORMAT = 1
 MAX_RECORD_CHARS = 900_000
@@ -103,25 +104,25 @@ def remove_leaving_member(record: ClusterMembershipRecord, peer: str) -> Cluster
 # --- as text ---------------------------------------------------------------------------------------------------------
 
 
+_NAME = text(MAX_NAME).require(len, "a name")
+_COUNT = integer(0, (1 << 53) - 1)
+_MEMBER = Record(ClusterMember, node=Key("node", _NAME), start_count=Key("starts", _COUNT))
+_LEAVING = Record(
+    LeavingMember, node=Key("node", _NAME), takeover_peer=Key("by", text(MAX_NAME)), claim_term=Key("term", _COUNT)
+)
+_RECORD = Record(
+    ClusterMembershipRecord,
+    record_id=Key("birth", _NAME),
+    ipam_range=Key("range", _NAME),
+    ipam_seed_peers=Key("seed", list_of(_NAME, limits.MAX_SEED)),
+    members=Key("members", map_of(_MEMBER, keys=_NAME, max_len=MAX_PEERS).convert(dict, sort_map)),
+    leaving_members=Key("leaving", map_of(_LEAVING, keys=_NAME, max_len=MAX_PEERS).convert(dict, sort_map)),
+)
+
+
 def encode_record(record: ClusterMembershipRecord) -> str:
     """Return the cluster's membership record as canonical JSON."""
-    return json.dumps(
-        {
-            "format": FORMAT,
-            "birth": record.record_id,
-            "range": record.ipam_range,
-            "seed": list(record.ipam_seed_peers),
-            "members": {
-                peer: {"node": member.node, "starts": member.start_count}
-                for peer, member in sorted(record.members.items())
-            },
-            "leaving": {
-                peer: {"node": leaving.node, "by": leaving.takeover_peer, "term": leaving.claim_term}
-                for peer, leaving in sorted(record.leaving_members.items())
-            },
-        },
-        separators=(",", ":"),
-    )
+    return json.dumps({"format": FORMAT, **_RECORD.to_map(record)}, separators=(",", ":"))
 
 
 def decode_record(content: str) -> ClusterMembershipRecord:
@@ -136,44 +137,7 @@ def decode_record(content: str) -> ClusterMembershipRecord:
         raise RemoteError(
             f"the cluster record does not have format {FORMAT}; run the same version of weave on all nodes"
         )
-    seed = document.get("seed")
-    if not isinstance(seed, list) or len(seed) > limits.MAX_SEED:
-        raise RemoteError("invalid IPAM seed in the cluster record")
-    return ClusterMembershipRecord(
-        _parse_name(document.get("birth")),
-        _parse_name(document.get("range")),
-        tuple(_parse_name(peer) for peer in seed),
-        {
-            _parse_name(peer): ClusterMember(_parse_name(entry.get("node")), _parse_count(entry.get("starts")))
-            for peer, entry in _read_entries(document, "members")
-        },
-        {
-            _parse_name(peer): LeavingMember(
-                _parse_name(entry.get("node")),
-                _parse_name(entry.get("by"), may_be_empty=True),
-                _parse_count(entry.get("term")),
-            )
-            for peer, entry in _read_entries(document, "leaving")
-        },
-    )
-
-
-def _read_entries(document: Mapping[str, object], section: str) -> list[tuple[str, Mapping[str, object]]]:
-    entries = document.get(section)
-    if not isinstance(entries, dict) or len(entries) > MAX_PEERS:
-        raise RemoteError(f"invalid {section} in the cluster record")
-    if not all(isinstance(entry, dict) for entry in entries.values()):
-        raise RemoteError(f"invalid entry in {section} of the cluster record")
-    return list(entries.items())
-
-
-def _parse_name(value: object, *, may_be_empty: bool = False) -> str:
-    if not isinstance(value, str) or len(value) > MAX_NAME or not value.isprintable() or not (value or may_be_empty):
-        raise RemoteError("invalid name in the cluster record: expected a short, printable string")
-    return value
-
-
-def _parse_count(value: object) -> int:
-    if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value < 1 << 53:
-        raise RemoteError("invalid count in the cluster record: expected a non-negative integer")
-    return value
+    try:
+        return _RECORD.from_map(document)
+    except RemoteError as exc:
+        raise RemoteError(f"the cluster record is invalid: {exc}") from exc

@@ -6,12 +6,11 @@ time. Later versions may add keys, but must never change the meaning of an exist
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
-from typing import cast
 
-from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.mesh.identity import PUBLIC_IDENTITY_BYTES, PublicIdentity, decode_identity
-from weave.wire import Plain, expect_bool, expect_bytes, expect_int, expect_map, expect_str, pack, unpack
+from weave.schema import BOOL, COUNT, PORT, Key, Record, binary, integer, text
+from weave.wire import Plain, expect_map, pack, unpack
 
 MAX_HELLO_BYTES = 2048
 """The maximum size of a hello. Current hellos have about 300 bytes; the rest is headroom for later versions."""
@@ -37,15 +36,7 @@ class Hello:
 
     def encode(self) -> bytes:
         """Encode the hello; raise `LocalError` if it is too long, or if a feature name collides with a field name."""
-        known: dict[str, Plain] = {
-            "identity": self.identity.encode(),
-            "nickname": self.nickname,
-            "uid": self.uid,
-            "protocol_min": self.protocol_min,
-            "protocol_max": self.protocol_max,
-            "control_port": self.control_port,
-            "trusts_remote": self.trusts_remote,
-        }
+        known = _HELLO.to_map(self)
         if clash := known.keys() & self.features.keys():
             raise LocalError(f"a feature cannot be named {min(clash)}, because the hello has a field of that name")
         encoded = pack({**known, **{key: self.features[key] for key in sorted(self.features)}})
@@ -59,18 +50,18 @@ class Hello:
     def decode(cls, data: bytes) -> "Hello":
         """Decode the remote peer's hello; raise `WireError` or `IdentityError` if it is invalid."""
         received = expect_map(unpack(data, max_bytes=MAX_HELLO_BYTES, max_items=MAX_HELLO_ITEMS), "a hello")
-        identity = expect_bytes(received.pop("identity", None), "identity", size=PUBLIC_IDENTITY_BYTES)
-        unknown = {key: cast("Plain", received[key]) for key in sorted(received.keys() - _FIELDS)}
-        return cls(
-            identity=decode_identity(identity),
-            nickname=expect_str(received.get("nickname"), "nickname", max_len=MAX_NICKNAME_CHARACTERS),
-            uid=expect_int(received.get("uid"), "uid"),
-            protocol_min=expect_int(received.get("protocol_min"), "protocol_min", 1, 255),
-            protocol_max=expect_int(received.get("protocol_max"), "protocol_max", 1, 255),
-            control_port=expect_int(received.get("control_port"), "control_port", 0, MAX_PORT),
-            trusts_remote=expect_bool(received.get("trusts_remote"), "trusts_remote"),
-            features=unknown,
-        )
+        unknown = {key: received[key] for key in sorted(received.keys() - _FIELDS)}
+        return _HELLO.from_map(received, features=unknown)
 
 
+_HELLO = Record(
+    Hello,
+    identity=Key("identity", binary(size=PUBLIC_IDENTITY_BYTES).convert(decode_identity, PublicIdentity.encode)),
+    nickname=Key("nickname", text(MAX_NICKNAME_CHARACTERS)),
+    uid=Key("uid", COUNT),
+    protocol_min=Key("protocol_min", integer(1, 255)),
+    protocol_max=Key("protocol_max", integer(1, 255)),
+    control_port=Key("control_port", PORT),
+    trusts_remote=Key("trusts_remote", BOOL),
+)
 _FIELDS = frozenset(f.name for f in fields(Hello)) - {"features"}

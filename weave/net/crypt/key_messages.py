@@ -17,16 +17,16 @@ it. The type byte is not authenticated, so `accept` and `stale` have distinct pa
 The only error that decoders raise is `WireError`.
 """
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from hmac import compare_digest, digest
 
-from weave.model.addresses import IPAddress, ip_address
+from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.net.crypt.limits import MAX_MESSAGE_BYTES, MAX_REASON_CHARACTERS, MAX_SPI, MIN_SPI
 from weave.noise.protocol import AES_GCM, IKPSK2, SHA256, NoiseProtocol
-from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, expect_map, expect_str, pack, unpack
+from weave.schema import PACKED_IP, Key, Record, binary, integer, text
+from weave.wire import WireError, expect_int, expect_list, expect_map, pack, unpack
 
 PROTOCOL = NoiseProtocol(IKPSK2, AES_GCM, SHA256)
 OFFER = 1
@@ -82,6 +82,19 @@ class KeyMessage:
     body: bytes
 
 
+_PARAMETERS = Record(
+    KeyExchangeParameters,
+    incarnation=Key("i", integer(0, MAX_SPI)),
+    sequence=Key("n", integer(0, MAX_NUMBER)),
+    current_epoch_id=Key("cur", binary(max_len=ID_BYTES)),
+    inbound_spi=Key(
+        "spi", integer(0, MAX_SPI).require(lambda spi: not 0 < spi < MIN_SPI, "outside the reserved range")
+    ),
+    esp_unavailable_reason=Key("why", text(MAX_REASON_CHARACTERS, truncates=True)),
+)
+_ADDRESS_PAIR = Record(UnderlayAddressPair, own=Key("from", PACKED_IP), other=Key("to", PACKED_IP))
+
+
 def noise_prologue(initiator: PeerName, responder: PeerName) -> bytes:
     """Return the Noise prologue, which must be identical on both peers."""
     return _CONTEXT + f"{initiator} {responder}".encode()
@@ -123,33 +136,19 @@ def has_valid_mac(key: bytes, message: KeyMessage) -> bool:
 
 def pack_parameters(parameters: KeyExchangeParameters) -> bytes:
     """Encode the key exchange parameters."""
-    value: dict[str, Plain] = {
-        "i": parameters.incarnation,
-        "n": parameters.sequence,
-        "cur": parameters.current_epoch_id,
-        "spi": parameters.inbound_spi,
-        "why": parameters.esp_unavailable_reason[:MAX_REASON_CHARACTERS],
-    }
-    if parameters.address_pair is not None:
-        value |= {"from": parameters.address_pair.own.packed, "to": parameters.address_pair.other.packed}
-    return pack(value)
+    pair = parameters.address_pair
+    return pack(_PARAMETERS.to_map(parameters) | (_ADDRESS_PAIR.to_map(pair) if pair else {}))
 
 
 def unpack_parameters(data: bytes) -> KeyExchangeParameters:
     """Decode the remote peer's key exchange parameters."""
     body = expect_map(unpack(data), "terms of a link")
-    spi = expect_int(body.get("spi"), "an SPI", high=MAX_SPI)
-    if 0 < spi < MIN_SPI:
-        raise WireError(f"invalid key exchange message: SPI {spi} is in the reserved range")
-    pair = _unpack_address_pair(body)
-    return KeyExchangeParameters(
-        spi if pair is not None else 0,
-        pair,
-        expect_int(body.get("i"), "an incarnation", high=MAX_SPI),
-        expect_int(body.get("n"), "a number", high=MAX_NUMBER),
-        expect_bytes(body.get("cur"), "an epoch", max_len=ID_BYTES),
-        expect_str(body.get("why"), "a reason", max_len=MAX_REASON_CHARACTERS),
-    )
+    if "from" not in body:
+        return replace(_PARAMETERS.from_map(body), inbound_spi=0)
+    pair = _ADDRESS_PAIR.from_map(body)
+    if pair.own.version != pair.other.version:
+        raise WireError("invalid key exchange message: link addresses must be both IPv4 or both IPv6")
+    return _PARAMETERS.from_map(body, address_pair=pair)
 
 
 def pack_min_offer_sequence(min_sequence: tuple[int, int]) -> bytes:
@@ -162,12 +161,3 @@ def unpack_min_offer_sequence(data: bytes) -> tuple[int, int]:
     body = expect_map(unpack(data), "the answer to a stale offer")
     incarnation, number = expect_list(body.get("floor"), "a floor", size=2)
     return expect_int(incarnation, "an incarnation", high=MAX_SPI), expect_int(number, "a number", high=MAX_NUMBER - 1)
-
-
-def _unpack_address_pair(body: Mapping[str, object]) -> UnderlayAddressPair | None:
-    if "from" not in body:
-        return None
-    ends = [expect_bytes(body.get(key), "an address") for key in ("from", "to")]
-    if any(len(end) not in (4, 16) for end in ends) or len(ends[0]) != len(ends[1]):
-        raise WireError("invalid key exchange message: link addresses must be both IPv4 or both IPv6")
-    return UnderlayAddressPair(ip_address(ends[0]), ip_address(ends[1]))

@@ -131,7 +131,7 @@ _EXPORT = Record(
     lambda export: all(len(backend.target_ports) == len(export.ports) for backend in export.backends),
     "an export whose backends have one target for each port",
 )
-_IMPORT = versioned("a", list_of(_UNICAST_IP, 2).convert(lambda ips: ips or None, tuple), MAX_VERSION)
+_IMPORT = versioned("a", list_of(_UNICAST_IP, 2).convert(lambda ips: ips or None, lambda ips: ips or ()), MAX_VERSION)
 
 
 def parse_export(value: object) -> Export:

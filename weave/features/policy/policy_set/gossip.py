@@ -13,8 +13,8 @@ from weave.api.policy_set import MAX_MANIFEST_BYTES
 from weave.controllers.lww import ChannelCodec
 from weave.features.policy.policy_set.state import DIGEST_BYTES, Author, Edit, PolicySet, rank_edit
 from weave.mesh import channels
-from weave.schema import COUNT, TEXT, integer, list_of, nullable, row, text
-from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, pack, unpack
+from weave.schema import COUNT, TEXT, binary, integer, list_of, nullable, row, row_of, text
+from weave.wire import Plain, WireError, expect_bytes, expect_int, pack, unpack
 
 FEATURE = "policy"
 CHUNK_BYTES = 30 * 1024
@@ -103,21 +103,17 @@ def _decode_index(key: bytes) -> int:
     return expect_int(index, "the index of a chunk", 0, MAX_CHUNKS - 1)
 
 
+_CHUNK = row_of(
+    Chunk, digest=binary(size=DIGEST_BYTES), chunk_count=integer(1, MAX_CHUNKS), data=binary(max_len=CHUNK_BYTES)
+)
+
+
 def _decode_chunk(index: int, value: bytes) -> Chunk:
-    digest, count, data = expect_list(unpack(value), "a chunk of the policy set", size=3)
-    return Chunk(
-        expect_bytes(digest, "a digest", size=DIGEST_BYTES),
-        expect_int(count, "the number of chunks", index + 1, MAX_CHUNKS),
-        expect_bytes(data, "a chunk", max_len=CHUNK_BYTES),
-    )
+    return _CHUNK.require(lambda chunk: index < chunk.chunk_count, "a chunk of the set").unpack(value)
 
 
 CHUNKS: ChannelCodec[int, Chunk] = ChannelCodec(
-    channels.POLICY,
-    lambda index: index.to_bytes(_INDEX_BYTES),
-    _decode_index,
-    lambda chunk: pack([chunk.digest, chunk.chunk_count, chunk.data]),
-    _decode_chunk,
+    channels.POLICY, lambda index: index.to_bytes(_INDEX_BYTES), _decode_index, _CHUNK.pack, _decode_chunk
 )
 
 

@@ -20,7 +20,8 @@ from weave.features.traffic.egress.gossip import RULES
 from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.wire import expect_bool, expect_bytes, expect_list, expect_str, pack, unpack
+from weave.schema import BOOL, BYTES, PACKED_IP, TEXT, row
+from weave.wire import pack
 
 log = logging.getLogger("weave.egress")
 
@@ -40,14 +41,8 @@ class _RuleCopy:
 
     @staticmethod
     def decode(copy: bytes) -> "_RuleCopy":
-        key, value, author, is_provisional = expect_list(unpack(copy), "the copy of an egress rule", size=4)
-        address = RULES.decode_key(expect_bytes(key, "an egress IP"))
-        return _RuleCopy(
-            address,
-            RULES.decode(address, expect_bytes(value, "an egress rule")),
-            PeerName(expect_str(author, "a peer name")),
-            expect_bool(is_provisional, "the state of an egress rule"),
-        )
+        address, entry, author, is_provisional = row(PACKED_IP, BYTES, TEXT, BOOL).unpack(copy)
+        return _RuleCopy(address, RULES.decode(address, entry), author, is_provisional)
 
 
 class RuntimeEgressRuleCache:
