@@ -10,7 +10,6 @@ decode each value before they write it.
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import MISSING, fields
-from itertools import islice
 from operator import attrgetter
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -108,7 +107,7 @@ def list_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS, *, truncates: bool =
     def decode(value: object, subject: str) -> tuple[T, ...]:
         return tuple([codec.decode(element, subject) for element in wire.expect_list(value, subject, max_len=max_len)])
 
-    return Codec(lambda values: [*map(codec.encode, islice(values, max_len if truncates else None))], decode)
+    return Codec(lambda values: [*map(codec.encode, values[:max_len] if truncates else values)], decode)
 
 
 def set_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS) -> Codec[frozenset[T]]:
@@ -174,31 +173,32 @@ class Record(Codec[T]):
         """Declare the key of each field. A field that is given a `Record` adds that record's keys to the same map."""
         super().__init__(self.to_map, lambda value, _subject: self.from_map(value))
         self.cls = cls
-        self._keys = keys
-        self._defaults = {
+        defaults = {
             field.name: field.default if field.default_factory is MISSING else field.default_factory()
             for field in fields(cls)  # type: ignore[arg-type]
         }
+        # Plain tuples, because the loops below are hot. An inlined record has no key name.
+        self._keys = [
+            (field, *(Key("", key) if isinstance(key, Record) else key), defaults[field]) for field, key in keys.items()
+        ]
 
     def to_map(self, value: T) -> dict[str, Plain]:
         """Encode a value as a map."""
         body: dict[str, Plain] = {}
-        for field, key in self._keys.items():
+        for field, name, codec, _, omits_default, default in self._keys:
             field_value = getattr(value, field)
-            if isinstance(key, Record):
-                body |= key.to_map(field_value)
-            elif not key.omits_default or field_value != self._defaults[field]:
-                body[key.name] = key.codec.encode(field_value)
+            if not name:
+                body |= codec.encode(field_value)  # type: ignore[arg-type]
+            elif not omits_default or field_value != default:
+                body[name] = codec.encode(field_value)
         return body
 
     def from_map(self, value: object, /, **values: object) -> T:
         """Decode a map. `values` are the fields that have no key, such as those in the key of a gossip entry."""
         body = wire.expect_map(value, self.cls.__name__)
-        for field, key in self._keys.items():
-            if isinstance(key, Record):
-                values[field] = key.from_map(body)
-            elif key.name in body or not key.omits_default:
-                values[field] = key.codec.decode(body.get(key.name, key.if_missing), field)
+        for field, name, codec, if_missing, omits_default, _ in self._keys:
+            if not omits_default or name in body:
+                values[field] = codec.decode(body.get(name, if_missing) if name else body, field)
         try:
             return self.cls(**values)
         except LocalError as exc:

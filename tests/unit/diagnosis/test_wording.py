@@ -121,7 +121,7 @@ def failing_mesh_connections() -> Iterator[object]:
 def lost_probes() -> Iterator[object]:
     for there, back, _ in test_packets.LOST:
         hops = [
-            messages.decode_hop([hop.host, *messages.encode_hop_counters(hop)])
+            messages.HOP.decode([hop.host, *messages.encode_hop_counters(hop)], "a hop")
             for hop in test_packets.hops(there, back)
         ]
         yield verdict_from_probe_outcomes(parse_flow("tcp/80"), ("web", "db"), ["", "", ""], None, hops, "h2").code

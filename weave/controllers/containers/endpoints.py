@@ -10,7 +10,7 @@ from weave.model.addresses import mac_bytes
 from weave.model.labels import check_labels
 from weave.model.names import PeerName
 from weave.net import Endpoint
-from weave.schema import IP_INTERFACE, TEXT, Key, Record, list_of, map_of, sort_map, text
+from weave.schema import IP_INTERFACE, TEXT, Codec, Key, Record, list_of, map_of, sort_map, text
 from weave.wire import WireError, expect_bytes, unpack
 
 CHANNEL = channels.ENDPOINTS
@@ -20,7 +20,7 @@ MAX_CONTAINER = 255
 MAX_INTERFACE = 15
 MAX_NETWORK_NAME = 255
 
-_ADDRESSES = list_of(IP_INTERFACE, MAX_ADDRESSES).convert(tuple, lambda addresses: tuple(sorted(addresses, key=str)))
+_ADDRESSES = Codec(lambda addresses: sorted(map(str, addresses)), list_of(IP_INTERFACE, MAX_ADDRESSES).decode)
 _ENDPOINT = Record(
     Endpoint,
     addresses=Key("a", _ADDRESSES),

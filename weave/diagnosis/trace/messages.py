@@ -49,7 +49,7 @@ from weave.schema import (
     set_of,
     text,
 )
-from weave.wire import Plain, expect_list
+from weave.wire import Plain, expect_list, expect_str
 
 MAX_STEPS = 16
 MAX_NAME = 32
@@ -82,7 +82,6 @@ class TraceRequest:
 
 _SHORT_TEXT = text(MAX_NAME)
 _LONG_TEXT = text(MAX_TEXT, truncates=True)
-_CODE = text(MAX_CODE)
 _MAC = text(17)
 _OPEN_PORT = integer(1, MAX_PORT)
 ADDRESSES = list_of(PACKED_IP, MAX_ADDRESSES, truncates=True)
@@ -167,7 +166,7 @@ def decode_steps(body: Mapping[str, object]) -> list[Finding]:
 def _decode_finding_codes(body: Mapping[str, object], count: int, key: str = "k") -> list[str]:
     """Decode the codes of `count` results. The codes are empty if an older router sent the message."""
     listed = expect_list(body.get(key, [""] * count), "codes", size=count)
-    return [_CODE.decode(code, "a code") for code in listed]
+    return [expect_str(code, "a code", max_len=MAX_CODE) for code in listed]
 
 
 def encode_probe_results(packets: Sequence[ProbeResult]) -> Mapping[str, Plain]:
