@@ -29,6 +29,7 @@ from weave.features.revocation.controller import RECORDS
 from weave.features.runtimes.docker.connectivity import records as docker
 from weave.features.runtimes.docker.images import ORIGINS
 from weave.features.runtimes.docker.reattach import SPECS
+from weave.features.runtimes.secondary import records as secondary
 from weave.features.traffic.services import gossip as services
 from weave.features.traffic.services.publish.gossip import STATUSES
 from weave.features.traffic.sites import gossip as sites
@@ -69,6 +70,7 @@ FORMATS: dict[str, Format] = {
     "lease": of_table(LEASES),
     "attachment": of_table(ATTACHMENTS),
     "attach request": of_table(SPECS),
+    "secondary interface": of_table(secondary.RECORDS),
     "label origin": of_table(ORIGINS),
     "host": of_table(directory.HOSTS),
     "cluster host": of_table(known_hosts.HOSTS),

@@ -70,8 +70,8 @@ class StoredTable(Generic[K, V]):
             except (WeaveError, ValueError) as exc:
                 if self.on_invalid is InvalidRow.FAIL:
                     raise LocalError(
-                        f"a row of {self.name} in the state file is damaged ({exc}); restore the file from a backup, "
-                        "or run `weave reset --force` and join the network again"
+                        f"a row of {self.name} in the state file is damaged ({exc}); start the release that wrote "
+                        "the row, restore a backup and reboot, or run `weave reset --force` and join the network again"
                     ) from exc
                 log.warning(
                     "ignoring an invalid row in the state file", extra=fields(table=self.name, key=key, reason=exc)

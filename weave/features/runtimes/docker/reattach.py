@@ -178,7 +178,9 @@ class ContainerReattacher:
 
     async def _store_spec(self, spec: AttachSpec) -> None:
         key = spec.container, spec.interface
-        if self._stored_specs.get(key) != spec:
+        if not spec.address_requests:  # the container has lost its IPs in a conflict
+            await self._delete_spec(key)
+        elif self._stored_specs.get(key) != spec:
             await self._store.commit([SPECS.put(key, spec)])
             self._stored_specs[key] = spec
 

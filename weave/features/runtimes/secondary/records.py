@@ -3,13 +3,17 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
+from typing import Any
 
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.cni.extra import SecondaryInterfaceSpec, extract_addresses_and_mac, read_secondary_interface
-from weave.cni.reading import JsonFields, decode_cni_config
+from weave.cni.reading import MAX_ITEMS, MAX_TEXT_CHARACTERS, JsonFields, decode_cni_config
 from weave.cni.request import parse_cni_args
 from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
+from weave.schema import Codec, Key, Record, integer, list_of, nullable, text
+from weave.wire import expect_map
 
 TABLE = "router.extras"
 MAX_NUMBER = (1 << 53) - 1
@@ -81,41 +85,28 @@ class SecondaryInterfaceRecord:
         return replace(self, cni_result=result)
 
 
-def _encode_record(record: SecondaryInterfaceRecord) -> bytes:
-    target = record.cni_context
-    return json.dumps(
-        {
-            "container": target.container,
-            "netns": target.netns,
-            "owner": target.cni_ifname,
-            "owner_network": target.cni_network_name,
-            "path": target.cni_path,
-            "args": target.cni_args,
-            "namespace": record.netns_identity,
-            "number": record.creation_sequence,
-            "extra": record.spec.to_json,
-            "result": record.cni_result,
-        }
-    ).encode()
-
-
-def _decode_record(row: bytes) -> SecondaryInterfaceRecord:
-    top = decode_cni_config(row)
-    target = ContainerCniContext(
-        top.get_string("container"),
-        top.get_string("netns"),
-        top.get_string("owner"),
-        top.get_string("owner_network"),
-        top.get_strings("path"),
-        top.get_string("args"),
-    )
-    return SecondaryInterfaceRecord(
-        target,
-        read_secondary_interface(JsonFields(top.get_object("extra").values)),
-        top.get_string("namespace"),
-        top.get_int("number", MAX_NUMBER) or 0,
-        top.get_object("result").values if top.has("result") else None,
-    )
-
-
-RECORDS = StoredTable(TABLE, INTERFACE_KEY, _encode_record, _decode_record, InvalidRow.FAIL)
+_TEXT = text(MAX_TEXT_CHARACTERS)
+_OBJECT = Codec[Any](dict, expect_map)
+_RECORD = Record(
+    SecondaryInterfaceRecord,
+    cni_context=Record(
+        ContainerCniContext,
+        container=Key("container", _TEXT, if_missing=""),
+        netns=Key("netns", _TEXT, if_missing=""),
+        cni_ifname=Key("owner", _TEXT, if_missing=""),
+        cni_network_name=Key("owner_network", _TEXT, if_missing=""),
+        cni_path=Key("path", list_of(_TEXT, MAX_ITEMS), if_missing=[]),
+        cni_args=Key("args", _TEXT, if_missing=""),
+    ),
+    netns_identity=Key("namespace", _TEXT, if_missing=""),
+    creation_sequence=Key("number", integer(0, MAX_NUMBER), if_missing=0),
+    spec=Key("extra", _OBJECT.convert(lambda spec: read_secondary_interface(JsonFields(spec)), attrgetter("to_json"))),
+    cni_result=Key("result", nullable(_OBJECT)),
+)
+RECORDS = StoredTable(
+    TABLE,
+    INTERFACE_KEY,
+    lambda record: json.dumps(_RECORD.to_map(record)).encode(),
+    lambda row: _RECORD.from_map(decode_cni_config(row).values),
+    InvalidRow.FAIL,
+)

@@ -152,3 +152,9 @@ async def test_a_failed_container_does_not_stop_the_resync(
     await reattacher.reattach_all()
     assert [attachment.container for attachment in host.attached] == [CONTAINER]
     assert "cannot reattach a restarted container" in caplog.messages
+
+
+async def test_the_request_of_an_interface_that_has_lost_all_addresses_is_deleted(host: FakeHost) -> None:
+    host.attached = [replace(ATTACHMENT, addresses=())]
+    await (await host.start_router()).reattach_all()
+    assert await host.read_stored_addresses() == []
