@@ -3,7 +3,7 @@
 from weave.cni.request import RawCniRequest
 
 CONTAINERD_BANDWIDTH = {"IngressRate": 1000000, "IngressBurst": 4294967295, "EgressRate": 0, "EgressBurst": 0}
-"""`runtimeConfig.bandwidth` as containerd sends it for the annotation `kubernetes.io/ingress-bandwidth: 1M`."""
+"""`runtimeConfig.bandwidth` as containerd 1.6.20 sent it for the annotation `kubernetes.io/ingress-bandwidth: 1M`."""
 
 
 def encode_request(request: RawCniRequest) -> bytes:

@@ -342,6 +342,8 @@ class FeatureRows(TypedDict, total=False):
     """The nicknames of the hosts that are drained by `weave drain`."""
     SiblingSubnets: dict[str, list[str]]
     """For each subnet of a network with several subnets, the other subnets. Absent if there is no such network."""
+    WeaveNetDNS: str
+    """The IP of Docker's bridge, if the router serves DNS there for the containers of Weave Net."""
     Revoked: list[str]
     """The names of the peers that `weave revoke` has revoked."""
     Clusters: list[ClusterReport]

@@ -178,6 +178,11 @@ def _add_cluster_options(group: argparse._ArgumentGroup) -> None:
 def _add_dns_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--no-dns", action="store_true", help="disable the DNS server")
+    add(
+        "--no-weave-net-dns",
+        action="store_true",
+        help="after a migration from Weave Net, stop serving DNS at the IP of docker0",
+    )
     add("--dns-domain", metavar="DOMAIN", default=DEFAULT_DNS_DOMAIN, help="DNS domain (default: %(default)s)")
     add(
         "--dns-address",

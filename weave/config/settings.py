@@ -104,6 +104,7 @@ class Settings:
     """The ranges that contain the IPAM ranges of all joined clusters."""
     cluster_peer: tuple[str, ...]
     no_dns: bool
+    no_weave_net_dns: bool
     no_dns_fallback: bool
     """A name that the local cluster lacks is not looked up in the joined clusters."""
     dns_domain: str
@@ -226,6 +227,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         network_range=network,
         cluster_peer=parse_cluster_peers(args.cluster_peer, cluster, args.port),
         no_dns=args.no_dns,
+        no_weave_net_dns=args.no_weave_net_dns,
         no_dns_fallback=args.no_dns_fallback,
         dns_domain=args.dns_domain if args.dns_domain.endswith(".") else args.dns_domain + ".",
         dns_addresses=_parse_dns_addresses(args, (*ranges, *network)),

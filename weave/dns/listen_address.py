@@ -45,6 +45,7 @@ class DnsListener:
         *,
         serve: Callable[[ListenSockets], Awaitable[None]],
         on_problem: Callable[[IPAddress, str | None], None],
+        interface: str = "",
     ) -> None:
         """Create the listener without binding its sockets.
 
@@ -54,6 +55,7 @@ class DnsListener:
         """The error message while DNS cannot be served at this address; otherwise None."""
         self._address = address
         self._port = port
+        self._interface = interface
         self._serve_sockets = serve
         self._on_error_changed = on_problem
         self._sockets: ListenSockets | None = None
@@ -69,7 +71,7 @@ class DnsListener:
     def bind(self) -> None:
         """Try once to bind the sockets."""
         try:
-            self._sockets = bind(self._address, self._port)
+            self._sockets = bind(self._address, self._port, self._interface)
         except OSError as exc:
             self._record_failure(exc)
             return
@@ -120,7 +122,7 @@ class DnsListener:
             self._sockets = None
 
 
-def bind(address: IPAddress, port: int) -> ListenSockets:
+def bind(address: IPAddress, port: int, interface: str = "") -> ListenSockets:
     """Bind a UDP and a TCP socket to one address and port; port 0 selects a port that is free for both.
 
     SO_REUSEADDR is set for TCP only, so that a restarted router can bind while old connections are in TIME_WAIT. On a
@@ -133,6 +135,8 @@ def bind(address: IPAddress, port: int) -> ListenSockets:
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         for sock in (tcp, udp):
             sock.setblocking(False)
+            if interface:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         _enlarge_receive_buffer(udp)

@@ -44,6 +44,8 @@ class DnsConfig:
     """The client ACL: source addresses that may query, besides this host's addresses. Other clients are refused."""
     resolv_conf: Path = Path("/etc/resolv.conf")
     upstream_port: int = 53
+    interface: str = ""
+    """If set, only queries that arrive on this interface are received. Such a server is not in the zone's NS record."""
     is_authoritative_only: bool = False
     """The server answers only for the zones of `set_zones`, and never forwards to the servers of `resolv_conf`."""
 
@@ -90,7 +92,7 @@ class DnsServer:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
         self._desired_listen_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
         self._forwarder.exclude_local_addresses({str(address) for address in self._desired_listen_addresses})
-        if not self._config.is_authoritative_only:
+        if not (self._config.is_authoritative_only or self._config.interface):
             self._record_store.set_nameserver_ips(addresses or shared)
         self._addresses_changed.set()
 
@@ -195,7 +197,11 @@ class DnsServer:
             if address in listeners:
                 continue
             served = DnsListener(
-                address, port, serve=partial(self._serve, nursery), on_problem=self._report_listen_error
+                address,
+                port,
+                serve=partial(self._serve, nursery),
+                on_problem=self._report_listen_error,
+                interface=self._config.interface,
             )
             listeners[address] = served
             served.bind()

@@ -192,7 +192,7 @@ class Router:
         reserve.release_disk_reserve(self._settings.database_path)
         try:
             async with open_store(self._settings.database_path, contents=CONTENTS) as store, host_lock() as lock:
-                await take_over_from_weave_net(self._settings)
+                await take_over_from_weave_net(self._settings, store)
                 await self._run_with_store(store, psks, lock)
         except StoreError as exc:
             raise EnvironmentFailure(str(exc)) from exc

@@ -138,8 +138,8 @@ FAULTS = [
     Fault("interface-lost", "web", "ip link del ethwe", checks_path=False),
 ]
 
-TESTED_SEPARATELY = {"guest-bridge-filtered", "ipam-owners-unreachable"}
-"""Codes whose test removes a host from the lab."""
+TESTED_SEPARATELY = {"guest-bridge-filtered", "ipam-owners-unreachable", "weave-net-dns-unreachable"}
+"""Codes whose test removes a host from the lab, or needs Docker."""
 
 NOT_RUNNABLE = {
     "conntrack-full": "nf_conntrack_max belongs to the whole machine, not to a network namespace",

@@ -1,4 +1,4 @@
-"""An imitation of the state that Weave Net 2.8 leaves on a host, written from its source."""
+"""An imitation of the state that Weave Net 2.8 leaves on a host, from its source and from runs of 2.8.1."""
 
 import sys
 from pathlib import Path

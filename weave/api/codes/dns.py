@@ -282,3 +282,11 @@ DNS_HOST_RESOLVER = FindingType(
     "connect to {address}",
     basis=Basis.MEASURED,
 )
+WEAVE_NET_DNS_UNREACHABLE = FindingType(
+    "weave-net-dns-unreachable",
+    "names",
+    "{container} has Weave Net's nameserver, the IP of docker0, where weave DNS answers only containers on docker0",
+    remedy="recreate the container without `--dns`, or connect it to docker0",
+    fix_command="docker network connect bridge {container}",
+    basis=Basis.INFERRED,
+)

@@ -42,6 +42,7 @@ def warn_if_not_using_weave_dns(router: Client, target: ResolvedContainer) -> No
     if report["DNS"] is None or any(network.startswith(DRIVER_PREFIXES) for network in networks):
         return
     listening = {address.partition("/")[0] for address in report["Bridge"]["Addresses"]}
+    listening.add(report.get("WeaveNetDNS", ""))
     if listening.union(report["DNS"].get("SharedAddresses", ())).isdisjoint(servers):
         click.echo(
             f"weave: the container's name server is {', '.join(servers) or 'not set'}, so it cannot resolve weave "

@@ -68,6 +68,7 @@ class HostFirewall:
         """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
         self._vip_subnets = frozenset[IPNetwork]()
         """After a restart, the caller must restore these subnets before the first `set_exposed_subnets`."""
+        self._extra_input_rules: tuple[HostRule, ...] = ()
         self._guest_bridges: frozenset[tuple[str, int]] | None = None
         """None leaves the rules of an earlier installation unchanged."""
         self._last_guest_rules: dict[str, LastWrittenRules] = {}
@@ -90,6 +91,12 @@ class HostFirewall:
         """Set the container subnets that this host forwards for VIPs, although they are not exposed."""
         if subnets != self._vip_subnets:
             self._vip_subnets = subnets
+            await self.reconcile()
+
+    async def set_extra_input_rules(self, rules: tuple[HostRule, ...]) -> None:
+        """Set the rules for a server that only some routers run, in addition to the configured ports."""
+        if rules != self._extra_input_rules:
+            self._extra_input_rules = rules
             await self.reconcile()
 
     async def set_guest_bridges(self, bridges: frozenset[tuple[str, int]]) -> None:
@@ -124,7 +131,7 @@ class HostFirewall:
         await self._apply_rules(
             {
                 NetfilterHook.FORWARD: forwarding_rules(self._config.bridge, self._forwarded_subnets, others),
-                NetfilterHook.INPUT: input_rules(self._config.bridge, self._config.services),
+                NetfilterHook.INPUT: input_rules(self._config.bridge, self._config.services) + self._extra_input_rules,
             }
         )
 

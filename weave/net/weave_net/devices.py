@@ -7,7 +7,7 @@ Only the veths have names that no other program uses. The other devices are reco
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from weave.net.naming import parse_veth_owner
 from weave.netlink.constants import IFLA_VXLAN_COLLECT_METADATA
@@ -31,6 +31,11 @@ def find_devices(links: Sequence[NetworkDevice]) -> list[NetworkDevice]:
     adopted = find_adopted_bridge(links)
     switches = [switch for switch in _find_switches(links) if switch is not adopted]
     return [*switches, *filter(_is_detached_tunnel, links), *veths]
+
+
+def container_veth_names(pid: int, endpoint_ids: Iterable[str]) -> list[str]:
+    """Return the names of a Docker container's veths: that of the proxy and `weave attach`, and those of the plugin."""
+    return [f"vethwepl{pid}", *(f"vethwl{endpoint_id[:9]}" for endpoint_id in endpoint_ids)]
 
 
 def find_adopted_bridge(links: Sequence[NetworkDevice]) -> NetworkDevice | None:

@@ -28,6 +28,7 @@ def build(
     from weave.features.runtimes.docker.controller import build_docker_integration
     from weave.features.runtimes.docker.primary_ip.check import ContainerInspector
     from weave.features.runtimes.docker.primary_ip.controller import PrimaryIpController
+    from weave.features.runtimes.docker.weave_net.feature import build_weave_net_component
 
     docker = build_docker_integration(
         core.settings.docker_socket,
@@ -61,7 +62,13 @@ def build(
         name="Docker",
         stage=Stage.AFTER_LINKS,
         controller=docker,
-        parts=(docker.connectivity.component, docker.component, primary_ips.component, inspector.component),
+        parts=(
+            docker.connectivity.component,
+            docker.component,
+            primary_ips.component,
+            inspector.component,
+            build_weave_net_component(core, docker),
+        ),
     )
 
 

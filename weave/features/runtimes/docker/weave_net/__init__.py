@@ -1,0 +1,1 @@
+"""Support the Docker containers that were created under Weave Net."""
