@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+from weave.controllers.networks.compose import ComposeServiceDigests
 from weave.controllers.networks.registry import NetworkEntry, decode_network, encode_network
 from weave.model.addresses import parse_address, parse_network
 from weave.wire import WireError, pack
@@ -19,7 +20,7 @@ SEEDS: list[bytes] = [
             "shop_back",
             (parse_network("10.40.1.0/24"), parse_network("fd00:32::/80")),
             (parse_address("10.40.1.7"),),
-            (("db", "0123456789ab"),),
+            (ComposeServiceDigests("db", "0123456789ab", "1", "2", "3"),),
         )
     ),
     pack({"n": "", "s": ["10.40.1.0/33"]}),

@@ -4,7 +4,6 @@
 addresses, which must not work as VIPs.
 """
 
-import logging
 import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 
@@ -34,8 +33,6 @@ from weave.netlink.connection import Netlink
 from weave.netlink.listener import ignore_routes_except_default, listen, receive_notifications
 from weave.netlink.replies import Address, read_address
 from weave.system.reconciler import Reconciler
-
-log = logging.getLogger("weave.hosts")
 
 DEBOUNCE_S = 0.1
 RESYNC_S = 60.0

@@ -4,7 +4,6 @@ The agent's exports are stored, so that a restarted router needs neither the age
 published only while its container is attached, so a pod that stops during an API server outage is withdrawn too.
 """
 
-import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -30,8 +29,6 @@ from weave.features.traffic.services.gossip import Service
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError
-
-log = logging.getLogger("weave.exports")
 
 TABLE = "router.exports"
 STORED_EXPORTS = StoredTable(TABLE, TEXT_KEY, EXPORTS.encode, partial(EXPORTS.decode, ""), InvalidRow.SKIP)

@@ -96,7 +96,7 @@ class PublishedPortController:
         attached = {(endpoint.container, endpoint.interface) for endpoint in self._endpoint_publisher.local_endpoints()}
         removed = sorted({key, *(self._port_mappings.keys() - attached)})
         changes: list[Change] = [MAPPINGS.delete(stale) for stale in removed if stale != key or not mappings]
-        await self._store.commit([*changes, MAPPINGS.put(key, mappings)] if mappings else changes)
+        await self._store.commit([*changes, MAPPINGS.put(key, tuple(mappings))] if mappings else changes)
         for removed_key in removed:
             self._port_mappings.pop(removed_key, None)
         if mappings:

@@ -3,7 +3,6 @@
 The services are stored in the state file, so that a restarted router needs neither the agent nor the API server.
 """
 
-import logging
 from collections.abc import Callable, Collection, Mapping
 
 from store import Store
@@ -27,8 +26,6 @@ from weave.features.traffic.vip.controller import VipController
 from weave.features.traffic.vip.report import find_vips_without_eligible_host
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-
-log = logging.getLogger("weave.vip")
 
 SERVICES = document_table("router.load_balancers", parse_service)
 SOURCE = "kubernetes"
