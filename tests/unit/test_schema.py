@@ -91,7 +91,7 @@ def test_a_record_skips_unknown_keys_and_gives_missing_optional_keys_their_defau
         (PORT.require(lambda port: port != 22, "another port than 22"), 22, "should be another port than 22"),
         (one_of(["tcp", "udp"]), "icmp", "should be one of tcp, udp"),
         (IP, "fd00::1%eth0", "zone identifiers"),
-        (PACKED_IP, b"abc", "IPv4 or IPv6"),
+        (PACKED_IP, b"abc", "4 or 16 bytes"),
     ],
 )
 def test_an_invalid_value_is_rejected(codec: Codec[Any], value: Any, message: str) -> None:

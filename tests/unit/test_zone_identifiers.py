@@ -9,7 +9,7 @@ from weave.api.address_request import parse_address_requests
 from weave.api.egress import parse_egress_rule
 from weave.api.services import parse_external_ips
 from weave.controllers.containers.endpoints import decode_endpoint
-from weave.controllers.networks.registry import decode_network
+from weave.controllers.networks.registry import NETWORKS
 from weave.dns.resolv_conf import parse_name_servers
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.runtimes.docker.reattach import SPECS
@@ -83,7 +83,7 @@ def test_user_input_with_a_zone_is_rejected(parse: Callable[[str], object], text
             b"\2\0\0\0\0\2",
             pack({"a": [f"fd00::50{zone}/64"], "c": "web", "i": "ethwe"}),
         ),
-        lambda zone: decode_network(pack({"n": "blue", "s": [f"fd00::{zone}/64"]})),
+        lambda zone: NETWORKS.decode(pack({"n": "blue", "s": [f"fd00::{zone}/64"]})),
     ],
 )
 def test_gossip_with_a_zone_is_rejected(decode: Callable[[str], object]) -> None:

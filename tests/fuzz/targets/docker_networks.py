@@ -3,19 +3,19 @@
 from contextlib import suppress
 
 from weave.controllers.networks.compose import ComposeServiceDigests
-from weave.controllers.networks.registry import NetworkEntry, decode_network, encode_network
+from weave.controllers.networks.registry import NETWORKS, NetworkEntry
 from weave.model.addresses import parse_address, parse_network
 from weave.wire import WireError, pack
 
 
 def target(data: bytes) -> None:
     with suppress(WireError):
-        network = decode_network(data)
-        assert decode_network(encode_network(network)) == network
+        network = NETWORKS.decode(data)
+        assert NETWORKS.decode(NETWORKS.encode(network)) == network
 
 
 SEEDS: list[bytes] = [
-    encode_network(
+    NETWORKS.encode(
         NetworkEntry(
             "shop_back",
             (parse_network("10.40.1.0/24"), parse_network("fd00:32::/80")),

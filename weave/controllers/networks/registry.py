@@ -105,10 +105,8 @@ _ENTRY = Record(
     is_shared_by_default=Key("d", BOOL, omits_default=True),
     has_automatic_subnets=Key("a", BOOL, omits_default=True),
 )
-encode_network = _ENTRY.pack
-decode_network = _ENTRY.unpack
-CODEC = ChannelCodec(CHANNEL, str.encode, bytes.decode, encode_network, lambda _key, value: decode_network(value))
-NETWORKS = StoredTable(TABLE, TEXT_KEY, encode_network, decode_network, InvalidRow.FAIL)
+CODEC = ChannelCodec(CHANNEL, str.encode, bytes.decode, _ENTRY.pack, lambda _key, value: _ENTRY.unpack(value))
+NETWORKS = StoredTable(TABLE, TEXT_KEY, _ENTRY.pack, _ENTRY.unpack, InvalidRow.FAIL)
 """A skipped row would end the isolation of its subnets."""
 
 

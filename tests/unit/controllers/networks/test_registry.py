@@ -13,7 +13,7 @@ from tests.unit.controllers.host import ME, FakeMesh, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from weave.api.severity import BROKEN, WARNING
 from weave.controllers.networks.compose import ComposeServiceDigests
-from weave.controllers.networks.registry import HAS_SIBLING_SUBNETS, NetworkEntry, NetworkRegistry, encode_network
+from weave.controllers.networks.registry import HAS_SIBLING_SUBNETS, NETWORKS, NetworkEntry, NetworkRegistry
 from weave.controllers.networks.spec import NetworkOptions
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.addresses import IPNetwork
@@ -30,7 +30,7 @@ def made(store: MemoryStore, *capabilities: str) -> NetworkRegistry:
 
 
 def entry(owner: PeerName, name: str, *subnets: object) -> ChannelChange:
-    return ChannelChange(owner, b"id", encode_network(NetworkEntry(name, tuple(subnets))))  # type: ignore[arg-type]
+    return ChannelChange(owner, b"id", NETWORKS.encode(NetworkEntry(name, tuple(subnets))))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ async def test_a_network_allows_external_access_only_if_it_is_known_not_to_be_in
     networks = made(MemoryStore())
     for peer, is_internal in zip(OTHERS, settings, strict=True):
         network = NetworkEntry("shop", (FRONT,), is_internal=is_internal)
-        networks.apply_network_gossip([ChannelChange(peer, b"id", encode_network(network))])
+        networks.apply_network_gossip([ChannelChange(peer, b"id", NETWORKS.encode(network))])
     assert networks.allows_external_access("shop") is is_allowed
 
 
@@ -61,7 +61,7 @@ async def test_weave_allocates_unasked_only_in_open_networks_with_spare_addresse
     async with fake_host() as home:
         networks = build_networks(home, [ip_network("10.32.0.0/12")])
         network = NetworkEntry("mail", (ip_network(subnet),), is_internal=is_internal)
-        networks.registry.apply_network_gossip([ChannelChange(OTHERS[0], b"id", encode_network(network))])
+        networks.registry.apply_network_gossip([ChannelChange(OTHERS[0], b"id", NETWORKS.encode(network))])
         assert networks.subnet_allocator.find_project_networks() == ({ip_network(subnet): "mail"} if is_project else {})
 
 
@@ -108,7 +108,7 @@ async def test_two_subnets_of_a_network_are_a_fault_only_if_another_network_has_
 async def test_explicit_subnets_of_one_name_stay_isolated(autojump_clock: MockClock, automatic: IPNetwork) -> None:
     networks = made(MemoryStore(), HAS_SIBLING_SUBNETS)
     await networks.put("a", NetworkEntry("shop", (BACK,)))
-    chosen = encode_network(NetworkEntry("shop", (automatic,), has_automatic_subnets=True))
+    chosen = NETWORKS.encode(NetworkEntry("shop", (automatic,), has_automatic_subnets=True))
     networks.apply_network_gossip([ChannelChange(OTHERS[1], b"id", chosen)])
     assert networks.network_map.can_reach([BACK], automatic[9])
     networks.apply_network_gossip([entry(OTHERS[0], "shop", FRONT)])
@@ -172,7 +172,7 @@ async def test_a_service_with_another_configuration_on_another_host_is_reported(
     networks = made(MemoryStore())
     await networks.put("a", NetworkEntry("app_default", (FRONT,), compose_service_digests=digests(db="1", web="2")))
     remote = NetworkEntry("app_default", (FRONT,), compose_service_digests=digests(cache="3", db="4", web="2"))
-    networks.apply_network_gossip([ChannelChange(OTHERS[0], b"id", encode_network(remote))])
+    networks.apply_network_gossip([ChannelChange(OTHERS[0], b"id", NETWORKS.encode(remote))])
     [warning] = warning_texts(networks.component)
     assert f"app_default is shared with {OTHERS[0]}, which runs db with a different configuration" in warning
     assert_replayed("compose-config-differs", WARNING, networks.component.warnings())

@@ -11,7 +11,7 @@ from tests.unit.controllers.host import RANGE, FakeMesh, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.controllers.networks.test_registry import OTHERS, entry
 from tests.unit.features.runtimes.docker.test_driver import FakeEngine, call, made
-from weave.controllers.networks.registry import TABLE, decode_network
+from weave.controllers.networks.registry import NETWORKS, TABLE
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.networks.subnets import choose_subnet
 from weave.features.runtimes.docker.driver.aliases import DRIVER
@@ -153,7 +153,7 @@ async def test_other_hosts_receive_a_subnet_and_its_network_name_together(
     published: list[tuple[str, list[str]]] = []
 
     def publish(_mesh: FakeMesh, _channel: str, _key: bytes, value: bytes | None) -> None:
-        network = decode_network(value or b"")
+        network = NETWORKS.decode(value or b"")
         published.append((network.name, [str(subnet) for subnet in network.subnets]))
 
     async def scenario() -> None:

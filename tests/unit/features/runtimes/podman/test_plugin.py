@@ -21,7 +21,7 @@ from weave.api.address_request import DynamicIpRequest
 from weave.api.severity import BROKEN
 from weave.cni.request import RawCniRequest
 from weave.controllers.networks.controller import NetworkController
-from weave.controllers.networks.registry import NetworkEntry, encode_network
+from weave.controllers.networks.registry import NETWORKS, NetworkEntry
 from weave.controllers.networks.subnets import choose_subnet
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.runtimes.podman.controller import NEW_NETWORK_S, PodmanController
@@ -110,7 +110,7 @@ async def test_a_network_gets_the_same_subnet_as_with_docker(
 
 async def test_a_network_joins_the_docker_network_of_its_name_unless_it_is_host_scoped(tmp_path: Path) -> None:
     async with podman_host(tmp_path) as host:
-        remote = encode_network(NetworkEntry("shop", (ip_network("10.32.0.64/28"),)))
+        remote = NETWORKS.encode(NetworkEntry("shop", (ip_network("10.32.0.64/28"),)))
         host.networks.registry.apply_network_gossip([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
         assert (await host.create())["subnets"] == [{"subnet": "10.32.0.64/28"}]
         assert (await host.create(options={"scope": "host"}))["subnets"] != [{"subnet": "10.32.0.64/28"}]
@@ -175,7 +175,7 @@ async def test_conflicts_that_arise_in_a_partition_are_reported(tmp_path: Path) 
         await host.controller.register_network("shop", NetworkEntry("shop", subnets))
         assert "10.32.0.70/24 is cut off" in host.networks.subnet_allocator.subnet_overlap_findings()[0].text
         assert_replayed("network-covers-address", BROKEN, host.networks.subnet_allocator.subnet_overlap_findings())
-        remote = encode_network(NetworkEntry("blog", subnets))
+        remote = NETWORKS.encode(NetworkEntry("blog", subnets))
         host.networks.registry.apply_network_gossip([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
         assert_replayed("network-subnets-overlap", BROKEN, host.networks.subnet_allocator.subnet_overlap_findings())
         assert (
