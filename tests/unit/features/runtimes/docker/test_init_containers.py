@@ -56,13 +56,22 @@ class ComposeEngine(FakeEngine):
     ("labels", "others", "inherited"),
     [
         (INIT, [entry("agent", REPLICA | POLICY)], POLICY),
+        (INIT | {"com.docker.compose.version": ""}, [entry("agent", REPLICA | POLICY)], POLICY),
         (INIT, [entry("old", REPLICA | OPEN, "exited"), entry("agent", REPLICA | POLICY, created=2)], POLICY),
         (INIT, [entry("run", REPLICA | POLICY | {"com.docker.compose.oneoff": "True"})], {}),
         (INIT, [entry("agent", REPLICA | POLICY, "running")], {}),
         (INIT | {"com.docker.compose.version": "2.39.1"}, [entry("agent", REPLICA | POLICY)], {}),
         (REPLICA, [entry("agent", REPLICA | POLICY, created=2)], {}),
     ],
-    ids=["init container", "newest replica", "one-off", "service runs", "older Compose", "replica"],
+    ids=[
+        "init container",
+        "unversioned Compose",
+        "newest replica",
+        "one-off",
+        "service runs",
+        "older Compose",
+        "replica",
+    ],
 )
 async def test_only_an_init_container_inherits_and_only_the_policy_labels(
     labels: dict[str, str], others: list[dict[str, object]], inherited: dict[str, str]

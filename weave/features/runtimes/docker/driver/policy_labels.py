@@ -49,8 +49,10 @@ async def inherit_policy_labels(engine: DockerApiClient, container: str, labels:
 
 def _may_be_init_container(labels: Labels) -> bool:
     """Compose 5.3 sets only the project, the service and its version, as it does on the images that it builds."""
-    version = tuple(map(int, re.findall("[0-9]{1,4}", labels.get(_COMPOSE_VERSION, ""))))
-    return compose_service_of(labels) is not None and _CONFIG_HASH not in labels and version >= _PRE_START_SINCE
+    if compose_service_of(labels) is None or _CONFIG_HASH in labels or _COMPOSE_VERSION not in labels:
+        return False
+    version = tuple(map(int, re.findall("[0-9]{1,4}", labels[_COMPOSE_VERSION])))
+    return not version or version >= _PRE_START_SINCE  # some builds of Compose have an empty version
 
 
 async def _read_inherited_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
