@@ -1,7 +1,9 @@
-"""The names that the released version eff6820 exported can still be imported, and take the same parameters."""
+"""The names that eff6820 exported take the same parameters, and the exported classes keep all released methods."""
 
 import inspect
+import re
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 
@@ -140,3 +142,15 @@ def released() -> list[tuple[str, str, set[str]]]:
 def test_a_released_name_is_there(module: str, name: str, parameters: set[str]) -> None:
     value = getattr(import_module(module), name)
     assert not parameters or parameters <= set(inspect.signature(value).parameters)
+
+
+def released_methods() -> dict[str, list[str]]:
+    """Return the public methods and properties that each exported class has had in any release."""
+    entries = re.split(r"\n(?=\S)", Path(__file__).with_name("released_methods.txt").read_text())
+    return {name: methods for name, *methods in map(str.split, entries)}
+
+
+@pytest.mark.parametrize(("name", "methods"), released_methods().items())
+def test_a_released_class_keeps_its_public_methods(name: str, methods: list[str]) -> None:
+    module, _, class_name = name.rpartition(".")
+    assert set(methods) - set(dir(getattr(import_module(module), class_name))) == set()
