@@ -37,8 +37,7 @@ NETWORK_DEFAULT_IPV6_IGNORED = FindingType(
     "router",
     "the network {network} has no IPv6, because dockerd's default com.docker.network.enable_ipv6 applies only to "
     "bridge networks",
-    remedy="recreate the network with `enable_ipv6: true`, or with com.docker.network.enable_ipv6=false in its "
-    "`driver_opts`",
+    remedy="recreate the network with `enable_ipv6: true`, or remove that default from dockerd",
 )
 GWBRIDGE_MTU_TOO_LARGE = FindingType(
     "gwbridge-mtu-too-large",
