@@ -63,6 +63,7 @@ from weave.features.policy.policy_set.state import Author, PolicySet, apply_chan
 from weave.features.policy.policy_set.storage import ReplicaStorage
 from weave.features.runtimes.docker.controller import DockerIntegration
 from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.service_labels import ServiceLabelController
 from weave.features.runtimes.published_ports import controller as podman_ports
 from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
@@ -210,7 +211,7 @@ async def test_a_service_label_without_a_port() -> None:
     labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), AsyncHook())
     await labels.handle_event(ContainerEvent("start", CONTAINER))
     unused: dict[str, Any] = {field.name: None for field in fields(DockerIntegration)}
-    docker = DockerIntegration(**unused | {"service_labels": labels})
+    docker = DockerIntegration(**unused | {"service_labels": labels, "hairpin_rule": HairpinRule(is_enabled=False)})
     assert_replayed("service-label-invalid", BROKEN, docker.component.warnings())
 
 
