@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.lab.dockerd import VERSIONS
-from tests.lab.npc.test_policy_docker import HOST, LAN, NAMES, POLICIES, PUBLISHED, Site, open_site, published
+from tests.lab.npc.docker_site import HOST, LAN, NAMES, POLICIES, PUBLISHED, Site, open_site, published
 from tests.lab.policy import from_app, policy
 from tests.lab.world import LAB
 from weave.api.flows import FlowEndpointReport

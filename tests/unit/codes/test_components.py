@@ -24,7 +24,7 @@ from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.features.clusters import test_findings as clusters
 from tests.unit.features.policy.policy_set.replicas import make_replica, receive
 from tests.unit.features.policy.policy_set.supervised_host import Host as PolicyHost
-from tests.unit.features.runtimes.docker.test_service_labels import CONTAINER, FakeContainers, FakeEngine
+from tests.unit.features.runtimes.docker.labelled_container import CONTAINER, FakeContainers, FakeEngine
 from tests.unit.features.runtimes.secondary import test_pods
 from tests.unit.features.traffic.external_ips import test_dnat
 from tests.unit.features.traffic.services.host import Host as ServiceHost

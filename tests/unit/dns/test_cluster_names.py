@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_network
 import dns.message
 import dns.rrset
 
-from tests.unit.dns.cluster.test_zone import DOCUMENTS
+from tests.unit.dns.cluster.zone_examples import DOCUMENTS
 from tests.unit.dns.support import CLIENT, RANGES, ask, make_query, rcode, read, records, small_catalogue
 from weave.dns.cluster.services import parse_service
 from weave.dns.cluster.zone import ClusterZone

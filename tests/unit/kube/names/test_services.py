@@ -2,7 +2,7 @@ import json
 
 import pytest
 
-from tests.unit.dns.cluster.test_zone import answer
+from tests.unit.dns.cluster.zone_examples import answer
 from weave.dns import rtypes
 from weave.dns.cluster.services import parse_service, parse_service_changes
 from weave.dns.cluster.zone import ClusterZone

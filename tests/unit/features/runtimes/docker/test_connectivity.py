@@ -11,7 +11,8 @@ from store.memory import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import fake_host
 from tests.unit.controllers.networks.host import build_networks
-from tests.unit.features.runtimes.docker.test_driver import (
+from tests.unit.features.runtimes.docker.connectivity_inputs import DUAL_STACK, MAC, container, network, port
+from tests.unit.features.runtimes.docker.driver_host import (
     ENDPOINT,
     POOL,
     FakeEngine,
@@ -29,7 +30,7 @@ from weave.features.runtimes.docker.connectivity.findings import (
     network_findings,
 )
 from weave.features.runtimes.docker.connectivity.input_rules import is_restricted
-from weave.features.runtimes.docker.connectivity.listing import ListedContainer, parse_port_map, read_listing
+from weave.features.runtimes.docker.connectivity.listing import parse_port_map, read_listing
 from weave.features.runtimes.docker.connectivity.options import (
     HOST_BINDING,
     ICC,
@@ -51,29 +52,15 @@ from weave.features.runtimes.docker.connectivity.state import (
 from weave.features.runtimes.docker.daemon import DockerDaemon, parse_network_info
 from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
-from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
+from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer
 from weave.netlink.sock_diag import Listener
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
-MAC = "02:00:00:00:00:01"
 LOOPBACK = NetworkSettings(BridgeOptions(host_binding=ip_address("127.0.0.1")))
-DUAL_STACK = NetworkSettings(BridgeOptions(), has_ipv6=True, allows_ipv6_dnat=True)
 WEB, OTHER = (
     ForeignInterface(name, "eth0", MAC, (ip_address(address),), 5, DOCKER_GATEWAY, ())
     for name, address in (("web", "172.18.0.2"), ("other", "172.18.0.3"))
 )
-
-
-def port(number: int, host_ip: str = "") -> PublishedPort:
-    return PublishedPort("tcp", ip_address(host_ip) if host_ip else None, number, 80)
-
-
-def network(name: str = "shop", **fields: object) -> dict[str, object]:
-    return {"Id": name, "Name": name, "Driver": "weave", "IPAM": {"Driver": "weave"}} | fields
-
-
-def container(*ports: PublishedPort, **fields: object) -> ListedContainer:
-    return ListedContainer("c1", "web", {"e": parse_network_info(network(**fields))}, "e", ports)
 
 
 def restrict(record: EndpointRecord, *interfaces: ForeignInterface) -> Restrictions:

@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.unit.codes.assertions import assert_replayed
-from tests.unit.features.runtimes.docker.test_connectivity import container, port
+from tests.unit.features.runtimes.docker.connectivity_inputs import container, port
 from tests.unit.features.runtimes.docker.test_primary_ip import GATEWAY, attachment
 from weave.api.findings import Finding
 from weave.api.severity import WARNING

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import RANGE, FakeMesh, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.controllers.networks.test_registry import OTHERS, entry
-from tests.unit.features.runtimes.docker.test_driver import FakeEngine, call, made
+from tests.unit.features.runtimes.docker.driver_host import FakeEngine, call, made
 from weave.controllers.networks.registry import NETWORKS, TABLE
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.networks.subnets import choose_subnet

@@ -9,8 +9,8 @@ import pytest
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import fake_host
 from tests.unit.controllers.networks.host import build_networks
-from tests.unit.features.runtimes.docker.test_connectivity import network
-from tests.unit.features.runtimes.docker.test_driver import FakeEngine, connectivity_of
+from tests.unit.features.runtimes.docker.connectivity_inputs import network
+from tests.unit.features.runtimes.docker.driver_host import FakeEngine, connectivity_of
 from weave.api.findings import Finding
 from weave.api.severity import BROKEN, WARNING
 from weave.features.runtimes.docker.connectivity import controller

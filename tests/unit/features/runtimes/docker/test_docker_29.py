@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import RANGE, fake_host
 from tests.unit.controllers.networks.host import build_networks
-from tests.unit.features.runtimes.docker.test_driver import FakeEngine
+from tests.unit.features.runtimes.docker.driver_host import FakeEngine
 from weave.api.severity import BROKEN, WARNING
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner

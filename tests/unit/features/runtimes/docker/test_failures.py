@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
-from tests.unit.features.runtimes.docker.test_late_start import Engine
+from tests.unit.features.runtimes.docker.late_start_engine import Engine
 from weave.api.severity import BROKEN, WARNING, Severity
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from tests.unit.codes.assertions import assert_replayed
-from tests.unit.features.runtimes.docker.test_driver import FakeEngine
+from tests.unit.features.runtimes.docker.driver_host import FakeEngine
 from weave.api.severity import WARNING
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.connectivity import gwbridge

@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.controllers.host import fake_host
-from tests.unit.features.runtimes.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, made
+from tests.unit.features.runtimes.docker.driver_host import ENDPOINT, POOL, FakeEngine, call, made
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.driver.network import PUBLISH_DELAY_S
 from weave.features.runtimes.docker.driver.policy_labels import inherit_policy_labels

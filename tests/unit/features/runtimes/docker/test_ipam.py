@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.unit.controllers.host import FakeHost, fake_host
-from tests.unit.features.runtimes.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, join, made
+from tests.unit.features.runtimes.docker.driver_host import ENDPOINT, POOL, FakeEngine, call, join, made
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.networks.previous_addresses import Reservation, ReservationKind

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
-from tests.unit.features.runtimes.docker.test_connectivity import DUAL_STACK, MAC, port
+from tests.unit.features.runtimes.docker.connectivity_inputs import DUAL_STACK, MAC, port
 from weave.api.control import ContainerAttachment
 from weave.api.severity import WARNING
 from weave.errors import EnvironmentFailure

@@ -5,38 +5,13 @@ from typing import Any
 import pytest
 from trio.testing import MockClock
 
+from tests.unit.features.runtimes.docker.late_start_engine import Engine
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
 from weave.features.runtimes.docker.late_start import start_failed_containers
 
 NOT_FOUND = 'failed to set up container networking: plugin "weave" not found'
-
-
-class Engine:
-    """Docker with one container that does not run."""
-
-    def __init__(self, policy: str, error: str, network: str) -> None:
-        self.container = {
-            "Id": "c1",
-            "Name": "/web",
-            "HostConfig": {"RestartPolicy": {"Name": policy}},
-            "State": {"Error": error},
-            "NetworkSettings": {"Networks": {network: {}}},
-        }
-        self.started = 0
-
-    async def inspect(self, *_segments: str) -> dict[str, Any]:
-        return self.container
-
-    async def call(self, method: str, *segments: str, **_options: object) -> object:
-        if segments == ("networks",):
-            return [{"Id": "n1", "Name": "mesh", "Driver": "weave"}]
-        if method == "POST":
-            assert segments == ("containers", "c1", "start")
-            self.started += 1
-            raise EnvironmentFailure("a refusal is logged")
-        return [self.container]
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.controllers.host import FakeHost, fake_host, spec
-from tests.unit.features.runtimes.docker.test_driver import names_of
+from tests.unit.features.runtimes.docker.driver_host import names_of
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.engine import DockerApiClient
 from weave.features.runtimes.docker.events import ContainerEvent, open_event_stream, parse_event

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from tests.unit.controllers.host import RANGE, fake_host
-from tests.unit.features.runtimes.docker.test_driver import made
+from tests.unit.features.runtimes.docker.driver_host import made
 from weave.features.runtimes.docker.driver.network import DockerDriver
 from weave.features.runtimes.docker.driver.protocol import build_plugin_app
 from weave.features.runtimes.docker.engine import DockerApiClient

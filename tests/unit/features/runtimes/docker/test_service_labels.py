@@ -1,43 +1,18 @@
 """A label of a Docker container defines a service in the container's own networks."""
 
-import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
 
+from tests.unit.features.runtimes.docker.labelled_container import CONTAINER, FakeContainers, FakeEngine
 from weave.api.address_request import AddressRequest, DynamicIpRequest
-from weave.api.control import ContainerAttachment
 from weave.api.services import LABEL, ServiceSpec, parse_service_label
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.service_labels import ServiceLabelController
-from weave.model.addresses import parse_ip_interface, parse_network
-
-CONTAINER = "c0ffee" * 10
-
-
-class FakeEngine:
-    """A daemon with one container."""
-
-    def __init__(self, label: str) -> None:
-        self.label = label
-
-    async def inspect(self, *_segments: str) -> Mapping[str, Any]:
-        return {"Config": {"Labels": {LABEL: self.label}}}
-
-    async def call(self, *_segments: str, query: Mapping[str, str]) -> object:
-        assert json.loads(query["filters"]) == {"label": [LABEL]}
-        return [{"Id": CONTAINER}, {"Id": "another network's"}]
-
-
-class FakeContainers:
-    def attachments(self) -> list[ContainerAttachment]:
-        return [
-            ContainerAttachment(CONTAINER, name, "", (parse_ip_interface(address),), 1450)
-            for name, address in (("ethwe0", "10.40.1.5/24"), ("ethwea0", "10.40.2.5/24"))
-        ]
+from weave.model.addresses import parse_network
 
 
 async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:

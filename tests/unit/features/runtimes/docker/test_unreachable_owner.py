@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
-from tests.unit.features.runtimes.docker.test_driver import FakeEngine, call, made
+from tests.unit.features.runtimes.docker.driver_host import FakeEngine, call, made
 from weave.api.findings import Finding
 from weave.api.severity import BROKEN
 from weave.controllers.networks.controller import NetworkController

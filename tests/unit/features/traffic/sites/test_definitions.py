@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.traffic.sites.builders import OTHER, SETTINGS, codes_of, config_of, member, table_of
-from tests.unit.features.traffic.sites.test_isolation import Request, route
+from tests.unit.features.traffic.sites.traefik_model import Request, route
 from weave.api.severity import WARNING
 from weave.api.sites import BackendState
 from weave.features.traffic.sites.report import list_sites
