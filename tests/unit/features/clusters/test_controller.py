@@ -288,10 +288,8 @@ async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_
             await until(lambda: w1.states().get("east") == "connected")
         w1.inter.evict_non_members(lambda _peer, _identity: False, "forgotten")
         assert (w1.clusters.hosts_of("east"), w1.clusters.joined_cluster_hosts[e1.me].nickname) == ([e1.me], "e1")
-        assert (
-            HOSTS_TABLE.decode(w1.clusters.joined_cluster_hosts[e1.me].encode())
-            == w1.clusters.joined_cluster_hosts[e1.me]
-        )
+        known = w1.clusters.joined_cluster_hosts[e1.me]
+        assert HOSTS_TABLE.decode(HOSTS_TABLE.encode(known)) == known
         await w1.clusters.remove_cluster("east")
         assert w1.clusters.joined_cluster_hosts == {}
 

@@ -212,7 +212,7 @@ async def test_an_export_over_a_limit_fails_with_the_reason():
         )
         large, web = warning_texts(west.exports.component)
         assert "shop/large: its ports, labels, annotations and backends on this host exceed" in large
-        assert "shop/web: the ports should be a list of up to 32 items" in web
+        assert "shop/web: ports should be a list of up to 32 items" in web
         assert_replayed("export-refused", BROKEN, west.exports.component.warnings())
 
 
