@@ -1,4 +1,7 @@
-# Three etcd members, and Redis with Sentinel, all with dynamic IPs. Each writer prints its acknowledged keys.
+# Three etcd members, and Redis with Sentinel. Each writer prints its acknowledged keys.
+#
+# Only the first primary has a static IP. With its name, Sentinel and the replicas would block in each lookup after its
+# stop, because the lab has no upstream name server.
 x-app: &app
   image: clustered
 x-etcd: &etcd
@@ -13,7 +16,7 @@ x-etcd: &etcd
       --initial-cluster=etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
 x-replica: &replica
   <<: *app
-  command: redis-server --protected-mode no --appendonly yes --repl-diskless-sync-delay 0 --replicaof redis1 6379
+  command: redis-server --protected-mode no --appendonly yes --repl-diskless-sync-delay 0 --replicaof 10.40.0.10 6379
 
 services:
   etcd1: {<<: *etcd, environment: {MEMBER: etcd1}}
@@ -22,6 +25,7 @@ services:
   redis1:
     <<: *app
     command: redis-server --protected-mode no --appendonly yes --repl-diskless-sync-delay 0
+    networks: {default: {ipv4_address: 10.40.0.10}}
   redis2: *replica
   redis3: *replica
   sentinel:
@@ -30,7 +34,7 @@ services:
       - sh
       - -c
       - |
-        [ -e /conf ] || printf 'sentinel %s\n' 'resolve-hostnames yes' 'monitor cache redis1 6379 1' \
+        [ -e /conf ] || printf 'sentinel %s\n' 'monitor cache 10.40.0.10 6379 1' \
             'down-after-milliseconds cache 5000' 'failover-timeout cache 10000' 'parallel-syncs cache 2' > /conf
         exec redis-server /conf --sentinel
   etcd-writer:
@@ -60,3 +64,4 @@ services:
 networks:
   default:
     driver: weave
+    ipam: {driver: weave, config: [{subnet: 10.40.0.0/24}]}
