@@ -9,9 +9,10 @@ from pathlib import Path
 import click
 
 from weave.api import codes
-from weave.api.findings import FindingType, join_cause_and_fix
+from weave.api.findings import FindingType
 from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING, default_severity
 from weave.cli.app import GROUPS, OLDER_SPELLINGS, weave
+from weave.cli.diagnosis.finding_help import describe_fix, describe_meaning
 from weave.config.options import argparse_actions_by_option, build_parser
 from weave.nft.marks import MARKS, Mark
 from weave.nft.routing import RESERVATIONS, Reservation
@@ -19,9 +20,28 @@ from weave.nft.stages import STAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by scripts/reference.py. Do not edit. -->"
-SEVERITY_LABELS = {BROKEN: "`BROKEN`", WARNING: "`?`", NOTE: "note", OK: "`ok`"}
+SEVERITY_LABELS = {BROKEN: "`BROKEN`", WARNING: "`?`", NOTE: "`note`", OK: "`ok`"}
 OPTION_DETAILS = tomllib.loads((ROOT / "scripts" / "option_details.toml").read_text(encoding="utf-8"))
 COMMAND_DETAILS = tomllib.loads((ROOT / "scripts" / "command_details.toml").read_text(encoding="utf-8"))
+FINDING_SUBJECTS = {
+    codes.containers: "Containers",
+    codes.network_options: "Docker networks",
+    codes.dns: "DNS",
+    codes.sites: "Sites",
+    codes.ingress: "Published ports and requests to sites",
+    codes.services: "Services, VIPs and egress IPs",
+    codes.policy: "Network policy",
+    codes.probes: "Probes",
+    codes.paths: "Routes and paths",
+    codes.firewall: "Firewalls",
+    codes.hosts: "Hosts",
+    codes.mesh: "Peers and links",
+    codes.ipam: "IP allocation",
+    codes.router: "The router",
+    codes.clusters: "Joined clusters",
+    codes.kubernetes: "Kubernetes",
+}
+"""The modules of the catalogue of findings, each with its heading."""
 INDEXED_SECTIONS = {
     "Control API": ["api"],
     "Report": ["api"],
@@ -95,7 +115,7 @@ def _render_command_options(context: click.Context) -> Iterator[str]:
 def _quote_options(text: str) -> str:
     """Put a help text on one line, and format the options outside its code spans as code."""
     spans = " ".join(text.split()).split("`")
-    spans[::2] = [re.sub(r"(?<![\w-])--[a-z][a-z-]*", r"`\g<0>`", span) for span in spans[::2]]
+    spans[::2] = [re.sub(r"(?<![\w-])--[a-z](?:[a-z-]|\.(?=[a-z]))*(?:=\w+)?", r"`\g<0>`", span) for span in spans[::2]]
     return "`".join(spans)
 
 
@@ -126,48 +146,38 @@ def _option_row(action: argparse.Action) -> tuple[str, str]:
     return spellings, f"{meaning}. {details}" if details else meaning
 
 
-def render_diagnosis() -> Iterator[str]:
-    """Yield the paragraphs of the page of findings. The text above its rules is written by hand."""
-    page = (ROOT / "docs" / "reference" / "diagnosis.md").read_text(encoding="utf-8")
-    yield page.partition("\n## Rules\n")[0].rstrip()
-    yield "## Rules"
+def render_findings() -> Iterator[str]:
+    """Yield the paragraphs of the page of findings. Each code is a heading, so that it has an anchor."""
+    yield "# Findings"
     yield (
-        "A finding has the severity of [its code](#findings-by-code), unless one of these rules applies. "
-        "The first rule that applies decides. `weave check --verbose` and the JSON key `Rule` name that rule."
+        "`weave check` prints a code with each finding. Match on the code in scripts and alerts, because messages may "
+        "change. Each entry has the default [severity](#severity-rules), the meaning and the fix. Words in capitals "
+        "stand for values."
+    )
+    problems = {code for code in codes.finding_types_by_code() if default_severity(code) != OK}
+    for module, heading in FINDING_SUBJECTS.items():
+        yield f"## {heading}"
+        declared = {value.code for value in vars(module).values() if isinstance(value, FindingType)}
+        for code in sorted(declared & problems):
+            yield f"### {code}\n{_render_finding(codes.finding_types_by_code()[code])}"
+    yield "## Retired codes"
+    yield "Only older routers report these codes, and `unclassified`. A retired code is never reused."
+    for code, meaning in codes.RETIRED_CODES.items():
+        yield f"### {code}\n{meaning}."
+    yield "## Severity rules"
+    yield (
+        "A finding has the severity of its code, unless one of these rules applies. The first rule that applies "
+        "decides. `weave check --verbose` and the JSON key `Rule` name that rule."
     )
     rules = [(f"`{rule.qualifier}`", rule.condition, SEVERITY_LABELS[rule.severity]) for rule in RULES]
     yield render_table(("rule", "applies if", "severity"), rules)
-    yield "## Findings by code"
-    yield (
-        "Match on the code in scripts and alerts, because messages may change. Words in capitals stand for values. "
-        "A finding is *measured* by probes or counters, *reported* by a router, *inferred* from a setting, or says "
-        "what was *not-tested*. A finding hides the findings that it *explains* on the same host, link or path."
-    )
-    problems = [
-        known for _, known in sorted(codes.finding_types_by_code().items()) if default_severity(known.code) != OK
-    ]
-    yield render_table(("code", "severity", "basis", "meaning", "fix"), [*map(_finding_row, problems)])
-    yield "### Retired codes"
-    yield "Only older routers report these codes, and `unclassified`. A retired code is never reused."
-    yield render_table(("code", "meaning"), [(f"`{code}`", meaning) for code, meaning in codes.RETIRED_CODES.items()])
 
 
-def _finding_row(known: FindingType) -> tuple[str, ...]:
-    def fill(template: str) -> str:
-        template = re.sub(r"\{nsenter\}|(?<=[\w}])(?<!IPv)\{\w+\}", "", template)  # optional prefixes and suffixes
-        return re.sub(r"\{(\w+)[^}]*\}", lambda field: field[1].upper(), template)
-
-    meaning = fill(known.meaning or known.cause.removeprefix("{flow}: "))
-    if known.explains:
-        meaning += f". Explains {', '.join(f'`{code}`' for code in known.explains)}"
-    fix = join_cause_and_fix("", fill(known.remedy), fill(known.fix_command))
-    return (
-        f"`{known.code}`",
-        SEVERITY_LABELS[default_severity(known.code)],
-        known.basis,
-        _quote_options(meaning),
-        _quote_options(fix),
-    )
+def _render_finding(finding_type: FindingType) -> str:
+    entry = f"{SEVERITY_LABELS[default_severity(finding_type.code)]} {describe_meaning(finding_type)}."
+    if fix := describe_fix(finding_type):
+        entry += f" **Fix:** {fix}"
+    return _quote_options(entry)
 
 
 def render_packet_path() -> Iterator[str]:
@@ -246,7 +256,7 @@ def render_pages() -> dict[Path, str]:
     pages = {
         "reference/commands": render_commands,
         "reference/options": render_options,
-        "reference/diagnosis": render_diagnosis,
+        "reference/findings": render_findings,
         "reference/bridge-differences": render_bridge_differences,
         "reference": render_index,
         "packet-path": render_packet_path,

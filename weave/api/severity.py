@@ -4,7 +4,7 @@ Collectors and the judge add qualifiers to a finding: facts such as "the probes 
 `RULES` whose qualifier a finding has decides its severity, so the order in which the qualifiers were added does not
 matter. If no rule applies, the code decides: see `FAILURES`, `NOTES` and `PASSES`. Any other code is a warning.
 
-Collectors must not import this module. docs/reference/diagnosis.md is generated from its tables.
+Collectors must not import this module. docs/reference/findings.md is generated from its tables.
 """
 
 from typing import Final, Literal, NamedTuple

@@ -2,7 +2,7 @@
 
 A code is a released interface, so it never changes and is never reused. Messages may change freely, because logic
 compares only codes, subjects and qualifiers. The exception is the fragments in `weave.api.legacy_text`, which older
-routers compare. The table of codes in docs/reference/diagnosis.md is generated from the catalogue.
+routers compare. docs/reference/findings.md is generated from the catalogue.
 """
 
 from collections.abc import Mapping
