@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Push the image and the Helm chart in dist/ to their OCI registry; see docs/releasing.md. `make publish` runs this script.
+# Push the image and the Helm chart in dist/ to their OCI registry; see docs/dev/releasing.md. `make publish` runs this script.
 #
 # The image goes to the repository that the chart names. The chart goes to CHART_REGISTRY/weave; by default, CHART_REGISTRY
 # is `charts` beside the image.

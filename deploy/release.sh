@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Build all files of a release from the current commit into dist/; see docs/releasing.md. `make release` runs this script.
+# Build all files of a release from the current commit into dist/; see docs/dev/releasing.md. `make release` runs this script.
 #
 # REGISTRY names the image repository that the chart and the manifests use. RELEASE_URL is the directory from which
 # install.sh downloads. PARTS limits the build, for example to "wheels chart". ARCHES limits the architectures; only

@@ -32,7 +32,7 @@ def add_navigation(_app: Sphinx, name: str, source: list[str]) -> None:
                 source[0] += _render_toctree([f":caption: {section.splitlines()[0]}", *entries])
     elif name == "README":  # the front page has the same title
         source[0] = source[0].replace("# weave\n", "# Overview\n", 1)
-    elif name.startswith("docs/decisions/0"):
+    elif name.startswith("docs/dev/decisions/0"):
         source[0] = f"---\norphan: true\n---\n{source[0]}"
 
 

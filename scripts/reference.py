@@ -42,21 +42,6 @@ FINDING_SUBJECTS = {
     codes.kubernetes: "Kubernetes",
 }
 """The modules of the catalogue of findings, each with its heading."""
-INDEXED_SECTIONS = {
-    "Control API": ["api"],
-    "Report": ["api"],
-    "Metrics": ["metrics"],
-    "Sleeve apart": ["daemons"],
-    "Policy controller": ["daemons", "metrics"],
-    "Ports": ["ports-and-files"],
-    "Files, devices, tables": ["ports-and-files"],
-    "Environment": ["daemons"],
-    "Exit codes": ["daemons"],
-    "States and reasons": ["connection-states"],
-    "Limits": ["limits"],
-    "Older names": ["upgrade-notes"],
-}
-"""The headings of the index of names, each with the pages in docs/reference/ that have this heading."""
 
 
 def render_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -182,7 +167,7 @@ def _render_finding(finding_type: FindingType) -> str:
 
 def render_packet_path() -> Iterator[str]:
     """Yield the paragraphs of the page of the packet path. The text above its registry is written by hand."""
-    page = (ROOT / "docs" / "packet-path.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "dev" / "packet-path.md").read_text(encoding="utf-8")
     yield page.partition("\n## Registry\n")[0].rstrip()
     yield "## Registry"
     yield "### Stages"
@@ -231,26 +216,6 @@ def render_bridge_differences() -> Iterator[str]:
     yield render_table(("with weave", "reason", "remedy"), rows)
 
 
-def render_index() -> Iterator[str]:
-    """Yield the paragraphs of the index of names: the keys of the reference's tables."""
-    yield "# Index of names"
-    yield "To see what a release adds or removes, compare this page between releases."
-    for heading, pages in INDEXED_SECTIONS.items():
-        yield f"## {heading}"
-        for page in pages:
-            text = (ROOT / "docs" / "reference" / f"{page}.md").read_text(encoding="utf-8")
-            section = text.split(f"# {heading}\n")[1].partition("\n#")[0]
-            yield f"See [{text.splitlines()[0].removeprefix('# ')}](reference/{page}.md)."
-            section = section.replace("](../", "](")  # the index is one directory above the page
-            yield from map(_render_table_keys, re.findall(r"(?m)(?:^\|.*\n)+", section))
-
-
-def _render_table_keys(table: str) -> str:
-    headings, _, *rows = [line.replace("\\|", "|").removeprefix("| ").split(" | ") for line in table.splitlines()]
-    key_columns = 2 if headings[0] == "method" else 1
-    return render_table(headings[:key_columns], [row[:key_columns] for row in rows])
-
-
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
     pages = {
@@ -258,8 +223,7 @@ def render_pages() -> dict[Path, str]:
         "reference/options": render_options,
         "reference/findings": render_findings,
         "reference/bridge-differences": render_bridge_differences,
-        "reference": render_index,
-        "packet-path": render_packet_path,
+        "dev/packet-path": render_packet_path,
     }
     return {ROOT / "docs" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n" for name, render in pages.items()}
 

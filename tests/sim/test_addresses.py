@@ -1,4 +1,4 @@
-"""No address at two living containers, for a few seeds; docs/testing.md has the command for many.
+"""No address at two living containers, for a few seeds; docs/dev/testing.md has the command for many.
 
 The same scenarios must find each planted mistake, or they prove nothing.
 """

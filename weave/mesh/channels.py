@@ -1,7 +1,7 @@
 """The gossip channels of a cluster's mesh, except the topology. No I/O.
 
 A line in this file is the only declaration of a channel. From it, the mesh creates the replica, stores the entries of a
-durable channel, and names a negotiated channel in its hello. `docs/wire-formats.md` describes the entries.
+durable channel, and names a negotiated channel in its hello. `docs/dev/wire-formats.md` describes the entries.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The journeys of docs/packet-path.md match `nft monitor trace`.
+"""The journeys of docs/dev/packet-path.md match `nft monitor trace`.
 
 LAN: the switch's namespace is the external client and the external server
  ┌───────────────────┴───────────────────┐
@@ -26,7 +26,7 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address
 from weave.npc.http.namespace import PID
 
 pytestmark = [*LAB, pytest.mark.exhaustive, pytest.mark.needs("haproxy")]
-PAGE = (Path(__file__).parents[3] / "docs" / "packet-path.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs" / "dev" / "packet-path.md").read_text(encoding="utf-8")
 EXTERNAL_IP, EGRESS_IP, LAN_IP = (str(UNDERLAY[number]) for number in (240, 241, 252))
 CONTAINERS = {"app": "h1", "web": "h2", "blog": "h2", "bank": "h2", "api": "h2"}
 STEP = re.compile(r"^\| (request|reply) \| (\w+) \| ([^|]+) \| `([^`]+)`[ †]+\|([^|]+)\|", re.MULTILINE)

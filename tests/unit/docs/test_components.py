@@ -70,5 +70,5 @@ def test_the_wire_formats_list_exactly_the_advertised_capabilities() -> None:
     }
     for path in modules("weave/router", "weave/controllers", "weave/features", "weave/diagnosis"):
         advertised.update(capabilities_in(path))
-    table = (ROOT / "docs/wire-formats.md").read_text().partition("| capability |")[2].partition("\n\n")[0]
+    table = (ROOT / "docs/dev/wire-formats.md").read_text().partition("| capability |")[2].partition("\n\n")[0]
     assert set(re.findall(r"^\| `([^`]+)` \|", table, re.MULTILINE)) == advertised

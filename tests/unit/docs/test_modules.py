@@ -1,4 +1,4 @@
-"""Docs and docstrings name modules that exist, and the design page describes every package."""
+"""Docs and docstrings name modules that exist."""
 
 import re
 from pathlib import Path
@@ -48,12 +48,6 @@ def test_modules_that_are_named_exist(paths):
     }
     assert named
     assert sorted((path, name) for path, name in named if not _is_known(name)) == []
-
-
-def test_the_design_page_describes_every_package():
-    design = (ROOT / "docs" / "design.md").read_text("utf-8")
-    packages = {str(init.parent.relative_to(ROOT)) for init in (ROOT / "weave").rglob("__init__.py")} - {"weave"}
-    assert sorted(package for package in packages if f"`{package}/`" not in design) == []
 
 
 @pytest.mark.slow

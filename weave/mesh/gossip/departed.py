@@ -1,4 +1,4 @@
-"""Garbage-collects the durable gossip entries of peers that have left (docs/decisions/0036).
+"""Garbage-collects the durable gossip entries of peers that have left (docs/dev/decisions/0036).
 
 A peer has *departed* if it is unreachable and none of its durable entries is needed. A channel's retention rule says
 which entries are needed; by default, every entry that is not a tombstone. The verdict depends only on replicated state,

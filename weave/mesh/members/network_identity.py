@@ -1,4 +1,4 @@
-"""The identity of a network, and the rule that admits or refuses a connection (docs/decisions/0041).
+"""The identity of a network, and the rule that admits or refuses a connection (docs/dev/decisions/0041).
 
 A network is identified by its IPAM rings. All members have stored the same ring IDs since the first release, so they
 agree without a vote, also during an upgrade or a partition. A network without a ring is identified by its members.

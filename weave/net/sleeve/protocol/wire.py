@@ -1,4 +1,4 @@
-"""Encode and decode the sleeve's datagrams (docs/wire-formats.md). No I/O.
+"""Encode and decode the sleeve's datagrams (docs/dev/wire-formats.md). No I/O.
 
     fragments and control   0 kind · 1 total · 2 index · 3 zero · 4 receiver (u32) · 8 counter (u64) · 16 sealed
     initiation              0 kind · 4 sender (u32)  · 8 Noise message 1 · tag 1 (16) · tag 2 (16)
