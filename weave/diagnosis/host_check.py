@@ -109,10 +109,8 @@ class HostChecker:
                     replace(warning, host=host) for warning in await self._npc_client.list_policy_findings()
                 )
                 containers.extend(await self._kernel_reader.read_all_container_facts())
-            except CommandTimeout as exc:
-                findings.append(codes.HOST_CHECK_TIMED_OUT.finding(host, error=exc))
             except WeaveError as exc:
-                findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
+                findings.append(_not_checked_finding(host, exc))
             unanswered = self._last_unanswered_query(trio.current_time() - UNANSWERED_QUERY_AGE_S)
             findings.extend(
                 await check_upstream_servers(host, status.dns, self._last_answered_name())
@@ -147,10 +145,7 @@ class HostChecker:
         reported = [
             finding for finding in mesh_findings(status, alive) if is_initiator or finding.subject in LOCAL_SUBJECTS
         ]
-        findings += tc_and_xfrm_findings(
-            host, await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_nicknames_by_underlay_ip(status)))
-        )
-        return [*findings, *link_findings, *reported]
+        return [*findings, *await _check_tc_and_xfrm(status), *link_findings, *reported]
 
     async def check_settings(self, status: RouterStatus) -> list[Finding]:
         """Return the findings about this host's sysctls, firewall and routes. Send no probes, and repair nothing."""
@@ -297,3 +292,16 @@ def _underlay_and_sample_container_ips(status: RouterStatus) -> Iterator[IPAddre
         if any(address in subnet for subnet in subnets if subnet.version == address.version)
     )
     yield from (address for address, _ in zip(on_link, range(MAX_CONTAINERS), strict=False))
+
+
+async def _check_tc_and_xfrm(status: RouterStatus) -> list[Finding]:
+    try:
+        state = await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_nicknames_by_underlay_ip(status)))
+    except WeaveError as exc:
+        return [_not_checked_finding(status.nickname, exc)]
+    return list(tc_and_xfrm_findings(status.nickname, state))
+
+
+def _not_checked_finding(host: str, error: WeaveError) -> Finding:
+    code = codes.HOST_CHECK_TIMED_OUT if isinstance(error, CommandTimeout) else codes.HOST_NOT_CHECKED
+    return code.finding(host, error=error)

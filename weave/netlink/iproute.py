@@ -1,15 +1,19 @@
-"""The adapter for pyroute2: the lab's named namespaces, devices and addresses, and the qdiscs that the diagnosis reads.
+"""The adapter for pyroute2: the lab's named namespaces, devices and addresses, and the diagnosis's tc filters.
 
 All calls block, and act on the network namespace of the calling thread. pyroute2 is slow to load, so callers import
 this module in the function that needs it. The datapath uses `weave.netlink.connection` instead.
+
+The router never imports this module, because pyroute2 would keep 9 MiB of its memory. It runs
+`python -m weave.netlink.iproute IFINDEX...`, which prints the tc filters of these devices as JSON.
 """
 
 import ctypes
 import fcntl
+import json
 import os
+import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 import pyroute2
@@ -21,16 +25,6 @@ from weave.netlink.connection import NetlinkFailure
 _FILTER_PARENTS = {"ingress": 0xFFFFFFF2, "egress": 0xFFFFFFF3}
 """The handles of the two hooks of a clsact qdisc (linux/pkt_sched.h)."""
 _libc = ctypes.CDLL(None, use_errno=True)
-
-
-@dataclass(frozen=True, slots=True)
-class DeviceTcConfig:
-    """The qdiscs and tc filters of one device."""
-
-    qdiscs: tuple[str, ...]
-    """The kind of each qdisc."""
-    directions_with_filters: tuple[str, ...]
-    """The directions that have a filter: `ingress`, `egress`."""
 
 
 def bind_mount_namespace(path: Path) -> None:
@@ -83,17 +77,10 @@ def replace_address(device: str, address: str) -> None:
         route.addr("replace", index=_ifindex(route, device), address=ip, prefixlen=int(prefix_length))
 
 
-def read_traffic_control(devices: Collection[str]) -> dict[str, DeviceTcConfig]:
-    """Return the qdiscs and tc filters of each device; omit devices that do not exist."""
-    with _open_iproute("list the qdiscs and tc filters") as route:
-        qdiscs = list(route.get_qdiscs())
-        controls = {}
-        for device in devices:
-            for index in route.link_lookup(ifname=device):
-                kinds = tuple(qdisc.get_attr("TCA_KIND") for qdisc in qdiscs if qdisc["index"] == index)
-                has_hooks = "clsact" in kinds or "ingress" in kinds
-                controls[device] = DeviceTcConfig(kinds, _directions_with_filters(route, index) if has_hooks else ())
-        return controls
+def list_tc_filters(ifindexes: Collection[int]) -> list[tuple[int, str]]:
+    """Return the ifindex and the direction (`ingress`, `egress`) of each hook of these devices that has a filter."""
+    with _open_iproute("list the tc filters") as route:
+        return [(index, direction) for index in ifindexes for direction in _directions_with_filters(route, index)]
 
 
 def _directions_with_filters(route: pyroute2.IPRoute, index: int) -> tuple[str, ...]:
@@ -124,3 +111,7 @@ def _translate_errors(action: str) -> Iterator[None]:
         raise NetlinkFailure(action, exc.code) from exc
     except OSError as exc:
         raise EnvironmentFailure(f"cannot {action}: {os.strerror(exc.errno) if exc.errno else exc}") from exc
+
+
+if __name__ == "__main__":
+    json.dump(list_tc_filters([*map(int, sys.argv[1:])]), sys.stdout)

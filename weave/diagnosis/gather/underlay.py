@@ -1,7 +1,9 @@
 """Inspect the underlay: ARP replies, tc filters, qdiscs and IPsec policies. Blocking."""
 
+import json
 import re
 import socket
+import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address
@@ -10,9 +12,11 @@ from struct import Struct
 from weave.diagnosis.facts import ArpReplies, GatewayArpReplies, TcAndXfrmState
 from weave.diagnosis.gather.frames import receive_frames
 from weave.diagnosis.gather.kernel import device_mtus, is_neighbour_unresolved, query_route
+from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address, ip_network, mac_bytes
 from weave.net.host import inspection
 from weave.netlink.connection import Netlink
+from weave.netlink.qdiscs import dump_qdiscs, read_qdisc
 from weave.netlink.xfrm import REQID
 from weave.system.readings import run_command
 
@@ -26,6 +30,9 @@ DEFAULT_QDISCS = frozenset(
     {"bfifo", "cake", "clsact", "fq", "fq_codel", "ingress", "mq", "noop", "noqueue", "pfifo", "pfifo_fast"}
 )
 """The default qdiscs, and the qdiscs that exist only to carry filters."""
+_FILTER_QDISCS = frozenset({"clsact", "ingress"})
+FILTER_TIMEOUT_S = 8.0
+"""The timeout of the process that lists tc filters. It needs half a second of CPU time to load pyroute2."""
 _TBF_BURST = re.compile(r'"kind":"tbf".*?"burst":(\d+)')
 _DIRECTION = re.compile(r"^\s+dir (in|out|fwd)\b(?: action (\w+))?")
 
@@ -127,21 +134,29 @@ def read_tc_and_xfrm_state(
     hosts: Collection[IPAddress], devices: Collection[str] = (), addresses: Collection[IPAddress] = ()
 ) -> TcAndXfrmState:
     """Return the tc filters, qdiscs and IPsec policies on the routes to `hosts`, on `devices` and for `addresses`."""
-    from weave.netlink.iproute import read_traffic_control
-
     with Netlink() as netlink:
         devices = [*sorted({query_route(netlink, host).device for host in hosts} - {"", "lo"}), *devices]
-    controls = read_traffic_control(devices)
-    filters = tuple(
-        (device, direction) for device, control in controls.items() for direction in control.directions_with_filters
-    )
-    shapers = tuple(
-        (device, kind) for device, control in controls.items() for kind in control.qdiscs if kind not in DEFAULT_QDISCS
-    )
+        names = {link.index: link.name for link in inspection.list_links(netlink) if link.name in devices}
+        dumped = map(read_qdisc, netlink.dump(dump_qdiscs(), "list the qdiscs"))
+    qdiscs = [qdisc for qdisc in dumped if qdisc.ifindex in names]
+    filters = _read_tc_filters({index: names[index] for index, kind in qdiscs if kind in _FILTER_QDISCS})
+    shapers = tuple((names[index], kind) for index, kind in qdiscs if kind not in DEFAULT_QDISCS)
     policies = tuple(parse_xfrm_policies(run_command("ip", "xfrm", "policy"), [*hosts, *addresses]))
     return TcAndXfrmState(
         filters, shapers, policies, _read_tbf_bursts_below_mtu(device for device, kind in shapers if kind == "tbf")
     )
+
+
+def _read_tc_filters(names_by_ifindex: Mapping[int, str]) -> tuple[tuple[str, str], ...]:
+    """Return the device and direction of each tc filter. A child process in this thread's namespace reads them."""
+    if not names_by_ifindex:
+        return ()
+    command = [sys.executable, "-P", "-m", "weave.netlink.iproute", *map(str, names_by_ifindex)]
+    output = run_command(*command, timeout_s=FILTER_TIMEOUT_S, must_finish=True)
+    try:
+        return tuple((names_by_ifindex[index], direction) for index, direction in json.loads(output))
+    except (KeyError, TypeError, ValueError) as exc:
+        raise EnvironmentFailure(f"cannot list the tc filters; to see why, run `{' '.join(command)}`") from exc
 
 
 def _read_tbf_bursts_below_mtu(devices: Iterable[str]) -> dict[str, int]:
