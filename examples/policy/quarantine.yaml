@@ -33,7 +33,7 @@ spec:
             - "::/0"
 ---
 # A ClusterNetworkPolicy cannot match external clients, such as those of a published port or a load balancer.
-# On Kubernetes, this policy needs Cilium's CRDs (docs/policy.md, "HTTP rules").
+# On Kubernetes, this policy needs Cilium's CRDs (docs/policy-http.md, "HTTP rules").
 apiVersion: cilium.io/v2
 kind: CiliumClusterwideNetworkPolicy
 metadata:

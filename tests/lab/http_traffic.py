@@ -3,7 +3,7 @@
     python http_traffic.py serve PORT...
     python http_traffic.py send ADDRESS PORT       prints {kind: what client and server saw} as JSON
 
-Header names are compared in lower case, and `Connection` is not compared: docs/policy.md lists both changes.
+Header names are compared in lower case, and `Connection` is not compared: see docs/reference/http-proxy.md.
 """
 
 import gzip

@@ -245,7 +245,7 @@ class Deployment:
         """Create a container with its agent, and attach it."""
         netns = self.container_netns(name)
         kernel.add_namespace(netns)
-        if self.setup.http_rules:  # by chance, a socket in TIME-WAIT hides a refusal (docs/reference/policy.md)
+        if self.setup.http_rules:  # a socket in TIME-WAIT can hide a refusal (docs/reference/http-proxy.md)
             kernel.run(*kernel.inside(netns, "sysctl", "-qw", "net.ipv4.tcp_max_tw_buckets=0"))
         self.start_agent(name, kernel.NETNS_DIR / netns)
         self.addresses[name] = _by_family(

@@ -1,9 +1,12 @@
-# Each feature adds its own RBAC rules, capabilities, mounts and containers; docs/kubernetes.md lists them.
+# Each feature adds its own RBAC rules, capabilities, mounts and containers; see docs/reference/kubernetes-permissions.md.
+# `make format` generates docs/reference/helm-values.md from the comment above each value.
 
 image:
+  # The repository of the image.
   repository: weave.local/weave
-  # Default: the chart's appVersion. In the chart that deploy/image.sh writes to dist/deploy, that is the tag of the build.
+  # The tag of the image. Default: the chart's appVersion. In dist/deploy, that is the tag of the build.
   tag: ""
+  # When the kubelet pulls the image.
   pullPolicy: IfNotPresent
   # Names of Secrets with registry credentials.
   pullSecrets: []
@@ -15,7 +18,7 @@ distribution: ""
 # Default: 10.32.0.0/12; on k3s and RKE2, 10.42.0.0/16.
 podCIDRs: []
 
-# The node's directories for CNI plugins and their configuration. Default: those of the distribution.
+# The node's directories for CNI plugins and their configuration. Default: /opt/cni/bin and /etc/cni/net.d.
 cni:
   binDir: ""
   confDir: ""
@@ -27,9 +30,9 @@ encryption:
   # With existingSecret: run the sleeve in the DaemonSet weave-sleeve, so that a router restart does not interrupt traffic.
   sleeveDaemonSet: true
 
-# Join other clusters (docs/clusters.md). encryption.existingSecret must contain the password of the joined network.
 cluster:
-  # The name of this cluster, such as eu-west.
+  # The name of this cluster, such as eu-west, to join other clusters (docs/clusters.md).
+  # encryption.existingSecret must then contain the password of the joined network.
   name: ""
   # The CIDR that contains the pod ranges of all clusters, such as 10.32.0.0/11. For dual stack, add a comma and an IPv6 CIDR.
   networkRange: ""
@@ -103,38 +106,46 @@ router:
   # Run the router as a privileged container, instead of with a list of capabilities.
   privileged: false
 
-# Other options of docs/kubernetes.md, such as {WEAVE_MTU: 1400}.
+# Other keys of weave-net-options, such as {WEAVE_MTU: 1400}; see docs/reference/kubernetes-options.md.
+# Helm does not check their names. Quote "on" and "off".
 options: {}
 # Extra router options, such as [--no-flows].
 extraArgs: []
 
 resources:
+  # Requests and limits of the container weave.
   router:
     requests: {cpu: 50m, memory: 100Mi}
     limits: {memory: 1Gi}
+  # Requests and limits of the container agent.
   agent:
     requests: {cpu: 10m, memory: 50Mi}
     limits: {memory: 512Mi}
+  # Requests and limits of the container weave-npc.
   policyController:
     requests: {cpu: 20m, memory: 80Mi}
     limits: {memory: 1Gi}
+  # Requests and limits of the container http-proxy.
   httpProxy:
     requests: {cpu: 20m, memory: 20Mi}
     limits: {memory: 1Gi}
+  # Requests and limits of the DaemonSet weave-sleeve.
   sleeve:
     requests: {cpu: 50m, memory: 50Mi}
     limits: {memory: 512Mi}
 
-# How the pods of weave-net are replaced. A node that is down counts as unavailable.
+# How the pods of weave-net are replaced. A node that is down counts as unavailable. maxSurge is refused.
 updateStrategy:
   type: RollingUpdate
   rollingUpdate: {maxUnavailable: 1}
 
-# These apply to the pods of all DaemonSets.
+# Annotations for the pods of all DaemonSets.
 podAnnotations: {}
+# Labels for the pods of all DaemonSets.
 podLabels: {}
+# The priority class of the pods of all DaemonSets.
 priorityClassName: system-node-critical
-# Virtual nodes cannot run a DaemonSet.
+# The affinity of all DaemonSets. Virtual nodes cannot run a DaemonSet.
 affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
@@ -142,6 +153,8 @@ affinity:
         - matchExpressions:
             - {key: type, operator: NotIn, values: [virtual-kubelet]}
             - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+# The nodes that run weave.
 nodeSelector: {kubernetes.io/os: linux}
+# The tolerations of all DaemonSets.
 tolerations:
   - operator: Exists

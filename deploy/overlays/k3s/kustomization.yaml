@@ -1,4 +1,4 @@
-# For k3s: its pod range (docs/k3s.md).
+# For k3s: its pod range (docs/kubernetes.md).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

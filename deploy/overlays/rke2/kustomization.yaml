@@ -1,4 +1,4 @@
-# For RKE2: its pod range (docs/k3s.md).
+# For RKE2: its pod range (docs/kubernetes.md).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

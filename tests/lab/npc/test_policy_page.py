@@ -1,4 +1,4 @@
-"""The first five minutes of docs/policy.md, followed word for word."""
+"""The lab of docs/policy.md, followed word for word."""
 
 import os
 import re
@@ -20,7 +20,7 @@ ADDRESS = re.compile(r"\b10(\.\d+){3}\b")
 
 def steps() -> Iterator[tuple[str, list[str]]]:
     """Yield each command of the section with the lines that it should print."""
-    section = PAGE.read_text(encoding="utf-8").partition("## The first five minutes\n")[2].partition("\n## ")[0]
+    section = PAGE.read_text(encoding="utf-8").partition("## Try it in a lab\n")[2].partition("\n## ")[0]
     for block in re.findall(r"(?:^    .*\n?)+", section, re.MULTILINE):
         text = re.sub("^    ", "", block, flags=re.MULTILINE)
         if not text.startswith("$ "):

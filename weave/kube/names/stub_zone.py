@@ -96,7 +96,7 @@ class StubZoneEditor:
             except BadCorefile as exc:
                 raise EnvironmentFailure(
                     f"cannot add {self.stub_zone.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines "
-                    "from docs/kubernetes.md manually, and set DNS_STUB_ZONE=0"
+                    "from docs/kubernetes-features.md manually, and set DNS_STUB_ZONE=0"
                 ) from exc
         return None
 

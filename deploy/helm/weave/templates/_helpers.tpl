@@ -56,7 +56,7 @@ seLinuxOptions: {type: spc_t}
 {{ if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}true{{ end }}
 {{- end }}
 
-{{/* The security context of the router. docs/kubernetes.md has the reason for each capability. */}}
+{{/* The security context of the router. docs/reference/kubernetes-permissions.md has the reason for each capability. */}}
 {{- define "weave.routerContext" -}}
 {{- if (.Values.router).privileged -}}
 privileged: true

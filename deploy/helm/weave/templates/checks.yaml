@@ -41,7 +41,7 @@
 {{- with dig "data" "cluster" "" (lookup "v1" "ConfigMap" .Release.Namespace "weave-net") | fromJson | dig "range" "" }}
   {{- $ranges := include "weave.podRanges" $ | default "10.32.0.0/12" }}
   {{- if ne . $ranges }}
-    {{- fail (printf "the pod range of this cluster is %s and cannot change to %s; set podCIDRs={%s}, or uninstall weave with uninstall.purge=true first (see docs/helm.md)" . $ranges .) }}
+    {{- fail (printf "the pod range of this cluster is %s and cannot change to %s; set podCIDRs={%s}, or uninstall weave with uninstall.purge=true first (see docs/kubernetes.md)" . $ranges .) }}
   {{- end }}
 {{- end }}
 
@@ -63,5 +63,5 @@ keep an option that kubectl has set, but the values would no longer describe the
 {{- end }}
 {{- if $missing }}
   {{- $problem := ternary "the installation would lose" "the values lack" .Release.IsInstall }}
-  {{- fail (printf "%s these options of the ConfigMap %s/weave-net-options: %s; set the corresponding chart values (see docs/kubernetes.md), or remove the options from the ConfigMap" $problem .Release.Namespace (join ", " $missing)) }}
+  {{- fail (printf "%s these options of the ConfigMap %s/weave-net-options: %s; set the corresponding chart values (see docs/reference/helm-values.md), or remove the options from the ConfigMap" $problem .Release.Namespace (join ", " $missing)) }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- if and .Values.httpRules.enabled .Values.httpRules.proxyDaemonSet -}}
-# Runs the proxy for HTTP rules (docs/policy.md) in a separate pod, so that its connections survive restarts and upgrades
+# Runs the proxy for HTTP rules (docs/policy-http.md) in a separate pod, so that its connections survive restarts and upgrades
 # of weave-net. This pod takes over when the node's weave-net pod next restarts. Updating this DaemonSet does not replace
 # its pods. To upgrade haproxy, delete the pods:
 #
