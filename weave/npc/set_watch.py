@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from weave.api.http1 import request_path
-from weave.api.policy_set import ReplacementDecision
+from weave.api.policy_set import PolicySetReport, ReplacementDecision
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
 from weave.npc.instance import Starter, is_enabled_by_operator
@@ -108,11 +108,7 @@ class NetworkSetWatcher:
             report = json.loads(response.body)
             if report.get("Replaced"):
                 self._keeps_replaced_policies = await is_enabled_by_operator(self.starter)
-            self._generation, self._reported_version = report["Generation"], None  # the router may have restarted
-            self.store.apply(self._reader.read(report))
-            self._decision, self._unreported_decision = ReplacementDecision(), b""
-            self._set_local_policies(self._reader.local_policies)
-            self.on_changed()
+            self._store_report(report)
         elif response.status == HTTPStatus.NOT_FOUND:
             self._generation = self._reported_version = None
             if self.assume_no_set():
@@ -120,6 +116,19 @@ class NetworkSetWatcher:
             await trio.sleep(OLD_ROUTER_POLL_S)
         elif response.status != HTTPStatus.NO_CONTENT:
             raise EnvironmentFailure(f"the router answered {response.status}")
+
+    def _store_report(self, report: PolicySetReport) -> None:
+        """Store the router's set. A report that only acknowledges the decision on replaced policies changes no rule."""
+        is_same_router = report["Generation"] - 1 == self._generation  # a router starts at a random generation
+        before = (self.version, self._local_manifests)
+        self._generation = report["Generation"]
+        has_new_objects = self.store.apply(self._reader.read(report))
+        self._decision, self._unreported_decision = ReplacementDecision(), b""
+        self._set_local_policies(self._reader.local_policies)
+        is_unchanged = is_same_router and not has_new_objects and before == (self.version, self._local_manifests)
+        if self._reader.replaced or not is_unchanged:
+            self._reported_version = None
+            self.on_changed()
 
     async def _report_version(self) -> None:
         version = self.enforced_version
