@@ -60,6 +60,11 @@ class PeersChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class PolicyStatusChanged:
+    """Report that a peer record has a new policy status. That alone is not a change of peers."""
+
+
+@dataclass(frozen=True, slots=True)
 class CommitToStore:
     """Commit changes to the store. Commits run in order; other effects need not wait for them."""
 
@@ -114,6 +119,7 @@ Effect: TypeAlias = (
     | ChannelChanged
     | DeliverUnicast
     | PeersChanged
+    | PolicyStatusChanged
     | CommitToStore
     | LocalEvent
 )

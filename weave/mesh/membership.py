@@ -10,7 +10,7 @@ from math import inf
 
 from weave.mesh import limits
 from weave.mesh.connections import Connections
-from weave.mesh.effects import ChannelChanged, CommitToStore, Effect, PeersChanged
+from weave.mesh.effects import ChannelChanged, CommitToStore, Effect, PeersChanged, PolicyStatusChanged
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED, DepartedPeerTracker
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.gossip.replication import EntryRemovalResult, Gossip
@@ -124,6 +124,8 @@ class MeshMembership:
         if reach.now_reachable or reach.now_unreachable or reach.has_new_peer_records:
             self._schedule_departed_peer_gc(now)
             self._effects.append(PeersChanged(reach.now_reachable, reach.now_unreachable))
+        if reach.has_new_policy_status:
+            self._effects.append(PolicyStatusChanged())
         return reach
 
     def dialable_addresses(self, now: float) -> Addresses:

@@ -35,6 +35,7 @@ from weave.mesh.effects import (
     LocalEvent,
     NetworkJoined,
     PeersChanged,
+    PolicyStatusChanged,
     ResumedFromSuspend,
     SendOnConnection,
     UnknownSelfOriginatedEntries,
@@ -147,6 +148,7 @@ class MeshService:
         self.on_channel_changed = Hook[[str, Sequence[ChannelChange]]]()
         self.on_unicast = Hook[[str, PeerName, bytes]]()
         self.on_peers_changed = Hook[[]]()
+        self.on_policy_status_changed = Hook[[]]()
         self.on_commit_to_store = Hook[[Sequence[Change]]]()
         self.invitations = InvitationStore()
         self.join_settings_hook = QueryHook[[], bytes]()
@@ -302,6 +304,8 @@ class MeshService:
                 for peer in vanished:
                     log.info("peer unreachable", extra=fields(peer=peer, nickname=nicknames.get(peer, "unknown")))
                 self.on_peers_changed()
+            case PolicyStatusChanged():
+                self.on_policy_status_changed()
             case CommitToStore(changes):
                 self.on_commit_to_store(changes)
             case (

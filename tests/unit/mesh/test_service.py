@@ -265,3 +265,19 @@ async def test_malformed_message_is_dropped_and_the_link_stays_up():
         b.publish("dns", b"key", b"value")
         await until(lambda: a.core.gossip_entries("dns"))
         assert a.closed_connection_count == 0
+
+
+async def test_a_new_policy_status_is_not_a_change_of_peers():
+    async with linked() as (a, b):
+        events = []
+        await until(lambda: len(b.core.reachable_peers()) == 2 and all(peer.uid for peer in b.core.peers()))
+        b.on_peers_changed.subscribe(lambda: events.append("peers"))
+        b.on_policy_status_changed.subscribe(lambda: events.append("policy"))
+        a.set_feature("mtu", 1400)
+        await until(lambda: events and any("mtu" in peer.features for peer in b.core.peers()))
+        await trio.sleep(limits.GRAPH_INTERVAL_S)
+        assert set(events) == {"peers"}
+        events.clear()
+        a.set_feature("policy", [1])
+        await until(lambda: events)
+        assert events == ["policy"]

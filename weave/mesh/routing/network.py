@@ -6,7 +6,7 @@ simulated peers share one result cache (`RouteCache`).
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from weave.errors import RemoteError
 from weave.mesh import limits
@@ -51,7 +51,9 @@ class TopologyChange:
     now_reachable: tuple[PeerName, ...]
     now_unreachable: tuple[PeerName, ...]
     has_new_peer_records: bool
-    """Whether any peer published a new record of itself."""
+    """Whether any peer published a new record of itself, with more than a new policy status."""
+    has_new_policy_status: bool
+    """Whether any peer published a record in which only the policy status is new."""
     has_link_changes: bool
     """Whether any link was added or removed."""
     is_large_topology_change: bool
@@ -72,6 +74,7 @@ class MeshTopologyView:
         self.reachable_peers: frozenset[PeerName] = frozenset((local_peer,))
         self._has_new_peer_records = False
         """Whether any peer published a new record of itself since the last refresh."""
+        self._has_new_policy_status = False
         self._record_rejection_reasons: list[str] = []
         self._peer_views: dict[PeerName, PeerView] = {}
         """The views that `peers` has built and that are still valid. A change of one peer rebuilds only its view."""
@@ -83,7 +86,8 @@ class MeshTopologyView:
     @property
     def is_stale(self) -> bool:
         """Return whether a peer's description or the established links have changed since `recompute_graph`."""
-        return self._has_new_peer_records or self._graph_links_hash != self._topology.established_links_hash
+        is_rewired = self._graph_links_hash != self._topology.established_links_hash
+        return self._has_new_peer_records or self._has_new_policy_status or is_rewired
 
     @property
     def known_peer_count(self) -> int:
@@ -115,19 +119,24 @@ class MeshTopologyView:
             self._graph_links_hash = self._topology.established_links_hash
             self.graph = self._route_cache.graphs.get(self._graph_links_hash, self._build_graph)
             self._peers_with_link_changes.clear()
-        has_new_peer_records = self._has_new_peer_records
-        self._has_new_peer_records = False
+        change = TopologyChange(
+            now_reachable=(),
+            now_unreachable=(),
+            has_new_peer_records=self._has_new_peer_records,
+            has_new_policy_status=self._has_new_policy_status,
+            has_link_changes=is_rewired,
+            is_large_topology_change=is_large_topology_change,
+        )
+        self._has_new_peer_records = self._has_new_policy_status = False
         before = self.reachable_peers
         self.reachable_peers = self.graph.connected_component(self._local_peer)
         if before is self.reachable_peers or before == self.reachable_peers:
-            return TopologyChange((), (), has_new_peer_records, is_rewired, is_large_topology_change)
+            return change
         appeared = sorted(self.reachable_peers - before)
         vanished = sorted(before - self.reachable_peers)
         for name in (*appeared, *vanished):
             self._invalidate_peer_view(name)
-        return TopologyChange(
-            tuple(appeared), tuple(vanished), has_new_peer_records, is_rewired, is_large_topology_change
-        )
+        return replace(change, now_reachable=tuple(appeared), now_unreachable=tuple(vanished))
 
     def downstream_neighbours(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
         """Return the neighbours to which this peer forwards the gossip that `owner` wrote.
@@ -206,7 +215,13 @@ class MeshTopologyView:
 
     def _set_peer(self, owner: PeerName, record: PeerRecord | None) -> None:
         before = self.nickname(owner)
-        self._has_new_peer_records |= self._topology.set_peer(owner, record)
+        previous = self.peer_record(owner)
+        if not self._topology.set_peer(owner, record):
+            return
+        if topology.without_policy_status(previous) == topology.without_policy_status(record):
+            self._has_new_policy_status = True
+        else:
+            self._has_new_peer_records = True
         if self._peer_views and self.nickname(owner) != before:
             self._peers_with_new_nickname.add(owner)
 

@@ -6,7 +6,7 @@ graph.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
@@ -23,6 +23,8 @@ from weave.wire import WireError
 CHANNEL = "topology"
 PEER_KEY = b"peer"
 LINKS_KEY = b"links"
+POLICY_STATUS_KEYS = ("policy", "policy_confirmations")
+"""The features that change with each edit of the policy set. Only the policy components read their values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,14 @@ def decode_peer(value: bytes) -> PeerRecord:
 def decode_entry(key: bytes, value: bytes) -> PeerRecord | None:
     """Decode an entry if it is a peer's description. `encode_links` keeps the other entry within its limits."""
     return decode_peer(value) if key == PEER_KEY else None
+
+
+def without_policy_status(record: PeerRecord | None) -> PeerRecord | None:
+    """Return the part of a peer's description that concerns all components."""
+    if record is None:
+        return None
+    features = record.features or NO_FEATURES
+    return replace(record, features={key: value for key, value in features.items() if key not in POLICY_STATUS_KEYS})
 
 
 def withdrawn_peers(changes: Iterable[ChannelChange]) -> set[PeerName]:

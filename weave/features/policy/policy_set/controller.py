@@ -101,6 +101,7 @@ class PolicySetController:
         self._advertiser = Reconciler(
             "policy-summary", self._advertise, impact="the policy set is not advertised", debounce_s=ADVERTISE_DELAY_S
         )
+        mesh.on_policy_status_changed.subscribe(self._gossiper.trigger)
 
     @property
     def component(self) -> Component:

@@ -81,6 +81,7 @@ class PolicyHoldController:
             lambda: storage.save(self._lags),
             impact="the policy versions of other hosts are not stored",
         )
+        mesh.on_policy_status_changed.subscribe(self._reconciler.trigger)
         policy_set.on_changed.subscribe(self._reconciler.trigger)
         policy_set.on_enforcement_changed.subscribe(self._reconciler.trigger)
 
