@@ -224,7 +224,7 @@ class Dockerd:
     def create_project(self, project: str, file: Path, *arguments: str) -> None:
         """Create a Compose project's networks and containers, and wait until the router has recreated the networks.
 
-        A plain `up` would start containers without waiting, and fail on a busy machine (see docs/docker.md).
+        A plain `up` would start containers without waiting, and fail on a busy machine (see docs/compose.md).
         """
         started_at = time.time()
         self.compose(project, file, "up", "--no-start", *arguments)

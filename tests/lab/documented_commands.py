@@ -1,6 +1,6 @@
 """Run the Docker commands of the docs on a machine that is too busy for the recreation of a network.
 
-docs/docker.md describes that race. This module does for a shell script what `Dockerd.start_project` does for a test.
+docs/compose.md describes that race. This module does for a shell script what `Dockerd.start_project` does for a test.
 """
 
 import re

@@ -26,8 +26,9 @@ START_S = 90.0
 
 
 def documented(language: str) -> str:
-    """Return the first code block in this language of docs/nomad.md."""
-    block = re.search(rf"```{language}\n(.*?)```", (PROJECT / "docs" / "nomad.md").read_text("utf-8"), re.DOTALL)
+    """Return the first code block in this language of the section Nomad in docs/runtimes.md."""
+    section = (PROJECT / "docs" / "runtimes.md").read_text("utf-8").partition("\n## Nomad\n")[2]
+    block = re.search(rf"```{language}\n(.*?)```", section, re.DOTALL)
     assert block is not None
     return block[1]
 

@@ -1,4 +1,4 @@
-"""Task groups of different jobs reach each other by name, and the policy of docs/nomad.md selects them.
+"""Task groups of different jobs reach each other by name, and the policy of docs/runtimes.md selects them.
 
 h1: Nomad server and client     front/app, other/app    each task resolves web.shop, and connects to it
 h2: Nomad client                shop/web                accepts connections

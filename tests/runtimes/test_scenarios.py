@@ -1,6 +1,6 @@
 """The same scenarios with Docker, with Podman, and with one host of each. `hosts` has the drawing.
 
-The mixed lab also runs the tests of `TestDifferences`, which are the rows of the table in docs/reference/runtimes.md.
+The mixed lab also runs the tests of `TestDifferences`, one for each row in docs/reference/runtime-options.md.
 """
 
 import json
@@ -414,7 +414,7 @@ class TestDifferences:
 
 
 def test_each_documented_difference_has_a_test() -> None:
-    manual = (Path(__file__).parents[2] / "docs" / "reference" / "runtimes.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs" / "reference" / "runtime-options.md").read_text()
     table = manual.partition("## Differences between Docker and Podman")[2].partition("\n## ")[0]
     rows = [line for line in table.splitlines() if line.startswith("| ")][2:]
     assert [row.split("`")[-2] for row in rows] == [name for name in vars(TestDifferences) if name.startswith("test_")]

@@ -1,6 +1,6 @@
 """What the docs promise for each cell. No I/O, and independent of the product's code.
 
-The sources are services.md, outside.md, egress.md, policy.md, clusters.md and guide.md. Where the docs promise nothing,
+The sources are services.md, outside.md, policy.md, clusters.md and guide.md. Where the docs promise nothing,
 the outcome is `ANY`: the client may get an answer or not, but an answer must still come from the right server and show
 the right source.
 """

@@ -292,7 +292,7 @@ def leave(name: str | None, yes: bool) -> None:
         click.echo(
             f"weave: {relay} is the only relay between other clusters, so its removal disconnects them from each "
             "other. To remove only one cluster, run `weave cluster leave NAME`. To restore a removed relay, follow "
-            '"Removal of the only relay" in docs/reference/clusters.md',
+            '"Removal of the only relay" in docs/clusters.md',
             err=True,
         )
         if not yes and _has_terminal():

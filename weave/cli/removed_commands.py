@@ -20,7 +20,7 @@ COMMANDS = {
     "start": f"{_ATTACH}; {_DRIVER}",
     "restart": f"restart the container with docker or podman, then run `weave attach CONTAINER` again; {_DRIVER}",
     "setup": "there are no images to pull: run `weave launch`, or `weave install` for a service",
-    "setup-cni": "copy the CNI plugins by hand (docs/cni.md); on Kubernetes, the node agent installs them",
+    "setup-cni": "copy the CNI plugins by hand (docs/runtimes.md); on Kubernetes, the node agent installs them",
     "launch-router": "run `weave launch` with the same options",
     "launch-proxy": _NO_PROXY,
     "launch-plugin": f"{_LAUNCH}, including Docker's network driver",

@@ -22,7 +22,7 @@ def sites(tmp_path: Path) -> Iterator[Sites]:
 
 
 def documented_commands() -> list[tuple[str, str]]:
-    section = GUIDE.read_text().partition("\n## Join new sites\n")[2].partition("\n## ")[0]
+    section = GUIDE.read_text().partition("\n## Join new locations\n")[2].partition("\n## ")[0]
     return re.findall(r"(?m)^    (\w+)\$ +(.+)$", section)
 
 

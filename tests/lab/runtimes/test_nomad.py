@@ -1,4 +1,4 @@
-"""The configuration of docs/nomad.md, called as Nomad calls it (client/allocrunner/networking_cni.go there).
+"""The configuration of docs/runtimes.md, called as Nomad calls it (client/allocrunner/networking_cni.go there).
 
 h1   router <- weave-net, portmap      one after the other, each with the result of the one before
 h2   a container that resolves the allocation
@@ -20,7 +20,7 @@ from weave.lab import kernel
 from weave.lab.names import namespace
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("/usr/lib/cni/portmap", "iptables")]
-PAGE = Path(__file__).parents[3] / "docs" / "nomad.md"
+PAGE = Path(__file__).parents[3] / "docs" / "runtimes.md"
 ALLOCATION = str(uuid.UUID(int=0xA110C))
 ARGUMENTS = (
     "IgnoreUnknown=true;NOMAD_REGION=global;NOMAD_NAMESPACE=default;NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web;"
@@ -32,7 +32,7 @@ PORT = {"runtimeConfig": {"portMappings": [{"hostPort": 23456, "containerPort": 
 @pytest.fixture
 def allocation(shared: World) -> Iterator[tuple[Container, Container]]:
     """Add an allocation by both plugins; give it as each of them knows it, and delete it in reverse order."""
-    found = re.search(r"```json\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
+    found = re.search(r"```json\n(.*?)```", PAGE.read_text(encoding="utf-8").partition("\n## Nomad\n")[2], re.DOTALL)
     assert found is not None
     conflist = json.loads(found[1])
     weave_net, portmap = (

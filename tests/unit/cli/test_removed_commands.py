@@ -51,7 +51,7 @@ TABLE = [
     ("env --restore", 1, PROXY),
     ("config", 1, PROXY),
     ("setup", 1, "run `weave launch`, or `weave install` for a service"),
-    ("setup-cni", 1, "docs/cni.md"),
+    ("setup-cni", 1, "docs/runtimes.md"),
     ("run --with-dns 10.2.1.1/24 --name=pong -d ubuntu", 1, "`weave attach CONTAINER`"),
     ("restart c1", 1, "`weave attach CONTAINER`"),
     ("start c1", 1, "`weave attach CONTAINER`"),
