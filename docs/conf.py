@@ -5,7 +5,7 @@ import re
 from sphinx.application import Sphinx
 
 project = "weave"
-extensions = ["myst_parser"]
+extensions = ["myst_parser", "sphinx_copybutton"]
 root_doc = "docs/index"
 include_patterns = ["*.md", "docs/**.md", "examples/**.md"]
 myst_heading_anchors = 4
@@ -17,6 +17,7 @@ html_title = "weave"
 html_static_path = ["site"]
 html_css_files = ["site.css"]
 html_show_copyright = False
+copybutton_selector = "div:not(.highlight-text) > div.highlight pre"  # commands and files, but not output
 html_copy_source = False
 html_show_search_summary = False  # a summary needs `fetch`, which browsers forbid for local files
 
@@ -24,16 +25,22 @@ _LISTED_PAGE = re.compile(r"^[*|] \[([^\]]+)\]\(([^)#]+)\.md\)", re.MULTILINE)
 
 
 def add_navigation(_app: Sphinx, name: str, source: list[str]) -> None:
-    """Move each section of the index to a group of the sidebar. Link the decisions from their list."""
+    """Move each section of the index to a group of the sidebar. Keep contributors' pages out of the search."""
     if name == root_doc:
         source[0], *sections = source[0].split("\n## ")
         for section in sections:
-            if entries := [f"{title} <{page}>" for title, page in _LISTED_PAGE.findall(section)]:
+            if entries := _list_pages(section):
                 source[0] += _render_toctree([f":caption: {section.splitlines()[0]}", *entries])
     elif name == "README":  # the front page has the same title
         source[0] = source[0].replace("# weave\n", "# Overview\n", 1)
-    elif name.startswith("docs/dev/decisions/0"):
-        source[0] = f"---\norphan: true\n---\n{source[0]}"
+    elif name == "docs/reference/README":
+        source[0] += _render_toctree(_list_pages(source[0]))
+    elif name.startswith(("docs/dev/", "CONTRIBUTING")):
+        source[0] = f"---\norphan: true\nnosearch: true\n---\n{source[0]}"
+
+
+def _list_pages(text: str) -> list[str]:
+    return [f"{title.replace('`', '')} <{page}>" for title, page in _LISTED_PAGE.findall(text)]
 
 
 def _render_toctree(lines: list[str]) -> str:

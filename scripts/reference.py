@@ -1,4 +1,4 @@
-"""Generate the reference of commands, options, findings and the packet path from the code. `make format` runs it."""
+"""Generate the reference's tables and the registry of the packet path from the code. `make format` runs it."""
 
 import argparse
 import re
@@ -8,12 +8,18 @@ from pathlib import Path
 
 import click
 
+from scripts.metric_declarations import read_metric_declarations
+from tests.unit.api.fake import OPERATIONS
 from weave.api import codes
 from weave.api.findings import FindingType
+from weave.api.server.operations import Operation
 from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING, default_severity
 from weave.cli.app import GROUPS, OLDER_SPELLINGS, weave
 from weave.cli.diagnosis.finding_help import describe_fix, describe_meaning
 from weave.config.options import argparse_actions_by_option, build_parser
+from weave.install.kernel import REQUIRED_OPTIONS
+from weave.install.kernel_features import FEATURE_OPTIONS
+from weave.mesh.handshake.reasons import RefusalReason
 from weave.nft.marks import MARKS, Mark
 from weave.nft.routing import RESERVATIONS, Reservation
 from weave.nft.stages import STAGES
@@ -167,8 +173,7 @@ def _render_finding(finding_type: FindingType) -> str:
 
 def render_packet_path() -> Iterator[str]:
     """Yield the paragraphs of the page of the packet path. The text above its registry is written by hand."""
-    page = (ROOT / "docs" / "dev" / "packet-path.md").read_text(encoding="utf-8")
-    yield page.partition("\n## Registry\n")[0].rstrip()
+    yield _read_until("dev/packet-path", "## Registry")
     yield "## Registry"
     yield "### Stages"
     yield (
@@ -216,12 +221,86 @@ def render_bridge_differences() -> Iterator[str]:
     yield render_table(("with weave", "reason", "remedy"), rows)
 
 
+def render_api() -> Iterator[str]:
+    """Yield the paragraphs of the page of API routes. The text above its operations is written by hand."""
+    yield _read_until("reference/api", "## Operations")
+    yield "## Operations"
+    for tag in sorted({operation.openapi_tag for operation in OPERATIONS}):
+        yield f"### {tag}"
+        rows = [_operation_row(operation) for operation in OPERATIONS if operation.openapi_tag == tag]
+        yield render_table(("method", "path", "operation", "returns", "arguments"), rows)
+
+
+def _operation_row(operation: Operation) -> tuple[str, ...]:
+    summary = operation.summary + (" (*public*)" if operation.is_on_metrics_port else "")
+    arguments = ", ".join(f"`{spec.name}`" for spec in operation.all_argument_specs)
+    response = _quote_options(operation.response_description)
+    return operation.method, f"`{operation.path}`", _quote_options(summary), response, arguments
+
+
+def render_metrics() -> Iterator[str]:
+    """Yield the paragraphs of the page of metrics."""
+    yield "# Metrics"
+    yield (
+        "A name that ends in `_total` is a counter. The other metrics are gauges, except for the histogram "
+        "`weave_api_request_duration_seconds`. See also the [alerts and the dashboard](../monitoring.md)."
+    )
+    metrics = read_metric_declarations()
+    for heading, prefix in (("Router", "weave_"), ("Policy controller", "weavenpc_")):
+        yield f"## {heading}"
+        rows = [
+            (f"`{metric.name}`", ", ".join(f"`{label}`" for label in metric.labels), metric.help)
+            for metric in metrics
+            if metric.name.startswith(prefix)
+        ]
+        yield render_table(("metric", "labels", "meaning"), rows)
+    yield "## Further metrics of the router"
+    further_rows = [
+        ("`weave_dns_..._total`", "One metric for each of the report's `DNS.Counters`."),
+        ("`weave_ips`, `weave_max_ips`, `weave_ipam_...`", 'For the IPv6 range, these have the label `family="6"`.'),
+        ("`process_...`", "The standard metrics of CPU time, memory and file descriptors."),
+    ]
+    yield render_table(("metric", "meaning"), further_rows)
+
+
+def render_connection_states() -> Iterator[str]:
+    """Yield the paragraphs of the page of connection states. The text above its refusals is written by hand."""
+    yield _read_until("reference/connection-states", "## Refusal reasons")
+    yield "## Refusal reasons"
+    yield "Both peers show the message of a refused handshake, and count it in `weave_handshake_failures_total`."
+    rows = [(f"`{reason.name.lower()}`", _quote_options(reason.message)) for reason in RefusalReason]
+    yield render_table(("reason", "message"), rows)
+
+
+def render_kernel_options() -> Iterator[str]:
+    """Yield the paragraphs of the page of kernel options."""
+    yield "# Kernel options"
+    yield (
+        "Each option may be built in or a module. The kernels of Debian and Ubuntu have all of them. `weave install` "
+        "and `weave join` probe the options. They stop if a required option is missing, and name each feature that "
+        "lacks an option."
+    )
+    for heading, options in (("Required", REQUIRED_OPTIONS), ("For some features", FEATURE_OPTIONS)):
+        yield f"## {heading}"
+        rows = [(re.sub(r"CONFIG_\w+", r"`\g<0>`", option.name), _quote_options(option.purpose)) for option in options]
+        yield render_table(("option", "needed for"), rows)
+
+
+def _read_until(page: str, heading: str) -> str:
+    """Return the hand-written part of a page, which ends at a heading."""
+    return (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8").partition(f"\n{heading}\n")[0].rstrip()
+
+
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
     pages = {
         "reference/commands": render_commands,
         "reference/options": render_options,
         "reference/findings": render_findings,
+        "reference/api": render_api,
+        "reference/metrics": render_metrics,
+        "reference/connection-states": render_connection_states,
+        "reference/kernel-options": render_kernel_options,
         "reference/bridge-differences": render_bridge_differences,
         "dev/packet-path": render_packet_path,
     }

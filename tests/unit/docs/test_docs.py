@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.api.fake import OPERATIONS
 from weave.api import codes
-from weave.mesh.handshake.reasons import RefusalReason
 
 ROOT = Path(__file__).resolve().parents[3]
 REFERENCE = {page.stem: page.read_text(encoding="utf-8") for page in (ROOT / "docs" / "reference").glob("*.md")}
@@ -55,17 +53,6 @@ def test_reference_names_no_command_that_is_not_there() -> None:
     assert details.keys() - HEADING.findall(REFERENCE["commands"]) == {"weave"}
 
 
-@pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: f"{operation.method} {operation.path}")
-def test_reference_documents_every_api_operation(operation: object) -> None:
-    row = f"| {operation.method} | `{operation.path}` |"  # type: ignore[attr-defined]
-    assert row in REFERENCE["api"]
-
-
-@pytest.mark.parametrize("reason", RefusalReason, ids=lambda reason: reason.name.lower())
-def test_reference_documents_every_error_reason(reason: RefusalReason) -> None:
-    assert f"| `{reason.name.lower()}` | {reason.message} |" in REFERENCE["connection-states"]
-
-
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
 def test_relative_links_resolve(document: Path) -> None:
     targets = LINK.findall(FENCE.sub("", document.read_text(encoding="utf-8")))
@@ -87,7 +74,7 @@ def _sources() -> str:
 def test_the_reference_lists_every_step_of_a_trace() -> None:
     steps = {finding_type.subject for finding_type in codes.finding_types_by_code().values()}
     assert len(steps) > 10
-    assert sorted(step for step in steps if f"`{step}`" not in REFERENCE["api"]) == []
+    assert sorted(step for step in steps if f"`{step}`" not in REFERENCE["json"]) == []
 
 
 def test_the_reference_lists_every_variable_of_the_environment() -> None:
