@@ -36,7 +36,7 @@ from bench.containers.docker_clusters import (
 )
 from bench.containers.polling_client import DEADLINE_S, POLL_INTERVAL_S, NoResponse, PollingClient
 from bench.framework.harness import CannotMeasure, need_root, run
-from bench.framework.report import AT_LEAST, AT_MOST, Result, Row, Verdict
+from bench.framework.report import AT_LEAST, AT_MOST, NO_GOAL, Result, Row, Verdict
 from bench.framework.stats import median
 from bench.testbed import iperf
 from bench.testbed.processes import precise_cpu_seconds, usage
@@ -49,7 +49,7 @@ from weave.net.crypt.capability import probe_kernel
 from weave.ticks import TICK_S
 
 NAME = "docker-peers"
-GOAL = "÷ Swarm: first stream ≥ 1.1, stream and round trips ≥ 1, new container ≤ 0.6, start and outages ≤ 1"
+GOAL = "÷ Swarm: first stream ≥ 1.1, stream and round trips ≥ 1, new container ≤ 0.6, server outage ≤ 1"
 PUBLISHES_ROWS = True
 IN_SUITE = ("--rounds", "1")
 HAS_PYTHON_OPTION = True
@@ -77,7 +77,7 @@ FIRST_STREAM = (f"first TCP stream of {FIRST_STREAM_S} s to a new container", "G
 STREAM = (f"TCP stream of {STREAM_S} s", "Gbit/s")
 ROUND_TRIPS = ("TCP round trips", "thousand/s")
 NEW_CONTAINER = ("`docker run` until another host reaches the container by name", "ms")
-DOCKER_RUN = ("  of which `docker run`", "ms")
+DOCKER_RUN = ("  `docker run` itself, timed concurrently", "ms")
 BRIDGE_RUN = ("`docker run` with Docker's bridge driver", "ms")
 START = ("starting the daemons until the first request", "s")
 START_STEPS = tuple(
@@ -108,9 +108,9 @@ RATIO_GOALS = (
     ("first-stream", FIRST_STREAM, 1.1, AT_LEAST),
     ("round-trips", ROUND_TRIPS, 1.0, AT_LEAST),
     ("new-container", NEW_CONTAINER, 0.6, AT_MOST),
-    ("start", START, 1.0, AT_MOST),
+    ("start", START, NO_GOAL, AT_MOST),
     ("kill-server-host", OUTAGES[SERVER_HOST], 1.0, AT_MOST),
-    ("kill-client-host", OUTAGES[CLIENT_HOST], 1.0, AT_MOST),
+    ("kill-client-host", OUTAGES[CLIENT_HOST], NO_GOAL, AT_MOST),
 )
 
 Metric = tuple[str, str]

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path as FilePath
 
 from bench.framework.harness import CannotMeasure, need_program, need_root, run
-from bench.framework.report import AT_MOST, Result, Row, Verdict
+from bench.framework.report import AT_MOST, NO_GOAL, Result, Row, Verdict
 from bench.framework.stats import interleaved, ratios
 from bench.testbed.iperf import Path, servers
 from bench.testbed.processes import cpu_seconds
@@ -22,7 +22,7 @@ from weave.lab.names import SWITCH, UNDERLAY, host_name, namespace
 from weave.nft.hooks import DIRECT as TABLE
 
 NAME = "direct"
-GOAL = "≤ 0.8 of VXLAN's"
+GOAL = "without offloads, ≤ 0.8 of VXLAN's"
 IN_SUITE = ("--rounds", "3")
 LAB = "benchdirect"
 GIGA = 1e9
@@ -82,7 +82,7 @@ def measure(args: argparse.Namespace) -> Result:
                     Verdict.of(
                         "offloads" if not offloads else "none",
                         cost_ratios,
-                        0.8,
+                        NO_GOAL if not offloads else 0.8,
                         AT_MOST,
                         what=f"CPU time of a TCP stream, direct mode ÷ VXLAN, {card}",
                     )

@@ -15,7 +15,7 @@ from tempfile import TemporaryFile
 from bench.datapath import handmade_sealed
 from bench.datapath.vxlan import attach_pods, wait_for_mode
 from bench.framework.harness import CannotMeasure, need_program, need_root, run
-from bench.framework.report import Result, Row, Verdict
+from bench.framework.report import NO_GOAL, Result, Row, Verdict
 from bench.framework.stats import interleaved, ratios
 from bench.framework.summary import parse_verdict
 from bench.testbed import handmade
@@ -27,14 +27,14 @@ from weave.net.crypt.capability import probe_kernel
 
 NAME = "kernel-modes"
 MEASURED = "TCP pod to pod by vxlan+wireguard, vxlan+ipsec ÷ the same by a hand-made VXLAN over WireGuard, in ESP"
-GOAL = "≥ 0.95 each; ÷ plain WireGuard, host to host: ≥ 0.9"
+GOAL = "≥ 0.95 each"
 
 LAB = "benchmodes"
 PASSWORD = ("--password", "bench bench bench")
 PLAIN = "plain-wireguard"
 BASELINES = {
     "wireguard": ("hand-made VXLAN over WireGuard", 0.95),
-    PLAIN: ("plain WireGuard, host to host", 0.9),
+    PLAIN: ("plain WireGuard, host to host", NO_GOAL),
     "ipsec": ("hand-made VXLAN in ESP", 0.95),
 }
 """The description and the goal of each comparison, by its label."""

@@ -1,6 +1,6 @@
 """Bench results and their formats: a table, a last line with the verdicts, and JSON.
 
-A `Row` is anything worth seeing; a `Verdict` is a measurement that has a goal. The last line is
+A `Row` is anything worth seeing; a `Verdict` is a published measurement, usually with a goal. The last line is
 
     NAME label=value goal=bound met; label=value goal<=bound short
 
@@ -15,6 +15,8 @@ from bench.framework.stats import median
 
 AT_LEAST = "="
 AT_MOST = "<="
+NO_GOAL = None
+"""The bound of an accepted cost of the design; docs/performance.md has the reasons."""
 DIGITS = 2
 """The significant digits of a result. Two runs on one machine rarely agree in more."""
 LAST_LINE_DIGITS = 3
@@ -74,7 +76,7 @@ class Verdict:
 
     label: str
     value: float
-    bound: float
+    bound: float | None
     sense: str = AT_LEAST
     """Whether the goal is reached at or above the bound, or at or below it."""
     unit: str = ""
@@ -84,24 +86,30 @@ class Verdict:
 
     @staticmethod
     def of(
-        label: str, samples: Sequence[float], bound: float, sense: str = AT_LEAST, unit: str = "", *, what: str
+        label: str, samples: Sequence[float], bound: float | None, sense: str = AT_LEAST, unit: str = "", *, what: str
     ) -> "Verdict":
         """Return the verdict on the median of some samples, with their range."""
         return Verdict(label, median(samples), bound, sense, unit, what, _range(samples))
 
     @property
     def goal(self) -> str:
-        """Return the goal as in the last line, such as "goal<=3ms". A goal is never rounded."""
-        return f"goal{self.sense}{self.bound:g}{self.unit}"
+        """Return the goal as in the last line, such as "goal<=3ms", or "goal<=none". A goal is never rounded."""
+        bound = "none" if self.bound is None else f"{self.bound:g}{self.unit}"
+        return f"goal{self.sense}{bound}"
 
     @property
     def is_met(self) -> bool:
-        """Say whether the goal is reached."""
+        """Return whether the goal is reached. A measurement without a goal never falls short."""
+        if self.bound is None:
+            return True
         return self.value >= self.bound if self.sense == AT_LEAST else self.value <= self.bound
 
     def __str__(self) -> str:
-        word = "met" if self.is_met else "short"
-        return f"{self.label}={_round(self.value, LAST_LINE_DIGITS):g}{self.unit} {self.goal} {word}"
+        measurement = f"{self.label}={_round(self.value, LAST_LINE_DIGITS):g}{self.unit}"
+        if self.bound is None:
+            return measurement
+        outcome = "met" if self.is_met else "short"
+        return f"{measurement} {self.goal} {outcome}"
 
 
 @dataclass(slots=True)

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from bench.framework.report import AT_LEAST, AT_MOST, Row, Verdict
+from bench.framework.report import AT_LEAST, AT_MOST, NO_GOAL, Row, Verdict
 from bench.framework.stats import median
 
 Run = Mapping[str, Any]
@@ -42,7 +42,8 @@ def parse_verdict(verdict: Mapping[str, Any]) -> Verdict:
     """Read the JSON of a verdict."""
     goal, unit = verdict["goal"], verdict["unit"]
     sense = AT_MOST if goal.startswith(f"goal{AT_MOST}") else AT_LEAST
-    bound = float(goal.removeprefix(f"goal{sense}").removesuffix(unit).replace(",", ""))
+    bound_text = goal.removeprefix(f"goal{sense}")
+    bound = NO_GOAL if bound_text == "none" else float(bound_text.removesuffix(unit).replace(",", ""))
     return Verdict(
         verdict["label"], verdict["value"], bound, sense, unit, verdict.get("what", ""), verdict.get("range")
     )

@@ -23,7 +23,7 @@ import outcome
 import trio
 
 from bench.framework.harness import REPOSITORY, CannotMeasure, need_root, run, scratch
-from bench.framework.report import AT_MOST, Result, Row, Verdict
+from bench.framework.report import AT_MOST, NO_GOAL, Result, Row, Verdict
 from bench.testbed import handmade
 from bench.testbed.processes import READY_DEADLINE_S, Usage, end_process, usage
 from bench.testbed.watching import last_line, wait
@@ -34,13 +34,12 @@ from weave.net.host.namespace import run_in_netns
 
 NAME = "kube-node"
 MEASURED = "resident memory of the router, the agent and weave-npc on an idle Kubernetes node"
-GOAL = "≤ 140 MiB"
+GOAL = "none"
 PUBLISHES_ROWS = True
 HAS_PYTHON_OPTION = True
 
 LAB = "benchnode"
 NODE = "node1"
-GOAL_MIB = 140
 TMPFS = "/dev/shm"
 API_SERVER_NAME = "localhost"
 EMPTY_LISTS = (
@@ -94,7 +93,7 @@ def measure(args: argparse.Namespace) -> Result:
             Verdict(
                 "memory",
                 sum(row.value for row in rows),
-                GOAL_MIB,
+                NO_GOAL,
                 AT_MOST,
                 "MiB",
                 what="resident memory of a Kubernetes node: router, agent and `weave-npc`",

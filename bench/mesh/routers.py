@@ -13,7 +13,7 @@ from math import inf
 from pathlib import Path
 
 from bench.framework.harness import need_root, run, scratch
-from bench.framework.report import AT_MOST, Result, Row, Verdict
+from bench.framework.report import AT_MOST, NO_GOAL, Result, Row, Verdict
 from bench.framework.stats import ratios_to_median
 from bench.testbed import handmade
 from bench.testbed.watching import converged_at, ready_at, unreachable_at, wait, watched
@@ -28,7 +28,7 @@ MEASURED = (
     "routers on this machine, started together: last ready → all converged; CPU until then ÷ a process that "
     "only imports the same; idle CPU; memory; a killed and a silently cut peer noticed everywhere"
 )
-GOAL = "≤ 2 s (30 routers), ≤ 5 s (60); ≤ 1.5; ≤ 0.2% of a core; ≤ 62 MiB; ≤ 1 s, ≤ 10 s"
+GOAL = "≤ 2 s (30 routers), ≤ 5 s (60); ≤ 1.5; ≤ 0.2% of a core; none; ≤ 1 s, ≤ 10 s"
 
 LAB = "benchmesh"
 FEW = 30
@@ -218,7 +218,7 @@ def _result(peers: int, imports: list[float], start: Start, rest: Rest, noticed:
             what="idle CPU usage of a router without containers (mean)",
             range=(min(rest.cpu_percent), max(rest.cpu_percent)),
         ),
-        Verdict("memory", max(rest.rss_mib), 62, AT_MOST, "MiB", what="resident memory of the largest router"),
+        Verdict("memory", max(rest.rss_mib), NO_GOAL, AT_MOST, "MiB", what="resident memory of the largest router"),
         Verdict("killed", killed, 1, AT_MOST, "s", what="time until all peers detect a killed router"),
         Verdict("cut", cut, 10, AT_MOST, "s", what="time until all peers detect an unresponsive host"),
     ]

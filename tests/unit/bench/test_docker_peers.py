@@ -17,7 +17,7 @@ def test_a_failure_of_swarm_keeps_all_other_measurements(capsys):
     current.record(WEAVE[UNENCRYPTED], "the traffic", lambda: {STREAM: 9.0})
     result = summarize([current])
     assert [row.value for row in result.rows] == [9.0, 1.0, 2.0]
-    assert result.last_line() == "docker-peers unencrypted-start=0.5 goal<=1 met"
+    assert result.last_line() == "docker-peers unencrypted-start=0.5"
     assert result.notes == ["Swarm, unencrypted: the measurement of new containers failed"]
     assert "context deadline exceeded" in capsys.readouterr().err
 

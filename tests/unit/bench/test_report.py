@@ -2,7 +2,7 @@ import json
 
 import pytest
 
-from bench.framework.report import AT_MOST, Result, Row, Verdict, markdown_table, number, table
+from bench.framework.report import AT_MOST, NO_GOAL, Result, Row, Verdict, markdown_table, number, table
 
 MET = Verdict("ratio", 0.97, 0.95)
 SHORT = Verdict("attach", 4.125, 3, AT_MOST, "ms")
@@ -10,6 +10,11 @@ SHORT = Verdict("attach", 4.125, 3, AT_MOST, "ms")
 
 def test_last_line_of_one_result():
     assert Result("vxlan", verdicts=[MET]).last_line() == "vxlan ratio=0.97 goal=0.95 met"
+
+
+def test_a_measurement_without_a_goal_has_no_verdict():
+    line = Result("x", verdicts=[SHORT, Verdict("memory", 150, NO_GOAL, AT_MOST, "MiB")]).last_line()
+    assert line == "x memory=150MiB; attach=4.12ms goal<=3ms short"
 
 
 def test_last_word_is_the_verdict_of_the_whole_line():

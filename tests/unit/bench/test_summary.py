@@ -1,4 +1,4 @@
-from bench.framework.report import AT_MOST, Result, Row, Verdict
+from bench.framework.report import AT_MOST, NO_GOAL, Result, Row, Verdict
 from bench.framework.summary import combine_notes, combine_rows, verdict_series
 
 
@@ -25,6 +25,13 @@ def test_rows_and_notes_that_some_runs_lack_are_marked():
     runs = [run(notes=["cubic", "Swarm failed"]), *[run(Row("a", 1.0), notes=["cubic"])] * 4]
     assert [row.note for row in combine_rows(runs, with_rows=True)] == ["in 4 of 5 runs"]
     assert combine_notes(runs) == ["cubic", "Swarm failed in 1 of 5 runs"]
+
+
+def test_a_measurement_without_a_goal_is_published_and_keeps_its_sense():
+    verdict = Verdict("memory", 150, NO_GOAL, AT_MOST, "MiB", what="resident memory")
+    runs = [run(verdicts=[verdict])]
+    assert combine_rows(runs, with_rows=False) == [Row("resident memory", 150, "MiB")]
+    assert [series.verdict for series in verdict_series(runs)] == [verdict]
 
 
 def test_verdicts_of_older_commits_are_read():
