@@ -145,12 +145,13 @@ class Finding:
         return replace(self, host=host, cause=cause, remedy=remedy, fix_command="", is_safe_to_fix=False)
 
     def with_root_cause(self, root_cause: "Finding") -> "Finding":
-        """Return this symptom, extended with the message, the fix and the evidence of its root cause."""
+        """Return this symptom, extended with the message, the evidence and any fix of its root cause."""
+        fix = root_cause if root_cause.has_fix else self
         return replace(
             self,
             cause=f"{self.cause}: {root_cause.cause}",
-            remedy=root_cause.remedy,
-            fix_command=root_cause.fix_command,
+            remedy=fix.remedy,
+            fix_command=fix.fix_command,
             evidence=root_cause.evidence,
         )
 

@@ -129,7 +129,7 @@ def format_ineligibility_reasons(report: VipReport) -> str:
 
 def unowned_vip_warnings(vips: Iterable[VipReport]) -> list[str]:
     """Return the text of each of the `unowned_vip_findings`."""
-    return [finding.cause for finding in unowned_vip_findings(vips)]
+    return [finding.text for finding in unowned_vip_findings(vips)]
 
 
 def unowned_vip_findings(vips: Iterable[VipReport]) -> list[Finding]:
@@ -147,7 +147,8 @@ def _unowned_vip_finding(vip: VipReport) -> Finding:
     reasons = {host["Reason"] for host in vip["Hosts"]}
     if len(reasons) == 1 and vip["Hosts"][0].get("Code") == ADDRESS_CONFLICT:
         remedy = "remove the address from that machine, or choose another address"
-        return codes.VIP_FAULT.finding(message=f"{summary}: {reasons.pop()} (address conflict); {remedy}")
+        conflict = codes.VIP_FAULT.finding(message=f"{summary}: {reasons.pop()} (address conflict)")
+        return replace(conflict, remedy=remedy)
     finding = codes.VIP_FAULT.finding(message=f"{summary} ({format_ineligibility_reasons(vip)})")
     by_host = tuple((host["NickName"], host["Reason"] or host["State"]) for host in vip["Hosts"])
     return replace(finding, breakdown=Breakdown(summary, by_host))

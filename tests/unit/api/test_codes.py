@@ -2,6 +2,7 @@
 
 import ast
 import re
+from dataclasses import replace
 from pathlib import Path
 from string import Formatter
 
@@ -69,6 +70,17 @@ def test_each_qualifier_has_one_rule() -> None:
 def test_the_tables_of_severities_list_only_known_codes_and_each_only_once() -> None:
     listed = [*FAILURES, *NOTES, *PASSES]
     assert sorted(listed) == sorted(codes.finding_types_by_code().keys() & listed)
+
+
+def test_each_failure_has_a_fix() -> None:
+    failures = (known for known in TYPES.values() if known.code in FAILURES)
+    assert [known.code for known in failures if not (known.remedy or known.fix_command)] == []
+
+
+def test_a_symptom_keeps_its_fix_only_if_its_root_cause_has_none() -> None:
+    symptom, cause = codes.SITE_PROBE_FAILED.finding(name="shop"), Finding("any", "router", "it failed")
+    assert symptom.with_root_cause(cause).remedy == codes.SITE_PROBE_FAILED.remedy
+    assert symptom.with_root_cause(replace(cause, remedy="restart it")).remedy == "restart it"
 
 
 def test_an_observation_has_no_severity() -> None:

@@ -20,4 +20,4 @@ def test_an_address_conflict_is_reported_once_with_its_fix() -> None:
     conflict = "the address is used by 02:00:00:00:00:09"
     assert warning(conflict, conflict).count(conflict) == 1
     assert "; remove the address from that machine" in warning(conflict, conflict)
-    assert warning(conflict, "drained").endswith(f"(h1: {conflict}; h2: drained)")
+    assert f"(h1: {conflict}; h2: drained); resolve the reason on" in warning(conflict, "drained")

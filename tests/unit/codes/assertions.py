@@ -77,7 +77,7 @@ def _list_path_steps(report: CheckReport) -> Iterator[Mapping[str, Any]]:
 
 def _is_no_finding(step: Mapping[str, Any], report: CheckReport) -> bool:
     """Return whether a step has passed, or has become the evidence of its cause."""
-    return step["State"] == OK or any(row["Seen"] == step["Text"] for row in report["Findings"])
+    return step["State"] == OK or any(row["Seen"] == step.get("Cause", step["Text"]) for row in report["Findings"])
 
 
 def _assert_complete(rows: Sequence[Mapping[str, Any]]) -> None:

@@ -51,7 +51,7 @@ async def test_features_metrics_and_warnings_of_all_parts_are_combined() -> None
             for name in ("disk", "queue")
         ]
     )
-    assert [warning.text for warning in components.warnings()] == ["disk is full", "queue is full"]
+    assert [warning.cause for warning in components.warnings()] == ["disk is full", "queue is full"]
     assert components.rejected_message_counts() == {"malformed": 4}
     assert components.metrics() == []
     assert components.capabilities() == {"disk": True, "queue": True}
@@ -69,7 +69,9 @@ async def test_a_failing_reconciler_appears_in_warnings_and_metrics(nursery) -> 
 
     await nursery.start(Reconciler("egress", fail, impact="egress rules are not applied").run)
     components = ComponentRegistry([])
-    assert [warning.text for warning in components.warnings()] == ["egress rules are not applied: nft is not installed"]
+    assert [warning.cause for warning in components.warnings()] == [
+        "egress rules are not applied: nft is not installed"
+    ]
     assert_replayed("reconcile-failed", BROKEN, components.warnings())
     assert {(metric.name, metric.labels, metric.value) for metric in components.metrics()} == {
         (f"weave_reconcile_{name}", (("reconciler", "egress"),), 1)

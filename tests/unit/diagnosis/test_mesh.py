@@ -221,7 +221,10 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
         "the router on that host",
     ),
     (alone, f"broken mesh: this host cannot reach any peer: no connection to 10.0.0.9:6783: no answer; {DROPPED}"),
-    (link(Mode="none", Reason="that peer cannot"), "broken link: there is no data path to h2: that peer cannot"),
+    (
+        link(Mode="none", Reason="that peer cannot"),
+        f"broken link: there is no data path to h2: that peer cannot; {codes.LINK_DOWN.remedy}",
+    ),
     (
         link(Mode=MODE_SLEEVE),
         "broken link: no reply from h2 on UDP 6783; allow UDP 6783 on both hosts, and check the network between them",
@@ -271,7 +274,7 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     ),
     (
         ipam(Conflicts=["h3 runs another ring; run `weave reset` there"]),
-        "broken addresses: h3 runs another ring; run `weave reset` there",
+        f"broken addresses: h3 runs another ring; run `weave reset` there; {codes.IPAM_CONFLICT.remedy}",
     ),
     (
         dead_owner,

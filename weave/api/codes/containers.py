@@ -259,7 +259,10 @@ CONTAINER_START_FAILED = FindingType(
     remedy="correct that error and start the container again, or remove the container",
 )
 DOCKER_NETWORK_UNUSABLE = FindingType(
-    "docker-network-unusable", "network", "no container can join the Docker network {network}: {reason}"
+    "docker-network-unusable",
+    "network",
+    "no container can join the Docker network {network}: {reason}",
+    remedy="remove the network, and create it again with another subnet, or without one",
 )
 DOCKER_NETWORK_REFUSED = FindingType(
     "docker-network-refused", "network", "the last attempt to create a Docker network has failed: {error}"

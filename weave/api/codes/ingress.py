@@ -3,7 +3,11 @@
 from weave.api.findings import Basis, FindingType
 
 PUBLISHED_PORT_DEAD = FindingType(
-    "published-port-dead", "published", "{target} does not work from {client}", basis=Basis.MEASURED
+    "published-port-dead",
+    "published",
+    "{target} does not work from {client}",
+    remedy="check that the container listens on the target port, and that the host's firewall admits the client",
+    basis=Basis.MEASURED,
 )
 PUBLISHED_PORT_REDIRECTED = FindingType(
     "published-port-redirected",

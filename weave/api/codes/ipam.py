@@ -3,7 +3,11 @@
 from weave.api.findings import FindingType
 
 IPAM_CONFLICT = FindingType(
-    "ipam-conflict", "addresses", "{conflict}", meaning="two rings, ranges or containers conflict"
+    "ipam-conflict",
+    "addresses",
+    "{conflict}",
+    remedy="resolve the conflict as the message says, and confirm with `weave status ipam`",
+    meaning="two rings, ranges or containers conflict",
 )
 ADDRESS_LOST = FindingType(
     "address-lost",

@@ -56,5 +56,6 @@ POD_NETWORK_DOWN = FindingType(
     "pod-network-down",
     "forwarding",
     "the pods on {source_node} do not reach the pods on {node}, such as {source} to {destination}",
+    remedy="check that weave's pod is ready on both nodes, and that no firewall drops the traffic between the nodes",
     basis=Basis.MEASURED,
 )

@@ -136,7 +136,12 @@ PASSWORD_OUTDATED = FindingType(
     "state file is lost",
     remedy="store the output of `weave password` in the password file or the Kubernetes Secret, and restart the router",
 )
-LINK_DOWN = FindingType("link-down", "link", "there is no data path to {peer}: {reason}")
+LINK_DOWN = FindingType(
+    "link-down",
+    "link",
+    "there is no data path to {peer}: {reason}",
+    remedy="provide /dev/net/tun to both routers (`modprobe tun`) and restart them, so that they can use the sleeve",
+)
 LINK_LOSS = FindingType("link-loss", "link", "{loss_percent:.0f}% of the packets to {peer} are lost", remedy="{remedy}")
 LINK_RELAYED = FindingType(
     "link-relayed",

@@ -98,7 +98,12 @@ FDB_OK = FindingType("fdb-ok", "forwarding", "{mac} is forwarded via {device}{to
 PEER_LEFT = FindingType(
     "peer-left", "link", "{host} is no longer part of the mesh", remedy="check that the router of {host} is running"
 )
-NO_LINK = FindingType("no-link", "link", "there is no link to {host}: {reason}")
+NO_LINK = FindingType(
+    "no-link",
+    "link",
+    "there is no link to {host}: {reason}",
+    remedy="provide /dev/net/tun to both routers (`modprobe tun`) and restart them, so that they can use the sleeve",
+)
 LINK_WITHOUT_ROUTER = FindingType(
     "link-without-router",
     "link",
@@ -271,7 +276,12 @@ TRACE_RESPONSE_INVALID = FindingType(
     "the router of {nickname} sent an invalid response: {error}",
     basis=Basis.NOT_TESTED,
 )
-ENDPOINT_MOVED = FindingType("endpoint-moved", "router", "{address} is not on this host{where}")
+ENDPOINT_MOVED = FindingType(
+    "endpoint-moved",
+    "router",
+    "{address} is not on this host{where}",
+    remedy="the container has just stopped or moved; repeat the command",
+)
 TRACE_FAILED = FindingType(
     "trace-failed", "router", "cannot read the kernel state of this host: {error}", basis=Basis.NOT_TESTED
 )

@@ -38,6 +38,7 @@ POLICY_DENIES_CONNECTION = FindingType(
     "policy-denies-connection",
     "policy",
     "{port}: {reason}",
+    remedy="to allow the connection, change the policy; `weave policy trace` shows the matching rules",
     basis=Basis.INFERRED,
     meaning="`weave trace` found that network policy denies the connection",
 )

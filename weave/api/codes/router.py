@@ -7,6 +7,7 @@ RECONCILE_FAILED = FindingType(
     "reconcile-failed",
     "router",
     "{message}",
+    remedy="the router retries until the error is resolved; `weave logs` has the details",
     meaning="a control loop of the router keeps failing; the finding quotes its error",
 )
 HOST_CLONED = FindingType(
@@ -30,7 +31,11 @@ STATE_OUTDATED = FindingType(
     remedy="was it restored from a backup? The missing state was recovered, so no action is needed",
 )
 STATE_NOT_STORED = FindingType(
-    "state-not-stored", "router", "{message}", meaning="the router cannot write its state file"
+    "state-not-stored",
+    "router",
+    "{message}",
+    remedy="make sure that the state directory is writable and has free space",
+    meaning="the router cannot write its state file",
 )
 LABELS_UNKNOWN = FindingType(
     "labels-unknown",
@@ -78,7 +83,11 @@ INTERFACE_NOT_REMOVED = FindingType(
     meaning="an interface of another network could not be removed from a container",
 )
 SERVICE_LABEL_INVALID = FindingType(
-    "service-label-invalid", "router", "{message}", meaning="the label `weave.service` of a container has no effect"
+    "service-label-invalid",
+    "router",
+    "{message}",
+    remedy="correct the label, and recreate the container",
+    meaning="the label `weave.service` of a container has no effect",
 )
 DOCKER_SUBNET_MISMATCH = FindingType(
     "docker-subnet-mismatch",
@@ -131,19 +140,34 @@ COMPOSE_VOLUME_DUPLICATED = FindingType(
     "profile; if the replicas are intended, add the label `weave.replicas: {count}`",
 )
 SERVICE_FAULT = FindingType(
-    "service-fault", "router", "{message}", meaning="two services use one port of an external IP"
+    "service-fault",
+    "router",
+    "{message}",
+    remedy="add the service {service} again, with `--external-ip any`, another external IP or another port",
+    meaning="two services use one port of an external IP",
 )
 SERVICE_VERSION_MISMATCH = FindingType(
     "service-version-mismatch", "router", "{message}", meaning="a host's router is too old for a service's options"
 )
-SERVICE_TABLE_FAILED = FindingType("service-table-failed", "router", "{container} cannot reach services: {error}")
+SERVICE_TABLE_FAILED = FindingType(
+    "service-table-failed",
+    "router",
+    "{container} cannot reach services: {error}",
+    remedy="restart the container; if the error returns, check that the kernel has the nftables NAT modules",
+)
 SERVICE_NETNS_UNKNOWN = FindingType(
     "service-netns-unknown",
     "router",
     "{container} cannot reach services: its network namespace is unknown",
     remedy="restart the container",
 )
-VIP_FAULT = FindingType("vip-fault", "router", "{message}", meaning="no host is eligible to own a VIP")
+VIP_FAULT = FindingType(
+    "vip-fault",
+    "router",
+    "{message}",
+    remedy="resolve the reason on at least one host, or choose another address",
+    meaning="no host is eligible to own a VIP",
+)
 EGRESS_FAULT = FindingType("egress-fault", "router", "{message}", meaning="an egress rule does not work")
 BGP_NOT_EXPOSED = FindingType(
     "bgp-not-exposed",
@@ -151,7 +175,13 @@ BGP_NOT_EXPOSED = FindingType(
     "nothing is announced by BGP, because this host forwards for no external IP and is not exposed",
     remedy="add a service with --external-ip; to announce the container range and service IPs, run `weave expose`",
 )
-BGP_SESSION_DOWN = FindingType("bgp-session-down", "router", "no BGP session with {neighbour}: {error}")
+BGP_SESSION_DOWN = FindingType(
+    "bgp-session-down",
+    "router",
+    "no BGP session with {neighbour}: {error}",
+    remedy="check that the neighbour is reachable on tcp/179, and that its configuration has this host's IP and AS "
+    "number",
+)
 EXPORT_REFUSED = FindingType(
     "export-refused",
     "router",

@@ -36,7 +36,13 @@ CLIENT_PATH_NOT_TESTED = FindingType(
     remedy="test from the client; if that fails, check its routes, and the gateway's ARP or NDP entry for {address}",
     basis=Basis.NOT_TESTED,
 )
-CLIENT_DENIED = FindingType("client-denied", "packets", "{flow}: policy denies {client}", basis=Basis.INFERRED)
+CLIENT_DENIED = FindingType(
+    "client-denied",
+    "packets",
+    "{flow}: policy denies {client}",
+    remedy="if this client should have access, allow its address in the policy or in the label `weave.allow`",
+    basis=Basis.INFERRED,
+)
 ONLY_PROBES_BLOCKED = FindingType(
     "only-probes-blocked",
     "packets",

@@ -168,7 +168,11 @@ SITE_WITHOUT_PROXY = FindingType(
     remedy="start a proxy; Caddy serves only the label weave.site",
 )
 SITE_PROBE_FAILED = FindingType(
-    "site-probe-failed", "sites", "a proxy does not reach a container of {name}", basis=Basis.MEASURED
+    "site-probe-failed",
+    "sites",
+    "a proxy does not reach a container of {name}",
+    remedy="check that the container listens on the site's port, and that network policy admits the proxy",
+    basis=Basis.MEASURED,
 )
 SITE_NOT_PROBED = FindingType(
     "site-not-probed",

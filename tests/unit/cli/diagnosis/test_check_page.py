@@ -62,6 +62,7 @@ def test_a_cause_that_differs_between_hosts_has_one_line_for_each_host() -> None
     fault = replace(codes.VIP_FAULT.finding("h1", message="one long sentence"), breakdown=breakdown)
     assert render_page(check_report([fault], hosts=["h1"]), SCREEN).splitlines() == [
         "BROKEN[vip-fault] on h1: no host can own the VIP",
-        "  h1:  drained",
-        "  h2:  no carrier",
+        "  h1:   drained",
+        "  h2:   no carrier",
+        "  fix:  resolve the reason on at least one host, or choose another address",
     ]

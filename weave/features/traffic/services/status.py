@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import replace
 
 import trio
 
@@ -127,10 +128,9 @@ class ServiceStatusReader:
 
     def _warnings(self) -> Iterable[Finding]:
         reports = self.reports()
-        yield from (
-            codes.SERVICE_FAULT.finding(message=conflict).qualified(Qualifier.DEGRADED)
-            for conflict in duplicate_service_warnings(reports)
-        )
+        for message in duplicate_service_warnings(reports):  # the message includes its own fix
+            duplicate = codes.SERVICE_FAULT.finding(message=message, service="")
+            yield replace(duplicate, remedy="").qualified(Qualifier.DEGRADED)
         yield from (conflict.to_finding() for conflict in self._tables.external_ips.port_conflicts())
         hosts = [
             (peer.nickname or peer.name, peer.features)

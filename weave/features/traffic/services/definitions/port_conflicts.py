@@ -30,8 +30,7 @@ class PortConflict:
     def to_finding(self) -> Finding:
         """Return the finding for a conflict between two stored services."""
         return codes.SERVICE_FAULT.finding(
-            message=f"the service {self.service} has a port conflict: {self}; add the service {self.service} again, "
-            "with `--external-ip any`, another external IP or another port"
+            message=f"the service {self.service} has a port conflict: {self}", service=self.service
         )
 
 
