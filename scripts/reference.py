@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from scripts.helm_values import documented_values
 from scripts.metric_declarations import read_metric_declarations
 from tests.unit.api.fake import OPERATIONS
 from weave.api import codes
@@ -291,6 +292,15 @@ def _read_until(page: str, heading: str) -> str:
     return (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8").partition(f"\n{heading}\n")[0].rstrip()
 
 
+def render_helm_values() -> Iterator[str]:
+    """Yield the paragraphs of the page of the chart's values."""
+    yield "# Helm values"
+    yield "Each feature of the [chart](../kubernetes.md#helm) adds its own [permissions](kubernetes-permissions.md)."
+    values = documented_values((ROOT / "deploy/helm/weave/values.yaml").read_text(encoding="utf-8"))
+    rows = [(f"`{name}`", _quote_options(comment), f"`{default}`") for name, comment, default in values]
+    yield render_table(("value", "meaning", "default"), rows)
+
+
 def render_pages() -> dict[Path, str]:
     """Return the text of each generated page."""
     pages = {
@@ -302,6 +312,7 @@ def render_pages() -> dict[Path, str]:
         "reference/connection-states": render_connection_states,
         "reference/kernel-options": render_kernel_options,
         "reference/bridge-differences": render_bridge_differences,
+        "reference/helm-values": render_helm_values,
         "dev/packet-path": render_packet_path,
     }
     return {ROOT / "docs" / f"{name}.md": "\n\n".join([*render(), NOTICE]) + "\n" for name, render in pages.items()}
