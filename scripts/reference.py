@@ -215,7 +215,7 @@ def render_bridge_differences() -> Iterator[str]:
         "A test starts the Compose files in `tests/docker/differential/projects/` on the bridge driver and on weave, "
         "on one host and split over two. It compares what each container resolves, binds, reaches and sees as its "
         "client, also after `docker compose restart`. Any difference that this table does not list fails the test. "
-        "For limits on subnets and options, see the [supported Docker options](runtimes.md#supported-docker-options)."
+        "For limits on subnets and options, see the [options of Docker](runtime-options.md#supported-docker-options)."
     )
     accepted = tomllib.loads((ROOT / "tests/docker/differential/accepted.toml").read_text(encoding="utf-8"))
     rows = [(row["what"], row["reason"], row["remedy"]) for row in accepted["difference"]]

@@ -2,6 +2,8 @@
 
 Both hosts must have the option, and their link must be unencrypted VXLAN. `weave.net.direct` then probes the direct
 path, and uses it if the probes succeed.
+
+Traffic between joined clusters is always encapsulated.
 """
 
 from collections.abc import Mapping, Sequence

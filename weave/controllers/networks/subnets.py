@@ -5,6 +5,8 @@ choose the same subnet. The range is divided into equal blocks, and the hash of 
 the blocks are tried. A block that only unreachable hosts own is skipped, because no container could get an address:
 
     10.32.0.0/12   1024 blocks of 1022 addresses      10.2.0.0/16   256 blocks of 254
+
+A recreated network therefore gets its previous subnet, unless that block is now in use.
 """
 
 from collections.abc import Callable, Collection, Iterator

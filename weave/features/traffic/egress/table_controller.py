@@ -1,6 +1,9 @@
 """Keep this host's egress tables loaded, and request the egress IPs as VIPs once the tables are in the kernel.
 
 The tables stay in the kernel when the router stops, and a restarted router leaves them unchanged until it has synced.
+
+A container that starts while the owner's router restarts has no egress until that router is back. If an egress IP is
+removed during that restart, the owner answers ARP for the IP for up to 15 s after the restart.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

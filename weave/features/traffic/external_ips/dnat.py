@@ -3,6 +3,8 @@
 Every host loads the same DNAT rules, so a failover needs no change of these rules.
 
 A port that a host publishes on its own addresses has the same return path. Only that host has DNAT rules for the port.
+
+If a client uses one source port for two addresses of a service at once, the connections can collide at a backend.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

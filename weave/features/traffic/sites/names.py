@@ -3,6 +3,8 @@
 Only the host names in the operator's domains resolve, so a label cannot redirect other names. The server for the LAN
 refuses all other domains. It gets a domain's public records only from the upstream servers that the operator has named:
 the host's own resolver is usually the one that forwards the domain to weave.
+
+A stopped site resolves to all running proxies until its name is released. While no proxy runs, the answer is NODATA.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -3,6 +3,8 @@
 No other container can reach that socket, and no policy or firewall is in between. While no router listens, Traefik's
 polls fail, and Traefik keeps its routes. The listening socket keeps the namespace alive, so it is closed when the
 container is gone.
+
+Traefik backs off after a failed poll, so its first update can take about as long as the router was down.
 """
 
 import socket
