@@ -42,7 +42,8 @@ from weave.system.reconciler import Reconciler
 log = logging.getLogger("weave.kube")
 
 RESEND_S = 60.0
-"""The targets are resent at this interval, because the router may have restarted between two readiness polls."""
+"""The targets are resent at this interval, because the router may have restarted between two readiness polls.
+They replace the router's whole list, including any peer of `weave connect`."""
 ALIVE_FILE = "agent-alive"
 """Each readiness poll rewrites this file, beside the ready file. The liveness probe checks the file's age."""
 
