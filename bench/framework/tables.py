@@ -16,21 +16,10 @@ README, PERFORMANCE = PAGES = (REPOSITORY / "README.md", REPOSITORY / "docs" / "
 BLOCK = re.compile(r"^<!-- bench: ([\w -]+) -->$.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
 SUMMARY = "summary"
 COMPARISON = "docker-peers"
-HEADLINES = {
-    "sleeve": {
-        "sleeve ÷ wireguard-go": "encrypted TCP throughput through the sleeve ÷ wireguard-go",
-        "sleeve ÷ nebula": "encrypted TCP throughput through the sleeve ÷ Nebula",
-    },
-    "sleeve-fairness": {
-        "shared uplink: neighbour ÷ its fair share": "a neighbour's upload beside the sleeve ÷ its fair share"
-    },
-    "dns": {
-        "`getaddrinfo` of a container's name, weave ÷ bridge": "DNS lookup time, container's name ÷ bridge driver",
-        "`getaddrinfo` of a public name, weave ÷ bridge": "DNS lookup time, public name ÷ bridge driver",
-    },
-}
-"""The README's description of some rows, by bench and by the row's title."""
-README_BENCHES = (COMPARISON, *HEADLINES)
+HEADLINES = ("TCP stream of 5 s", "until another host reaches", "client's", "resident memory")
+"""Words that select the README's four rows of the comparison."""
+README_BENCHES = (COMPARISON, "sleeve", "sleeve-fairness", "dns")
+"""The README's bench, and the other comparisons that need as many runs."""
 
 
 def write_pages(records: Mapping[str, Record]) -> None:
@@ -60,15 +49,9 @@ def _results(names: Sequence[str], records: Mapping[str, Record]) -> Iterator[st
 
 
 def _summary(records: Mapping[str, Record]) -> Iterator[str]:
-    comparison = records[COMPARISON]
-    yield _table([row for row in comparison.rows if row.side and not row.is_detail])
-    yield _bullets(comparison.notes)
-    cells = []
-    for name, descriptions in HEADLINES.items():
-        results = {row.title: _cell(row) for row in records[name].rows}
-        cells += [(description, results.get(title, "not measured")) for title, description in descriptions.items()]
-    yield "\n".join(markdown_table(("compared with other tunnels and Docker's DNS", "result"), cells))
-    yield "\n".join(f"{provenance}." for provenance in _provenances(README_BENCHES, records))
+    rows = [row for row in records[COMPARISON].rows if row.side and not row.is_detail]
+    yield _table([row for row in rows if any(words in row.what for words in HEADLINES)])
+    yield f"{_provenances([COMPARISON], records)[0]}."
 
 
 def _table(rows: Sequence[Row]) -> str:

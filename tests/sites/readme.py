@@ -1,4 +1,4 @@
-"""The README's Compose example: its file, its commands, and images from this machine's programs."""
+"""The README's Compose file, and the images of the manual's examples, built from this machine's programs."""
 
 import re
 
@@ -10,8 +10,6 @@ from tests.sites.proxies import TRAEFIK
 
 TEXT = (PROJECT / "README.md").read_text(encoding="utf-8")
 [COMPOSE_FILE] = re.findall(r"```yaml\n(.*?)```", TEXT, re.DOTALL)
-COMMANDS = re.findall(r"^    (.*?) +# on (vps|home\d)$", TEXT, re.MULTILINE)
-"""Each command with its host."""
 
 
 def add_images(*, traefik: Dockerd, web: Dockerd, db: Dockerd, authority: CertificateAuthority | None = None) -> None:

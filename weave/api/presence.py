@@ -12,7 +12,7 @@ RMPEER_DEADLINE_S = 120.0
 
 
 class HostState(StrEnum):
-    """The state of a host, as seen from this host (docs/reference/hosts.md, "Host states")."""
+    """The state of a host, as seen from this host (docs/how-it-works.md, "Host states")."""
 
     UP = "up"
     """The host's router is connected, or the host's containers answer through the tunnel."""

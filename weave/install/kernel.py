@@ -1,4 +1,4 @@
-"""List the kernel options that the router needs, and probe for them. docs/install.md shows this list.
+"""List the kernel options that the router needs, and probe for them. docs/reference/kernel-options.md shows them.
 
 A probe uses the feature in a temporary network namespace, which also loads its module. The kernel's configuration file
 is not read: many hosts have none, and a module may be configured but not installed.

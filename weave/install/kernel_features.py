@@ -1,4 +1,4 @@
-"""List the kernel options that only some features need, and probe for them. docs/install.md shows this list."""
+"""List and probe the kernel options that only some features need. docs/reference/kernel-options.md shows them."""
 
 import errno
 import os

@@ -1,7 +1,7 @@
 """Traffic that is not weave's behaves the same without weave, with weave, and after `weave reset`.
 
 Both hosts get the same neighbours and features. On h1 the neighbours start first, and on h2 weave starts first.
-The test also covers two recipes of docs/tailscale.md: "Side by side" and "Reach containers from the tailnet".
+The test also covers two recipes of docs/home-and-vps.md: "Side by side" and "Reach containers from the tailnet".
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The recipe "Weave over Tailscale" of docs/tailscale.md, with the page's own options.
+"""The recipe "weave over Tailscale" of docs/home-and-vps.md, with the page's own options.
 
 laptop ── h1 ══ tailscale0 ══ h2       the hosts reach each other only through the tailnet
            └───── gateway ────┘        the default route
@@ -89,7 +89,7 @@ class Tailnet(Machines):
 
     def _install(self) -> None:
         """Run what install.sh runs after it has installed the package."""
-        page = (PROJECT / "docs/tailscale.md").read_text().replace("\\\n", "")
+        page = (PROJECT / "docs/home-and-vps.md").read_text().partition("\n## Tailscale\n")[2].replace("\\\n", "")
         for (host, ip), options in zip(TAILSCALE_IPS.items(), re.findall(r"install\.sh (.*)", page), strict=True):
             token = self.succeed("h1", "weave invite") if "--join" in options else ""
             self.succeed(host, f"tailscale() {{ echo {ip}; }}; weave install {options}", token)

@@ -1,4 +1,4 @@
-"""The table "Host states" of docs/reference/hosts.md: one test for each row. h1 observes, and h2 has the event.
+"""The table "Host states" of docs/how-it-works.md: one test for each row. h1 observes, and h2 has the event.
 
 h1              h2        h3      outside: the default gateway, and an external client
 client  web1    web2              the service shop has both backends, and a VIP that prefers h2

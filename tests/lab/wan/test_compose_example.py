@@ -1,4 +1,4 @@
-"""The README's Compose example on the default installation: a password, WireGuard, and hosts behind NAT.
+"""The site of docs/home-and-vps.md on the default installation: a password, WireGuard, and hosts behind NAT.
 
 internet ── vps: traefik ══ WireGuard ══ home1: web ── sleeve, through both NATs ── office1: db
                ╚════════════ WireGuard ══════════════════════════════════════════════╝
@@ -13,7 +13,7 @@ from functools import partial
 import pytest
 
 from tests.lab.wan import acme
-from tests.lab.wan.network import DOCKER_HOSTS, Wan, script
+from tests.lab.wan.network import DOCKER_HOSTS, GUIDE, Wan, script
 from tests.lab.wan.underlay import INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
 from tests.sites import readme
@@ -25,7 +25,8 @@ pytestmark = [
     pytest.mark.timeout(600),
 ]
 UP = "docker compose up -d"
-README_HOSTS = {"vps": "vps", "home1": "home1", "home2": "office1"}
+RECIPE = "Serve a site from home"
+LAB_HOSTS = {"vps": "vps", "home1": "home1", "home2": "office1"}
 SERVICE_HOSTS = {"traefik": "vps", "web": "home1", "db": "office1"}
 FETCH_SITE = f"{acme.CURL} -m 10 --location -w ' from %{{url_effective}}' http://shop.example.com/ 2>&1"
 ECHO_PORT = 7001
@@ -70,8 +71,8 @@ class Shop:
 
 def run_documented(wan: Wan, host: str, command: str) -> None:
     docker = wan.docker[host]
-    if command.startswith(UP):
-        docker.create_project("shop", docker.place / "compose.yaml", *command.removeprefix(UP).split())
+    if command == UP:
+        docker.create_project("shop", docker.place / "compose.yaml")
     command = command.replace("docker compose", docker.compose_program())
     wan.succeed(host, f"cd {docker.place} && DOCKER_HOST=unix://{docker.socket} {command}")
 
@@ -89,10 +90,12 @@ def authority(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ac
 def shop(wan: Wan, authority: acme.CertificateAuthority) -> Iterator[Shop]:
     daemons = {service: wan.docker[host] for service, host in SERVICE_HOSTS.items()}
     readme.add_images(**daemons, authority=authority)
+    compose_file = GUIDE.read_text().partition(RECIPE)[2].split("```")[1].removeprefix("yaml")
     for daemon in daemons.values():
-        (daemon.place / "compose.yaml").write_text(readme.COMPOSE_FILE)
-    for command, host in readme.COMMANDS:
-        run_documented(wan, README_HOSTS[host], command)
+        (daemon.place / "compose.yaml").write_text(compose_file)
+    for host, line in wan.documented_commands(RECIPE):
+        for command in line.split(" && "):
+            run_documented(wan, LAB_HOSTS[host], command)
     wan.succeed("home1", f"weave service add raw 7000 {ECHO_PORT} --check none --of shop/web --publish vps")
     wan.succeed("home1", "weave egress add --via vps --from label:com.docker.compose.service=web")
     pids = {name: daemon.run("inspect", "-f", "{{.State.Pid}}", f"shop-{name}-1") for name, daemon in daemons.items()}
@@ -106,7 +109,7 @@ def shop(wan: Wan, authority: acme.CertificateAuthority) -> Iterator[Shop]:
         yield made
     wan.succeed("vps", "weave service rm raw && weave egress rm --via vps && weave sites proxy rm shop/traefik")
     for host in DOCKER_HOSTS:
-        run_documented(wan, host, "docker compose down --timeout 0")
+        run_documented(wan, host, "docker compose down --timeout 0 && rm .env")
     for host in DOCKER_HOSTS:  # later tests compare the kernel's state
         list_tables = partial(wan.succeed, host, "nft list tables")
         wan.until(list_tables, lambda tables: "weave-npc" not in tables, f"{host} keeps its policy tables")

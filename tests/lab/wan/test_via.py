@@ -23,7 +23,7 @@ from tests.lab.wan.underlay import LAN_GATEWAY_IP, NAS_IP
 from tests.lab.world import LAB
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "conntrack")]
-RECIPE = "Reach a device on another site's LAN"
+RECIPE = "Reach a device on another location's LAN"
 PROJECT_FILE = Path(__file__).with_name("backup.yaml")
 LARGE_FILE = Random(0).randbytes(10 << 20)
 FAILOVER_S = 15.0

@@ -26,7 +26,7 @@ def test_no_upper_bound_keeps_a_security_update_away() -> None:
 @pytest.mark.parametrize("options", [REQUIRED_OPTIONS, FEATURE_OPTIONS])
 def test_the_manual_lists_the_kernel_options_that_are_probed(options: tuple[KernelOption, ...]) -> None:
     rows = "".join(f"| `{option.name}` | {option.purpose} |\n" for option in options)
-    assert f"{rows}\n" in (ROOT / "docs/install.md").read_text(encoding="utf-8")
+    assert f"{rows}\n" in (ROOT / "docs/reference/kernel-options.md").read_text(encoding="utf-8")
 
 
 def test_an_outdated_host_gets_an_error_with_the_fix() -> None:
