@@ -65,7 +65,8 @@ systemctl restart weave
 
 # A removal takes the network along and keeps the state; a purge leaves only the operator's files.
 weave.texlive --version | grep 'TeX Live'
-dpkg --remove weave
+dpkg --remove weave 2> /root/warnings
+if grep weave.npc /root/warnings; then exit 1; fi
 weave --version | grep 'TeX Live'
 if ip link show weave; then exit 1; fi
 nft list tables | tee /root/tables
