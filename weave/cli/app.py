@@ -1,7 +1,7 @@
 """Define the root `weave` command: the table of subcommands, their lazy imports, and the exit statuses.
 
-Exit status 0: success; 1: an error, with one line on standard error; 2: wrong usage. `weave --help` prints the table
-without importing any command.
+Exit status 0: success; 1: an error, with one line on standard error; 2: wrong usage. `weave --help` prints the common
+commands of the table, and `weave help --all` the whole table, without importing any command.
 """
 
 import importlib
@@ -15,7 +15,7 @@ import click
 
 from weave import __version__
 from weave.api.client import Refused
-from weave.cli.common import GroupWithSuggestions, router_option_hint, trim_argument_whitespace
+from weave.cli.common import GroupWithSuggestions, router_option_hint, suggest_similar_name, trim_argument_whitespace
 from weave.cli.removed_commands import removed_command_message, removed_command_shell_output, removed_option_message
 from weave.errors import WeaveError
 
@@ -78,6 +78,10 @@ GROUPS = {
     },
 }
 COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
+COMMON_COMMANDS = ("status", "ps", "check", "logs", "ui", "install", "invite", "join", "sites", "policy")
+"""The commands in `weave --help`, which must fit a screen of 24 lines."""
+_LISTS_ALL = "weave.lists_all_commands"
+"""The key in the context's metadata that `weave help --all` sets."""
 OLDER_SPELLINGS = {
     "networks": "network ls",
     "dns-add": "dns add",
@@ -141,9 +145,10 @@ class LazyGroup(GroupWithSuggestions):
         """Write the list of subcommands for `weave --help`, without importing them."""
         installed = self.list_commands(ctx)
         width = max(map(len, COMMANDS))
-        for heading, group in GROUPS.items():
+        groups = GROUPS if ctx.meta.get(_LISTS_ALL) else {"Common commands": COMMON_COMMANDS}
+        for heading, names in groups.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), group[name][2]) for name in group if name in installed])
+                formatter.write_dl([(name.ljust(width), COMMANDS[name][2]) for name in names if name in installed])
 
     def invoke(self, ctx: click.Context) -> object:
         """Run the command; report a `WeaveError` in one line, with exit status 1."""
@@ -168,15 +173,13 @@ def _command_context(root: click.Context, path: Sequence[str]) -> click.Context:
 @click.group(
     cls=LazyGroup,
     name="weave",
-    epilog="Run `weave help COMMAND` for the options and an example of a command.",
+    epilog="`weave help --all` lists all commands. `weave help COMMAND` explains a command, and `weave help CODE` "
+    "a finding of `weave check`.",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(__version__, message="weave %(version)s")
 @click.option(
-    "--socket",
-    metavar="PATH",
-    envvar="WEAVE_SOCKET",
-    help="Path of the router's API socket (WEAVE_SOCKET; /run/weave/weave.sock).",
+    "--socket", metavar="PATH", envvar="WEAVE_SOCKET", help="The router's socket (WEAVE_SOCKET; /run/weave/weave.sock)."
 )
 @click.pass_context
 def weave(ctx: click.Context, socket: str | None) -> None:
@@ -185,8 +188,21 @@ def weave(ctx: click.Context, socket: str | None) -> None:
 
 
 @weave.command(name="help", hidden=True)
-@click.argument("path", nargs=-1, metavar="[COMMAND]...")
+@click.argument("path", nargs=-1, metavar="[COMMAND... | CODE]")
+@click.option("-a", "--all", "lists_all", is_flag=True, help="List all commands.")
 @click.pass_context
-def help_(ctx: click.Context, path: Sequence[str]) -> None:
-    """Print the help of a command, or the list of commands."""
-    click.echo(_command_context(ctx.find_root(), path).get_help())
+def help_(ctx: click.Context, path: Sequence[str], lists_all: bool) -> None:
+    """Print the help of a command, the meaning and the fix of a finding, or the list of commands."""
+    root = ctx.find_root()
+    if len(path) == 1 and weave.get_command(root, path[0]) is None:
+        from weave.api.codes import finding_types_by_code
+        from weave.cli.diagnosis.finding_help import explain_code
+
+        if explanation := explain_code(path[0]):
+            click.echo(explanation)
+            return
+        if "-" in path[0]:
+            similar = suggest_similar_name(path[0], finding_types_by_code())
+            ctx.fail(f"there is no command or finding `{path[0]}`{similar}")
+    ctx.meta[_LISTS_ALL] = lists_all
+    click.echo(_command_context(root, path).get_help())

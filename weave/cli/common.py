@@ -74,6 +74,13 @@ def detect_terminal() -> "Terminal | None":
     return Terminal(max(MIN_COLUMNS, shutil.get_terminal_size().columns), is_coloured)
 
 
+def format_ports_for_output(text: str) -> str:
+    """Return a text with its ports as `tcp/80` on a terminal. Scripts get the released form, `80/tcp`."""
+    from weave.api.text.formatting import put_protocol_first
+
+    return text if detect_terminal() is None else put_protocol_first(text)
+
+
 def print_token(instruction: str, token: str) -> None:
     """Print an invitation token. On a terminal it has its own line, for copying; scripts get a single line."""
     separator = "\n" if sys.stdout.isatty() else " "

@@ -13,6 +13,7 @@ from weave.api.services import (
     non_default_service_options,
     publish_warnings,
 )
+from weave.api.text.formatting import put_protocol_first
 from weave.api.text.ids import short_id
 from weave.api.vip import VipReport
 from weave.cli.tables import Cell, Terminal
@@ -44,7 +45,7 @@ def render_service_tables(
         yield ""
         yield from _render_vips(vips, screen)
     for text in (*duplicate_service_warnings(services), *publish_warnings(services)):
-        yield from screen.wrap_paragraph(text)
+        yield from screen.wrap_paragraph(put_protocol_first(text))
 
 
 def _render_services(services: Sequence[ServiceReport], screen: Terminal) -> Iterator[str]:
@@ -54,7 +55,7 @@ def _render_services(services: Sequence[ServiceReport], screen: Terminal) -> Ite
             (
                 row["Name"],
                 ",".join(row["Addresses"]),
-                ",".join(row["Ports"]),
+                put_protocol_first(",".join(row["Ports"])),
                 describe_backends(row),
                 row["Check"],
                 " of ".join(map(str, count_backends(row))),

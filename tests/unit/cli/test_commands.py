@@ -373,9 +373,9 @@ def test_dns_add_takes_addresses_that_are_held_for_no_interface(router: FakeCont
 
 
 def test_root_help_lists_every_command_that_is_there(run: Run) -> None:
-    text = run("--help").stdout
+    text = run("help", "--all").stdout
     assert isinstance(weave, LazyGroup)
-    assert run("help").stdout == text
+    assert run("help").stdout == run("--help").stdout
     there = [line.split()[0] for line in text.splitlines() if line.startswith("  ") and line.split()]
     assert {"launch", "status", "attach"} <= set(there)
 
@@ -415,6 +415,7 @@ def test_dns_args_are_refused_where_no_names_are_answered(router: FakeControl, r
             "did you mean `peers`?",
         ),
         (["lab", "haal"], "there is no command `haal`; did you mean `heal`?"),
+        (["help", "link-dwn"], "there is no command or finding `link-dwn`; did you mean `link-down`?"),
         (["help", "dns", "lokup"], "there is no command `lokup`; did you mean `lookup`?"),
         (["lab", "dwon"], "there is no command `dwon`"),
         (["peer"], "there is no command `peer`; did you mean `peers`?"),

@@ -6,9 +6,12 @@ import pytest
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
+from weave.api.codes import finding_types_by_code
 from weave.api.services import parse_port
+from weave.api.text.formatting import put_protocol_first
 from weave.cli.app import COMMANDS, OLDER_SPELLINGS
 from weave.cli.containers.resolve import resolve_container_or_raw_id
+from weave.cli.diagnosis.finding_help import explain_code
 from weave.cli.lab import _parse_host_count
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
@@ -46,11 +49,42 @@ def shop(router: FakeControl) -> FakeControl:
 
 
 def test_the_help_starts_with_the_everyday_commands_and_omits_older_spellings(run: Run) -> None:
-    lines = run("--help").stdout.partition("Everyday commands:\n")[2].splitlines()
-    listed = [line.split()[0] for line in lines if line.startswith("  ") and line[2] != " "][:-1]
+    lines = run("help", "--all").stdout.partition("Everyday commands:\n")[2].rpartition("\n\n")[0].splitlines()
+    listed = [line.split()[0] for line in lines if line.startswith("  ") and line[2] != " "]
     assert listed[:5] == ["status", "ps", "check", "logs", "ui"]
     assert listed == list(COMMANDS)
     assert "--undo" not in run("install", "--help").stdout
+
+
+def test_the_help_fits_one_screen_with_the_next_prompt(run: Run) -> None:
+    text = run("--help").stdout
+    assert len(text.splitlines()) < 24
+    assert max(map(len, text.splitlines())) <= 80
+    assert "`weave help --all`" in text
+
+
+def test_the_help_explains_each_code(run: Run) -> None:
+    assert run("help", "process-stopped").stdout.splitlines()[:4] == [
+        "process-stopped",
+        "  meaning:   the NAME process PID is stopped (state T), for example by SIGSTOP",
+        "  fix:       `kill -CONT PID` resumes it",
+        "  severity:  BROKEN, unless `weave check --verbose` names a rule",
+    ]
+    assert "Only older routers" in run("help", "only-probes-fail").stdout
+    assert [code for code in finding_types_by_code() if code in COMMANDS or not explain_code(code)] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("web  db  5432/tcp  1", "web  db  tcp/5432  1"),
+        ("80:8080/tcp,10-20/udp", "tcp/80:8080,udp/10-20"),
+        ("run `ufw allow 80/tcp` for 80/tcp", "run `ufw allow 80/tcp` for tcp/80"),
+        ("10.0.0.0/8:53/udp 192.0.2.1:53/udp GET /80/tcp", "10.0.0.0/8:53/udp 192.0.2.1:53/udp GET /80/tcp"),
+    ],
+)
+def test_a_terminal_gets_the_protocol_before_the_port(text: str, expected: str) -> None:
+    assert put_protocol_first(text) == expected
 
 
 @pytest.mark.parametrize("group", ["policy", "sites", "sites domain", "cluster", "dns", "config", "lab"])

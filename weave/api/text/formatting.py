@@ -1,10 +1,12 @@
 """Format tables, lists of names, ports, sizes and durations as text."""
 
+import re
 from collections.abc import Collection, Sequence
 
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 UNITS = ("B", "kB", "MB", "GB", "TB")
 STEP = 1000
+_PORT_OR_COMMAND = re.compile(r"`[^`\n]*`|(?<![\w/:.=-])(\d+(?:[-:]\d+)?)/(tcp|udp|sctp)\b")
 
 
 def abbreviate_list(names: Sequence[str], limit: int) -> str:
@@ -27,6 +29,11 @@ def align_columns(rows: Sequence[Sequence[str]], numeric_columns: Collection[int
 def format_port(protocol: str, port: int) -> str:
     """Format a port, such as `5432/tcp`. For a protocol without ports, return only the protocol."""
     return f"{port}/{protocol}" if port else protocol
+
+
+def put_protocol_first(text: str) -> str:
+    """Rewrite each port such as `80/tcp` as `tcp/80`, the form for terminals. Quoted commands stay as they are."""
+    return _PORT_OR_COMMAND.sub(lambda match: f"{match[2]}/{match[1]}" if match[1] else match[0], text)
 
 
 def format_size(count: int) -> str:

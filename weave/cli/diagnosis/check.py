@@ -25,6 +25,7 @@ from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, router_option_hint, with_output_options
 from weave.cli.diagnosis.liveness import check_host_while_router_down, diagnose_router
 from weave.cli.diagnosis.trace import request_path_diagnosis
+from weave.cli.progress import show_progress
 from weave.cli.watch import watch_page
 from weave.errors import LocalError
 
@@ -176,10 +177,10 @@ def check(
             "weave check", lambda: _render_check_report(_run_check(source, destination, port), is_verbose=is_verbose)
         )
         return
-    report = _run_check(source, destination, port, record=archive is not None)
+    report = _run_check_with_progress(source, destination, port, record=archive is not None)
     has_safe_fix = any(finding["Safe"] for finding in report["Findings"])
     if is_fixing and (has_safe_fix or not is_healthy(report)) and prompt_and_run_fixes(report):
-        report = _run_check(source, destination, port)
+        report = _run_check_with_progress(source, destination, port)
     if archive is not None:
         _save_support_bundle(archive, report)
         return
@@ -204,7 +205,7 @@ def ping(endpoints: tuple[str, ...], is_verbose: bool, as_json: bool) -> None:
     if len(endpoints) > 2:
         raise click.UsageError("specify TO, or FROM and TO; to probe a port, run `weave check FROM TO PORT`")
     source, destination = ("host", *endpoints)[-2:]
-    _print_check_report(_run_check(source, destination, "icmp"), as_json=as_json, is_verbose=is_verbose)
+    _print_check_report(_run_check_with_progress(source, destination, "icmp"), as_json=as_json, is_verbose=is_verbose)
 
 
 def _print_check_report(report: CheckReport, *, as_json: bool, is_verbose: bool) -> None:
@@ -227,6 +228,14 @@ def _render_check_report(report: CheckReport, *, is_verbose: bool) -> str:
 
     screen = detect_terminal()
     return render_check(report) if screen is None else render_page(report, screen, is_verbose=is_verbose)
+
+
+def _run_check_with_progress(
+    source: str | None, destination: str | None, port: str | None, *, record: bool = False
+) -> CheckReport:
+    target = "the path" if destination else "the site"
+    with show_progress(f"checking {target if source else 'all hosts'}"):
+        return _run_check(source, destination, port, record=record)
 
 
 def _run_check(source: str | None, destination: str | None, port: str | None, *, record: bool = False) -> CheckReport:

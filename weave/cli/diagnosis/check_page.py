@@ -11,9 +11,11 @@ the notes and the probe counters need `--verbose`. Scripts get one line for each
 from collections.abc import Iterator, Sequence
 
 from weave.api.check import LABELS, BreakdownReport, CheckReport, FindingReport, pluralise
+from weave.api.codes import finding_types_by_code
 from weave.api.findings import Basis
 from weave.api.severity import BROKEN, NOTE, OK, WARNING
 from weave.api.text.check import format_probe_results
+from weave.api.text.formatting import put_protocol_first
 from weave.cli.tables import Terminal
 
 COLOURS = {BROKEN: "bad", WARNING: "warning", "repaired": "ok", NOTE: "faint", OK: "ok"}
@@ -36,6 +38,8 @@ def render_page(report: CheckReport, screen: Terminal, *, is_verbose: bool = Fal
         ]
     elif hidden := len(problems) - len(shown):
         blocks[-1].append(screen.colourise(f"--verbose shows {pluralise(hidden, 'more finding')}", "faint"))
+    if code := next((finding["Code"] for finding in shown if finding["Code"] in finding_types_by_code()), ""):
+        blocks[-1].append(screen.colourise(f"`weave help {code}` explains the code", "faint"))
     return "\n".join("".join(f"{line}\n" for line in block) for block in blocks)
 
 
@@ -48,7 +52,8 @@ def _verdict_line(report: CheckReport, screen: Terminal) -> str:
     """Return the only line of a check without problems. The line also says what no check can test from here."""
     state = report["Verdict"]["State"]
     untested = [finding["Cause"] for finding in report["Findings"] if finding.get("Basis") == Basis.NOT_TESTED]
-    return f"{screen.colourise(LABELS[state], COLOURS[state])} {'; '.join([report['Verdict']['Text'], *untested])}"
+    text = put_protocol_first("; ".join([report["Verdict"]["Text"], *untested]))
+    return f"{screen.colourise(LABELS[state], COLOURS[state])} {text}"
 
 
 def _path_headline(report: CheckReport) -> str:
@@ -60,13 +65,13 @@ def _finding_lines(finding: FindingReport, screen: Terminal, headline: str, *, i
     host, command, state = finding["Host"], finding["Command"], finding["State"]
     breakdown = finding.get("Breakdown") or BreakdownReport(Summary=finding["Cause"], Hosts={})
     label = f"{NOTE if state == NOTE else LABELS[state]}[{finding['Code']}]"
-    place = headline or (f"on {host}" if host else finding["Subject"])
-    yield f"{screen.colourise(label, COLOURS[state])} {place}: {breakdown['Summary']}"
+    place = put_protocol_first(headline) or (f"on {host}" if host else finding["Subject"])
+    yield f"{screen.colourise(label, COLOURS[state])} {place}: {put_protocol_first(breakdown['Summary'])}"
     remedy = finding["Remedy"].replace(f"`{command}`", "the command below") if command else finding["Remedy"]
     is_about_peer = finding["Subject"] == "mesh" and bool(finding["Other"])
     rows = [
         *breakdown["Hosts"].items(),
-        ("evidence", finding["Seen"]),
+        ("evidence", put_protocol_first(finding["Seen"])),
         ("caused by", finding.get("ExplainedBy", "")),
         ("rule", finding.get("Rule", "") if is_verbose else ""),
         (f"fix on {host}" if headline and host and not (command or is_about_peer) else "fix", remedy),

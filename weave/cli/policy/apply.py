@@ -14,7 +14,7 @@ import click
 
 from weave.api.client import Refused, Unreachable
 from weave.cli import completion
-from weave.cli.common import print_json, router_client, with_output_options
+from weave.cli.common import format_ports_for_output, print_json, router_client, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends
 from weave.cli.policy.controller import fetch_cluster_snapshot
 from weave.cli.policy.manifests import (
@@ -362,6 +362,7 @@ def _print_policy_change_result(
             "in the last hour"
         )
     if report["State"] != "kept":
-        raise LocalError(f"rolled back after {age_s:.1f} s: {'; '.join(lines) or report['Reason']}")
+        reason = format_ports_for_output("; ".join(lines) or report["Reason"])
+        raise LocalError(f"rolled back after {age_s:.1f} s: {reason}")
     if enforcement is not None:
         require_enforcement(enforcement)

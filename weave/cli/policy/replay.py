@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.cli import completion
-from weave.cli.common import detect_terminal, print_json, with_output_options
+from weave.cli.common import detect_terminal, format_ports_for_output, print_json, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
 from weave.cli.policy.manifests import preview_change_from_files, warn
 from weave.cli.policy.options import origin_option, since_option, with_cluster_snapshot
@@ -70,7 +70,7 @@ def dry_run_policy_change(
     if as_json:
         print_json({**replaying.replay_json(replayed), "allows": opened, "missing": list(record.missing_flow_warnings)})
     else:
-        click.echo(replaying.replay_text(replayed, for_terminal=for_terminal))
+        click.echo(format_ports_for_output(replaying.replay_text(replayed, for_terminal=for_terminal)))
         if opened:
             click.echo(f"\n{format_newly_allowed_traffic(opened)}")
     if replayed.newly_denied:
@@ -167,4 +167,4 @@ def _name_flows(flows: "Sequence[FlowReport]") -> list[str]:
     names = (
         f"{flow['From']['Name']} → {flow['To']['Name']} {format_port(flow['Protocol'], flow['Port'])}" for flow in flows
     )
-    return list(dict.fromkeys(names))
+    return [*map(format_ports_for_output, dict.fromkeys(names))]

@@ -6,7 +6,14 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import detect_terminal, print_json, router_client, suggest_similar_name, with_output_options
+from weave.cli.common import (
+    detect_terminal,
+    format_ports_for_output,
+    print_json,
+    router_client,
+    suggest_similar_name,
+    with_output_options,
+)
 from weave.cli.watch import watch_page
 from weave.errors import LocalError
 
@@ -74,7 +81,7 @@ def flows(
 
     render = render_flows if by_container or detect_terminal() is None else _render_by_workload
     if is_watching:
-        watch_page("weave flows", lambda: render(fetch()))
+        watch_page("weave flows", lambda: format_ports_for_output(render(fetch())))
         return
     flows_report = fetch()
     if as_json:
@@ -82,7 +89,7 @@ def flows(
         return
     if not flows_report["Flows"]:
         _require_known_endpoints([word for word in (source, destination) if word])
-    click.echo(render(flows_report), nl=False)
+    click.echo(format_ports_for_output(render(flows_report)), nl=False)
 
 
 def _fetch_flows(query: dict[str, str]) -> "FlowsReport":

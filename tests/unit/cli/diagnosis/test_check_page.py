@@ -20,6 +20,7 @@ def test_a_finding_has_a_verdict_with_its_code_and_shows_its_command_once() -> N
         "BROKEN[process-stopped] on h2: the router process 7 is stopped (state T), for example by SIGSTOP",
         "  fix:    the command below resumes it",
         "  on h2:  kill -CONT 7",
+        "`weave help process-stopped` explains the code",
     ]
 
 
@@ -53,6 +54,7 @@ def test_symptoms_and_milder_findings_need_verbose() -> None:
     assert render_page(report, SCREEN).splitlines()[1:] == [
         "  fix:  start weave-npc",
         "--verbose shows 2 more findings",
+        "`weave help npc-stopped` explains the code",
     ]
     assert "caused by:  npc-stopped" in render_page(report, SCREEN, is_verbose=True)
 
@@ -65,4 +67,5 @@ def test_a_cause_that_differs_between_hosts_has_one_line_for_each_host() -> None
         "  h1:   drained",
         "  h2:   no carrier",
         "  fix:  resolve the reason on at least one host, or choose another address",
+        "`weave help vip-fault` explains the code",
     ]

@@ -62,3 +62,11 @@ def test_only_a_terminal_groups_flows_by_workload(
     assert lines[-1] == "Grouped by workload. To list all 80 flows, add --containers."
     assert len(lines) == 24
     assert run("flows", "--containers").stdout == for_scripts
+
+
+def test_only_a_terminal_gets_the_protocol_first(
+    router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert "5432/tcp" in run("flows").stdout
+    monkeypatch.setattr("weave.cli.common.detect_terminal", Terminal)
+    assert "shop/db  tcp/5432" in run("flows").stdout
