@@ -275,6 +275,7 @@ test-kernels: test-kernel-bookworm test-kernel-trixie  ## the datapath, policy, 
 
 test-kernel-bookworm: setup
 	@$(STOCK) --suite bookworm $(QEMU_PYTEST) tests/lab/net tests/vm/test_policy.py
+	@$(STOCK) --suite bookworm $(QEMU_PYTEST) $(addprefix tests/lab/datapath/test_flow_cache_,differential.py clsact.py) -k "this_kernel or clsact"
 
 test-kernel-trixie: setup
 	@$(STOCK) --suite trixie $(QEMU_PYTEST) tests/lab/net tests/vm/test_policy.py

@@ -1,4 +1,4 @@
-"""Run routers as on a kernel before 7.3, which rejects `BPF_F_ADJ_ROOM_DECAP_L4_UDP`."""
+"""Run routers as on a kernel before 7.3, which rejects `BPF_F_ADJ_ROOM_DECAP_L4_UDP`, or before 6.6, without tcx."""
 
 import json
 import shutil
@@ -10,11 +10,13 @@ from tempfile import TemporaryDirectory
 
 import weave
 from weave.features.flows.cache.kernel import BYTECODE
+from weave.system import bpf
 
 PACKAGE = Path(weave.__file__).parent
 INSTRUCTION_BYTES = 8
 OR_IMMEDIATE = 0x47
 DECAP_L4_UDP, UNKNOWN_FLAG = pack("<i", 1 << 10), pack("<i", 1 << 30)
+UNKNOWN_HOOK = 1000
 
 
 @contextmanager
@@ -28,6 +30,16 @@ def without_decap_flag() -> Iterator[None]:
         programs = json.loads(BYTECODE.read_text(encoding="utf-8"))
         programs["nic_ingress"]["code"] = _replace_flag(bytes.fromhex(programs["nic_ingress"]["code"])).hex()
         Path(BYTECODE.relative_to(PACKAGE.parent)).write_text(json.dumps(programs), encoding="utf-8")
+        yield
+
+
+@contextmanager
+def without_tcx() -> Iterator[None]:
+    """Like `without_decap_flag`; the copy also asks for a tcx hook that the kernel does not know."""
+    with without_decap_flag():
+        module = Path(bpf.__file__).relative_to(PACKAGE.parent)
+        before, after = module.read_text(encoding="utf-8").split(f"INGRESS = {bpf.TcxHook.INGRESS:d}\n")
+        module.write_text(f"{before}INGRESS = {UNKNOWN_HOOK}\n{after}", encoding="utf-8")
         yield
 
 

@@ -21,9 +21,8 @@ from pyroute2 import netns
 
 from weave.errors import EnvironmentFailure
 from weave.netlink.connection import NetlinkFailure
+from weave.netlink.qdiscs import WEAVE_FILTER_HANDLE, ClsactHook
 
-_FILTER_PARENTS = {"ingress": 0xFFFFFFF2, "egress": 0xFFFFFFF3}
-"""The handles of the two hooks of a clsact qdisc (linux/pkt_sched.h)."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -84,11 +83,11 @@ def list_tc_filters(ifindexes: Collection[int]) -> list[tuple[int, str]]:
 
 
 def _directions_with_filters(route: pyroute2.IPRoute, index: int) -> tuple[str, ...]:
-    """Return the directions that have a filter. An entry without a handle is only the header of a priority."""
+    """Return the directions that have another program's filter. Handle 0 is only the header of a priority."""
     return tuple(
-        direction
-        for direction, parent in _FILTER_PARENTS.items()
-        if any(entry["handle"] for entry in list(route.get_filters(index, parent=parent)))
+        hook.name.lower()
+        for hook in ClsactHook
+        if {entry["handle"] for entry in route.get_filters(index, parent=hook.value)} - {0, WEAVE_FILTER_HANDLE}
     )
 
 

@@ -29,6 +29,7 @@ from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
+from weave.features.flows.cache.clsact import remove_leftover_filters
 from weave.features.flows.collector import flow_snapshot_path
 from weave.features.guest_bridges.controller import KEPT_CHAIN_NOTICE, keep_needed_rules
 from weave.features.policy.policy_set.feature import remove_started_npc
@@ -116,6 +117,7 @@ async def _remove_kernel_state(
     sync_source_routing_rules((), settings.bridge)
     remove_rp_filter_rules()
     remove_leftover_vips()
+    remove_leftover_filters()
 
 
 async def _remove_encrypted_links(config: DatapathConfig) -> None:

@@ -1,6 +1,7 @@
 """Create eBPF maps, programs and links with the bpf system call. Source: linux/bpf.h.
 
-Nothing is pinned: the kernel removes an object when its descriptor is closed, at the latest when the process exits.
+Nothing is pinned: the kernel removes an object when its descriptor is closed, at the latest when the process exits,
+unless a tc filter still uses the object.
 Every call raises `OSError` if the kernel rejects it.
 """
 
@@ -28,7 +29,7 @@ _LOG_BYTES = 1 << 14
 """The kernel keeps the end of the verifier's log, which has the reason for a rejection."""
 _RECORD = Struct("=I4x")
 _IS_BUSY = 1 << 31
-_RETURN_ZERO = bytes.fromhex("b700000000000000 9500000000000000")
+_RETURN_COARSE_TIME = bytes.fromhex("85000000a0000000 9500000000000000")
 SO_ATTACH_BPF = 50
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -39,6 +40,7 @@ class MapType(IntEnum):
 
     HASH = 1
     ARRAY = 2
+    PROGRAM_ARRAY = 3
     PER_CPU_ARRAY = 6
     LRU_HASH = 9
     RING = 27
@@ -176,19 +178,17 @@ def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple
 
 
 def has_tcx() -> bool:
-    """Return whether the kernel has tcx hooks. The test queries the tcx programs of the loopback device."""
+    """Return whether this process can use tcx hooks. The test queries the tcx programs of the loopback device."""
     try:
         _bpf_syscall(_PROG_QUERY, pack("=II", 1, TcxHook.INGRESS))
-    except OSError as exc:
-        if exc.errno != errno.EINVAL:
-            raise
+    except OSError:
         return False
     return True
 
 
-def check_bpf_permission() -> None:
-    """Load an empty tc program as a test; raise `OSError` if the kernel does not permit this process to do so."""
-    os.close(load_program("weave_probe", ProgramType.TC, _RETURN_ZERO, ()))
+def load_test_program() -> None:
+    """Load a tc program that reads the coarse clock. Before Linux 5.11, that fails with EINVAL."""
+    os.close(load_program("weave_probe", ProgramType.TC, _RETURN_COARSE_TIME, ()))
 
 
 def attach_tcx_program(program: int, device: int, hook: TcxHook) -> int:

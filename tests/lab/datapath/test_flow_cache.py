@@ -32,6 +32,7 @@ from weave.api.report import MODE_NONE, MODE_VXLAN
 from weave.features.flows.cache.controller import reason_unsupported
 from weave.lab.names import SWITCH, namespace
 from weave.net.naming import host_veth_name
+from weave.system import bpf
 from weave.system.checksum import checksum
 
 pytestmark = [*LAB, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]
@@ -71,14 +72,18 @@ class Network:
         client.connect(address)
         return client, bound
 
-    def cached_udp(self, server: str, version: int = 4) -> UdpFlow:
-        """Return a UDP flow from the client that the cache forwards on every host."""
+    def udp_flow(self, server: str, version: int = 4) -> UdpFlow:
+        """Return a UDP flow from the client, with a capture on every host."""
         taps = (
             [self.sockets.tap(["h1"], VXLAN), self.sockets.tap_bridge("h2")]
             if server == "far"
             else [self.sockets.tap_bridge("h1")]
         )
-        flow = UdpFlow(self.world, *self.ends(server, version, socket.SOCK_DGRAM), taps)
+        return UdpFlow(self.world, *self.ends(server, version, socket.SOCK_DGRAM), taps)
+
+    def cached_udp(self, server: str, version: int = 4) -> UdpFlow:
+        """Return a UDP flow from the client that the cache forwards on every host."""
+        flow = self.udp_flow(server, version)
         flow.wait_until_cached()
         return flow
 
@@ -101,6 +106,11 @@ class Network:
 
             self.world.until(normal_frames, lambda seen: not seen, "the connection still takes the normal path")
         return client, accepted, sum(sent)
+
+    def warm_up(self) -> None:
+        """Make all devices busy with TCP, because a device may drop a datagram while it gets a clsact qdisc."""
+        for server in ("near", "far"):
+            self.cached_tcp(server, 4)
 
     @contextmanager
     def without_offloads(self, host: str) -> Iterator[None]:
@@ -137,6 +147,10 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
 
 @pytest.fixture(scope="module")
 def addresses(running: Controllers) -> dict[str, dict[int, str]]:
+    return attach_containers(running)
+
+
+def attach_containers(running: Controllers) -> dict[str, dict[int, str]]:
     found = {
         name: dict(
             zip(
@@ -161,7 +175,10 @@ def addresses(running: Controllers) -> dict[str, dict[int, str]]:
 @pytest.fixture
 def network(running: Controllers, addresses: dict[str, dict[int, str]]) -> Iterator[Network]:
     with ExitStack() as stack:
-        yield Network(running, Sockets(running.world, stack), addresses)
+        made = Network(running, Sockets(running.world, stack), addresses)
+        if not bpf.has_tcx():
+            made.warm_up()
+        yield made
 
 
 def allow_client(running: Controllers) -> None:
@@ -346,6 +363,8 @@ def test_an_idle_connection_keeps_its_conntrack_entry_and_can_be_reset_after_2_g
     ("name", "qdisc"), [("near", "root tbf rate 1gbit burst 1mb limit 1mb"), ("client", "ingress")]
 )
 def test_no_frame_bypasses_the_qdisc_of_a_port(network: Network, name: str, qdisc: str) -> None:
+    if qdisc == "ingress" and not bpf.has_tcx():
+        pytest.skip("the kernel lacks tcx, so the cache's clsact qdisc takes the place of the ingress qdisc")
     flow = network.cached_udp("near")
     with network.suspended("h1"):
         network.world.inside("h1", "tc", "qdisc", "add", "dev", network.port_of(name), *qdisc.split())

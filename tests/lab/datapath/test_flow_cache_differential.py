@@ -8,20 +8,23 @@ h2's NIC has GRO and interrupt moderation, and the client sends bursts, so frame
 import os
 import random
 import re
+import signal
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from hashlib import sha256
 from itertools import product
 
 import pytest
 
-from bench.datapath.without_decap_flag import without_decap_flag
+from bench.datapath.without_decap_flag import without_decap_flag, without_tcx
 from tests.lab.cached_flows import ETHTOOL_SGRO, ETHTOOL_STSO, UDP_SEGMENT, Sockets, family_of
 from tests.lab.world import LAB, TRUSTED, World, world
 from weave.api.report import MODE_VXLAN
+from weave.errors import LocalError
 from weave.features.flows.cache.controller import reason_unsupported
 from weave.lab.names import SWITCH
 
@@ -32,6 +35,7 @@ SEED = 1
 ROUNDS = 150
 ROUND_S = 0.02
 """The rounds last for several epochs of the cache, so each verdict is renewed several times."""
+KERNELS = {"this_kernel": nullcontext, "without_decap_flag": without_decap_flag, "without_tcx": without_tcx}
 TOS = 0x28
 MAX_GSO_SEGMENTS = 4
 """The client's kernel segments a larger send, and passes the segments to the host as one burst."""
@@ -176,19 +180,24 @@ def on_one_cpu(net: World) -> Iterator[None]:
 
 
 def wait_until_cached(net: World, flows: list[Flow]) -> None:
-    def count_cached_flows() -> int:
-        for _, flow in product(range(20), flows):
-            flow.exchange_burst(random.Random())
-        return int(net.report("h2")["FlowCache"]["Flows"])
+    """Start with TCP alone, because a device may drop a packet while it gets a clsact qdisc."""
 
-    remote_flows = sum(spec.server == "far" for spec in SPECS.values())
-    net.until(count_cached_flows, lambda count: count >= remote_flows, "the flows are not cached", 120)
+    def are_cached(busy: list[Flow]) -> bool:
+        for _, flow in product(range(20), busy):
+            flow.exchange_burst(random.Random())
+        on_h1, on_h2 = (net.report(host)["FlowCache"]["Flows"] for host in ("h1", "h2"))
+        return on_h1 >= len(busy) and on_h2 >= sum(SPECS[flow.port].server == "far" for flow in busy)
+
+    for busy in ([flow for flow in flows if flow.sender.type == socket.SOCK_STREAM], flows):
+        net.until(partial(are_cached, busy), bool, "the flows are not cached", 120)
     for flow in flows:
         flow.received, flow.received_bytes = [], 0
 
 
-def observe(net: World, addresses: dict[tuple[str, int], str], *, is_cached: bool) -> dict[str, object]:
-    """Send the seeded traffic, and return what the receivers and the wire saw."""
+def observe(
+    net: World, addresses: dict[tuple[str, int], str], events: Mapping[int, Callable[[], None]], *, is_cached: bool
+) -> dict[str, object]:
+    """Send the seeded traffic, and return what the receivers and the wire saw. Each event precedes its round."""
     for place in ("h1", "near", "far"):
         net.inside(place, "nft", metadata_table(place))
     before = {server: read_counters(net, server) for server in ("near", "far")}
@@ -198,7 +207,9 @@ def observe(net: World, addresses: dict[tuple[str, int], str], *, is_cached: boo
         if is_cached:
             wait_until_cached(net, flows)
         wire, on_wire = sockets.tap([SWITCH], "h1"), []
-        for _ in range(ROUNDS):
+        for number in range(ROUNDS):
+            if number in events:
+                events[number]()
             for flow in flows:
                 flow.exchange_burst(rng)
             on_wire += read_datagram_ids(wire)
@@ -251,18 +262,46 @@ def baseline() -> Iterator[Baseline]:
         }
         configure_devices(net)
         wait_for_vxlan(net, addresses)
-        yield net, addresses, observe(net, addresses, is_cached=False)
+        yield net, addresses, observe(net, addresses, {}, is_cached=False)
+
+
+def restart_with_cache(net: World, addresses: dict[tuple[str, int], str]) -> None:
+    for host in ("h1", "h2"):
+        with suppress(LocalError):  # the previous test has killed the router
+            net.lab.kill(host)
+        net.lab.start(host, options=OPTIONS)
+    wait_for_vxlan(net, addresses)
+
+
+def differences(cached: dict[str, object], uncached: dict[str, object]) -> dict[str, str]:
+    return {name: str(seen)[:200] for name, seen in cached.items() if seen != uncached[name]}
 
 
 @pytest.mark.parametrize("kernel", ["this_kernel", "without_decap_flag"])
 def test_the_cache_changes_nothing(baseline: Baseline, kernel: str) -> None:
     net, addresses, uncached = baseline
-    with nullcontext() if kernel == "this_kernel" else without_decap_flag():
-        for host in ("h1", "h2"):
-            net.lab.kill(host)
-            net.lab.start(host, options=OPTIONS)
-        wait_for_vxlan(net, addresses)
-        cached = observe(net, addresses, is_cached=True)
+    with KERNELS[kernel]():
+        restart_with_cache(net, addresses)
+        cached = observe(net, addresses, {}, is_cached=True)
         forwarded = [net.report(host)["FlowCache"]["Packets"] for host in ("h1", "h2")]
-    assert {name: str(seen)[:200] for name, seen in cached.items() if seen != uncached[name]} == {}
+    assert differences(cached, uncached) == {}
     assert min(forwarded) > len(uncached["order on the wire"]) / 2
+
+
+@pytest.mark.parametrize("kernel", ["this_kernel", "without_tcx"])
+def test_a_paused_and_then_killed_router_changes_nothing(baseline: Baseline, kernel: str) -> None:
+    net, addresses, uncached = baseline
+
+    def signal_routers(number: signal.Signals) -> None:
+        for pid in pids:
+            os.kill(pid, number)
+
+    events = {
+        ROUNDS // 3: partial(signal_routers, signal.SIGSTOP),
+        2 * ROUNDS // 3: partial(signal_routers, signal.SIGKILL),
+    }
+    with KERNELS[kernel]():
+        restart_with_cache(net, addresses)
+        pids = [net.pid(host) for host in ("h1", "h2")]
+        cached = observe(net, addresses, events, is_cached=True)
+    assert differences(cached, uncached) == {}

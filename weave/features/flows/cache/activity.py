@@ -14,6 +14,8 @@ POLLED_PORTS_PER_S = 50
 EARLY_POLL_S = 0.1
 EARLY_PERIOD_S = 5.0
 """For this long after a container is attached, the counters are also polled every `EARLY_POLL_S`."""
+CNI_CHAIN_S = 5.0
+"""The time that later CNI plugins get for a new port. The plugin `bandwidth` fails if the port has a clsact qdisc."""
 
 
 class PacketCounts(NamedTuple):
@@ -26,7 +28,10 @@ class PacketCounts(NamedTuple):
 class BusyPortDetector:
     """Selects the busy container ports, from the packet counters of their devices."""
 
-    def __init__(self) -> None:
+    def __init__(self, receiver_delay_s: float = 0.0) -> None:
+        """For `receiver_delay_s`, a new port is not selected unless its container sends: it may receive only floods."""
+        self._receiver_delay_s = receiver_delay_s
+        self._first_polled_at_by_port: Mapping[int, float] = {}
         self.next_poll_at = 0.0
         """The time of the next `update`."""
         self._next_ranking_at = 0.0
@@ -55,13 +60,18 @@ class BusyPortDetector:
         self.expect_traffic(packets, now)
         sent = {port: counts.from_container for port, counts in packets.items()}
         if now >= self._next_ranking_at:
-            self._rank_ports({port: sum(counts) for port, counts in packets.items()}, now)
+            self._first_polled_at_by_port = {port: self._first_polled_at_by_port.get(port, now) for port in packets}
+            delayed = {port for port in packets if self._is_delayed(port, sent[port], now)}
+            self._rank_ports({port: sum(counts) for port, counts in packets.items()}, delayed, now)
             self._sent_counts = sent
         else:
             self._add_busy_ports(sent, now)
         self.next_poll_at = self._next_ranking_at
         if now < self._early_polls_end_at:
             self.next_poll_at = min(self.next_poll_at, now + EARLY_POLL_S)
+
+    def _is_delayed(self, port: int, sent: int, now: float) -> bool:
+        return sent < BUSY_PACKETS and now - self._first_polled_at_by_port[port] < self._receiver_delay_s
 
     def _add_busy_ports(self, sent: Mapping[int, int], now: float) -> None:
         """Select the ports whose containers have already sent a busy second's packets. Only a ranking replaces a port.
@@ -74,15 +84,15 @@ class BusyPortDetector:
             if count - self._sent_counts[port] >= BUSY_PACKETS and len(self._last_busy_at_by_port) < MAX_PORTS:
                 self._last_busy_at_by_port[port] = now
 
-    def _rank_ports(self, packets: Mapping[int, int], now: float) -> None:
-        """Select the ports with the highest packet rates since the last ranking.
+    def _rank_ports(self, packets: Mapping[int, int], delayed: Collection[int], now: float) -> None:
+        """Select the ports with the highest packet rates since the last ranking, except the `delayed` ports.
 
         For hysteresis, the packet rate of a port that is already selected is doubled in the ranking.
         """
         elapsed_s = max(now - self._last_ranked_at, 1.0)
         rates = {port: (count - self._packet_counts.get(port, count)) / elapsed_s for port, count in packets.items()}
         busy = sorted(
-            (port for port, rate in rates.items() if rate >= BUSY_PACKETS),
+            (port for port, rate in rates.items() if rate >= BUSY_PACKETS and port not in delayed),
             key=lambda port: (-rates[port] * (2 if port in self._last_busy_at_by_port else 1), port),
         )
         idle = sorted(

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing
 
 import trio
 
-from weave.features.flows.cache import conntrack, state
+from weave.features.flows.cache import clsact, conntrack, state
 from weave.features.flows.cache.kernel import BpfFlowCache
 from weave.features.flows.cache.state import BridgedFlow, CachedFlow, FlowUsage, QdiscSnapshot
 from weave.model.addresses import ip_address
@@ -23,7 +23,6 @@ from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import FiveTuple
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.qdiscs import dump_qdiscs, read_qdisc
 from weave.netlink.replies import read_route
 
 MAX_UNREPORTED = 16384
@@ -53,6 +52,8 @@ class FlowCacheManager:
         self._nic_by_vtep: dict[Packed, int | None] = {}
         """The NIC towards each VTEP with a cached flow; None if the VXLAN device cannot be skipped."""
         self._attached_nics: set[int] = set()
+        self._last_attachment: tuple[set[int], set[int], int] | None = None
+        """The attached ports and NICs, and the count of qdisc changes before they were attached."""
         self._unreported_bytes = Counter[FiveTuple]()
         self._admissions_since_sweep = 0
         self.next_sweep_at = 0.0
@@ -82,12 +83,21 @@ class FlowCacheManager:
             self.next_sweep_at = round(now + 1)
             self._sweep_flows(ports)
         self._admit_flows(proposals, ports)
+        await self._attach_programs(ports, busy)
+
+    async def _attach_programs(self, ports: BridgeForwardingView, busy: Collection[int]) -> None:
+        qdiscs = self._read_qdiscs()
         attached_ports = {*busy, *ports.vxlan_ifindex_by_ip_version.values()} if busy else set()
-        if not busy:
+        attached_ports -= qdiscs.devices_with_qdisc
+        # Each change of a clsact qdisc drops the NIC's queued packets, also those of other programs. So it stays.
+        if not busy and self._bpf_cache.has_tcx:
             self._attached_nics = set()
-        if not self._bpf_cache.is_attached_to_devices(attached_ports, self._attached_nics):
+        attachment = attached_ports, set(self._attached_nics), qdiscs.qdisc_change_count
+        if attachment != self._last_attachment:
+            self._last_attachment = None
             self._bpf_cache.set_vxlan_device(ports.vxlan_ifindex_by_ip_version.get(4, 0), self._vxlan_port)
             await trio.to_thread.run_sync(self._bpf_cache.set_attached_devices, attached_ports, self._attached_nics)
+            self._last_attachment = attachment
 
     def _sweep_flows(self, ports: BridgeForwardingView) -> None:
         self._admissions_since_sweep = 0
@@ -140,9 +150,7 @@ class FlowCacheManager:
     def _read_qdiscs(self) -> QdiscSnapshot:
         changes = self._bpf_cache.read_qdisc_change_count()
         if self._qdiscs is None or self._qdiscs.qdisc_change_count != changes:
-            self._qdiscs = QdiscSnapshot.from_dump(
-                changes, [*map(read_qdisc, self._rtnetlink.dump(dump_qdiscs(), "list the qdiscs"))]
-            )
+            self._qdiscs = QdiscSnapshot.from_dump(changes, clsact.list_foreign_qdiscs(self._rtnetlink))
             self._attached_nics -= self._qdiscs.devices_with_ingress_qdisc
         return self._qdiscs
 

@@ -17,7 +17,8 @@ from weave.api.samples import Sample, SampleKind
 from weave.controllers.component import Component
 from weave.controllers.lazy import late_import
 from weave.errors import EnvironmentFailure
-from weave.features.flows.cache.activity import BusyPortDetector, PacketCounts, read_packet_counts
+from weave.features.flows.cache.activity import CNI_CHAIN_S, BusyPortDetector, PacketCounts, read_packet_counts
+from weave.features.flows.cache.clsact import ClsactUnsupported, remove_leftover_filters
 from weave.logs import fields
 from weave.net.bridge.ports import BridgeForwardingView
 from weave.netlink.conntrack import FiveTuple
@@ -38,13 +39,20 @@ DEVICE_COUNTERS = Path("/proc/self/net/dev")
 def reason_unsupported() -> str:
     """Return why this host cannot run the flow cache, or an empty string. The check loads no flow cache program."""
     try:
-        if not bpf.has_tcx():
-            return "the kernel has no tcx hooks; the flow cache needs Linux 6.6 or newer"
-        bpf.check_bpf_permission()
+        bpf.load_test_program()
     except OSError as exc:
+        if exc.errno == errno.EINVAL:
+            return "the kernel cannot load the eBPF programs; the flow cache needs Linux 5.11 or newer"
         advice = "; the router needs CAP_SYS_ADMIN outside of a user namespace" * (exc.errno == errno.EPERM)
         return f"cannot use the bpf system call: {exc.strerror}{advice}"
     return ""
+
+
+async def _remove_filters_of_killed_router() -> None:
+    try:
+        await trio.to_thread.run_sync(remove_leftover_filters)
+    except EnvironmentFailure as exc:  # the filters do nothing, so they must not keep the router from starting
+        log.warning("cannot remove the tc filters of the previous router", extra=fields(reason=exc))
 
 
 class FlowCacheController:
@@ -57,7 +65,8 @@ class FlowCacheController:
         self._cache_manager: FlowCacheManager | None = None
         self._disabled_reason = reason_unsupported() if enabled else DISABLED
         """Why the cache is off; empty while it is on."""
-        self._busy_port_detector = BusyPortDetector()
+        uses_clsact = not self._disabled_reason and not bpf.has_tcx()
+        self._busy_port_detector = BusyPortDetector(receiver_delay_s=CNI_CHAIN_S if uses_clsact else 0.0)
         self._reconciler = Reconciler(
             "flow-cache",
             self._reconcile,
@@ -67,6 +76,7 @@ class FlowCacheController:
         )
         self.component = Component(
             name="flow cache",
+            restore_state=_remove_filters_of_killed_router,
             tasks=() if self._disabled_reason else (self._run,),
             metrics=self._collect_metrics,
             on_containers_changed=None if self._disabled_reason else self.containers_changed,
@@ -114,7 +124,7 @@ class FlowCacheController:
         try:
             await self._reconciler.run(task_status)
         finally:
-            self._unload_programs()
+            self._unload_programs("the router is stopping")
 
     async def _wait_for_candidate_flow(self) -> None:
         if self._cache_manager is None:
@@ -132,6 +142,9 @@ class FlowCacheController:
                 await self._cache_manager.reconcile(
                     self._get_bridge_view(), self._busy_port_detector.busy_ports, trio.current_time()
                 )
+        except ClsactUnsupported as exc:
+            log.info("the flow cache is off", extra=fields(reason=exc))
+            self._unload_programs(str(exc))
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
@@ -164,13 +177,13 @@ class FlowCacheController:
             self._disabled_reason = str(exc)
             log.info("the flow cache is off", extra=fields(reason=exc))
 
-    def _unload_programs(self) -> None:
+    def _unload_programs(self, reason: str) -> None:
         active = self._cache_manager
         self._cache_manager = None
-        self._disabled_reason = "the router is stopping"
+        self._disabled_reason = reason
         if active is None:
             return
         try:
             active.close()
         except (EnvironmentFailure, OSError) as exc:
-            log.warning("cannot restore the conntrack timeouts of cached connections", extra=fields(reason=exc))
+            log.warning("cannot clean up the flow cache's tc filters or conntrack entries", extra=fields(reason=exc))

@@ -4,22 +4,29 @@ The cache is invalidated inside the kernel, without the router. This module subs
 nftables, devices, neighbours, routes, qdiscs and IPsec, and installs a program as each socket's filter. The filter runs
 before the changing system call returns, whichever process made the change, and even while the router is busy or
 suspended.
+
+The sockets close with the router's process, so the programs must stop then too. The kernel removes tcx links by itself.
+A clsact filter stays, so it reaches its program only through a lease: a program array, which the kernel empties when
+its last descriptor is closed.
 """
 
 import errno
 import json
 import os
 import socket
-from collections.abc import Collection
+import sys
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import Any
 
 from weave.errors import EnvironmentFailure
-from weave.features.flows.cache import state
+from weave.features.flows.cache import clsact, state
 from weave.features.flows.cache.state import FlowUsage, ForwardTarget
 from weave.netlink import constants as nl
-from weave.netlink.connection import NetlinkFailure
+from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen
+from weave.netlink.qdiscs import ClsactHook
 from weave.system import bpf
 from weave.system.bpf import MapType, ProgramType, TcxHook
 
@@ -37,8 +44,9 @@ _MAPS = {
     "tunnel": (MapType.ARRAY, 4, state.TUNNEL.size, 1),
     "acks": (MapType.ARRAY, 4, 4, state.ACK_SLOTS),
 }
+_TC_PROGRAMS = ("port_ingress", "port_egress", "nic_ingress", "nic_egress")
 _PROGRAMS = {
-    **dict.fromkeys(("port_ingress", "port_egress", "nic_ingress", "nic_egress"), ProgramType.TC),
+    **dict.fromkeys(_TC_PROGRAMS, ProgramType.TC),
     **dict.fromkeys(("invalidate", "qdisc_changed"), ProgramType.SOCKET_FILTER),
 }
 RTNLGRP_TC = 4
@@ -58,12 +66,15 @@ _FIRST = bytes(4)
 
 
 class BpfFlowCache:
-    """Owns the kernel objects of the flow cache. The kernel removes them when this object or the process ends."""
+    """Owns the kernel objects of the flow cache. The cache stops when this object or the process ends."""
 
     def __init__(self, bytecode: Path = BYTECODE) -> None:
         """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them."""
+        self.has_tcx = bpf.has_tcx()
         self._tcx_link_fds: dict[tuple[int, str], int] = {}
+        self._clsact_devices: set[int] = set()
         with ExitStack() as stack:
+            self._rtnetlink = stack.enter_context(Netlink())
             try:
                 self._load_programs(stack, bytecode)
             except OSError as exc:
@@ -75,12 +86,13 @@ class BpfFlowCache:
             name: stack.enter_context(closing(bpf.BpfMap(f"weave_{name}", *layout))) for name, layout in _MAPS.items()
         }
         self._ring = stack.enter_context(closing(bpf.RingBufferReader(self._maps["proposals"], RING_BYTES)))
+        self._maps["changes"].put(_FIRST, state.CHANGES.pack(0, self._rtnetlink.port_id))
         compiled = json.loads(bytecode.read_text(encoding="utf-8"))
-        self._programs: dict[str, int] = {}
-        for name, kind in _PROGRAMS.items():
-            maps = [(offset, self._maps[used]) for offset, used in compiled[name]["maps"]]
-            self._programs[name] = bpf.load_program(name, kind, bytes.fromhex(compiled[name]["code"]), maps)
-            stack.callback(os.close, self._programs[name])
+        self._programs = {
+            name: _load_program(stack, compiled, name, kind, self._maps) for name, kind in _PROGRAMS.items()
+        }
+        if not self.has_tcx:
+            self._programs |= {name: _lease_program(stack, compiled, self._programs[name]) for name in _TC_PROGRAMS}
         for name, protocol, groups in _SUBSCRIPTIONS:
             try:
                 listener = stack.enter_context(listen(protocol, groups))
@@ -97,7 +109,14 @@ class BpfFlowCache:
 
     def set_attached_devices(self, ports: Collection[int], nics: Collection[int]) -> None:
         """Attach the eBPF programs to these bridge ports and NICs, and detach them from all other devices. Blocks."""
-        desired = self._desired_tcx_links(ports, nics)
+        roles = dict.fromkeys(sorted(nics), "nic") | dict.fromkeys(sorted(ports), "port")
+        if self.has_tcx:
+            self._set_tcx_links(roles)
+        else:
+            self._set_clsact_filters(roles)
+
+    def _set_tcx_links(self, roles: Mapping[int, str]) -> None:
+        desired = {(device, f"{role}_{hook.name.lower()}"): hook for device, role in roles.items() for hook in TcxHook}
         for key in self._tcx_link_fds.keys() - desired.keys():
             os.close(self._tcx_link_fds.pop(key))
         for (device, name), hook in desired.items():
@@ -108,18 +127,14 @@ class BpfFlowCache:
                     if exc.errno != errno.ENODEV:  # the container has just been removed
                         raise
 
-    def is_attached_to_devices(self, ports: Collection[int], nics: Collection[int]) -> bool:
-        """Return whether `set_attached_devices` would change nothing."""
-        return self._tcx_link_fds.keys() == self._desired_tcx_links(ports, nics).keys()
-
-    @staticmethod
-    def _desired_tcx_links(ports: Collection[int], nics: Collection[int]) -> dict[tuple[int, str], TcxHook]:
-        return {
-            (device, f"{role}_{hook.name.lower()}"): hook
-            for role, devices in (("port", ports), ("nic", nics))
-            for device in sorted(devices)
-            for hook in TcxHook
-        }
+    def _set_clsact_filters(self, roles: Mapping[int, str]) -> None:
+        """Write the filters of all desired devices again, because another program may have deleted them."""
+        for device in self._clsact_devices - roles.keys():
+            clsact.detach_filters(self._rtnetlink, device)
+        self._clsact_devices = set(roles)
+        for device, role in roles.items():
+            programs = {hook: self._programs[f"{role}_{hook.name.lower()}"] for hook in ClsactHook}
+            clsact.attach_filters(self._rtnetlink, device, programs)
 
     def set_vxlan_device(self, index: int, udp_port: int) -> None:
         """Set the ifindex and the UDP port of the VXLAN device for IPv4 underlays."""
@@ -135,7 +150,7 @@ class BpfFlowCache:
         return [state.PROPOSAL.unpack(record) for record in self._ring.read_records()]
 
     def read_qdisc_change_count(self) -> int:
-        """Return the number of changes to qdiscs and tc filters so far."""
+        """Return the number of changes to qdiscs and tc filters so far, except the cache's own changes."""
         return int(state.CHANGES.unpack(self._maps["changes"].get(_FIRST))[0])
 
     def add_flow(self, key: bytes, target: ForwardTarget, qdisc_changes: int) -> None:
@@ -151,3 +166,19 @@ class BpfFlowCache:
     def remove_flow(self, key: bytes) -> None:
         """Delete a flow from the cache."""
         self._maps["flows"].delete(key)
+
+
+def _load_program(
+    stack: ExitStack, compiled: Mapping[str, Any], name: str, kind: ProgramType, maps: Mapping[str, bpf.BpfMap]
+) -> int:
+    references = [(offset, maps[used]) for offset, used in compiled[name]["maps"]]
+    program = bpf.load_program(name, kind, bytes.fromhex(compiled[name]["code"]), references)
+    stack.callback(os.close, program)
+    return program
+
+
+def _lease_program(stack: ExitStack, compiled: Mapping[str, Any], program: int) -> int:
+    """Return a tc program that runs `program` until `stack` is closed or the process ends."""
+    lease = stack.enter_context(closing(bpf.BpfMap("weave_lease", MapType.PROGRAM_ARRAY, 4, 4, 1)))
+    lease.put(_FIRST, program.to_bytes(4, sys.byteorder))
+    return _load_program(stack, compiled, "weave_leased", ProgramType.TC, {"lease": lease})

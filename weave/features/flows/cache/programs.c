@@ -20,6 +20,8 @@
 #include <linux/in.h>
 #include <linux/ip.h>
 #include <linux/ipv6.h>
+#include <linux/netlink.h>
+#include <linux/rtnetlink.h>
 #include <linux/tcp.h>
 #include <linux/udp.h>
 
@@ -31,8 +33,8 @@
 #define SETTLE_NS 2000000ULL      // the kernel announces the deletion of a route or FDB entry before it deletes it
 #define SAMPLE_RATE 8                // one in so many frames of an unknown flow is traced
 #define BUSY_SAMPLES 8            // a flow with so many samples within EPOCH_NS is proposed to the router
-#define NEXT (-1)                 // TCX_NEXT: the frame takes the normal path
-#define DROP 2                    // TCX_DROP
+#define NEXT (-1)                 // TCX_NEXT, TC_ACT_UNSPEC: the frame takes the normal path
+#define DROP 2                    // TCX_DROP, TC_ACT_SHOT
 #define DNS_PORT 53
 #define ACK_SLOT_BITS 14          // the map `acks` has 16 times as many slots as `flows`
 #define DECAP_L3_IPV6 (1ULL << 8)  // flags of bpf_skb_adjust_room that older headers lack
@@ -49,7 +51,9 @@ static long (*redirect_peer)(__u32, __u64) = (void *)BPF_FUNC_redirect_peer;
 static long (*change_type)(void *, __u32) = (void *)BPF_FUNC_skb_change_type;
 static long (*pull_data)(void *, __u32) = (void *)BPF_FUNC_skb_pull_data;
 static long (*adjust_room)(void *, __s32, __u32, __u64) = (void *)BPF_FUNC_skb_adjust_room;
+static long (*load_bytes)(void *, __u32, void *, __u32) = (void *)BPF_FUNC_skb_load_bytes;
 static long (*store_bytes)(void *, __u32, const void *, __u32, __u64) = (void *)BPF_FUNC_skb_store_bytes;
+static long (*tail_call)(void *, void *, __u32) = (void *)BPF_FUNC_tail_call;
 static long (*xfrm_state)(void *, __u32, void *, __u32, __u64) = (void *)BPF_FUNC_skb_get_xfrm_state;
 
 // One direction of a connection, as it enters the bridge.
@@ -112,14 +116,14 @@ struct trace {
 
 struct flow_samples { __u64 first_sample_ns, samples; };
 struct proposal { struct flow_key flow; __u64 port; };
-struct change_counters { __u64 invalidations, qdisc_changes, no_traces_until_ns; };
+struct change_counters { __u64 invalidations, qdisc_changes, no_traces_until_ns, own_netlink_port; };
 struct vxlan_device { __u32 ifindex; __u16 udp_port, padding; };
 
 _Static_assert(sizeof(struct flow_key) == 56 && sizeof(struct cache_entry) == 128 && sizeof(struct trace) == 128,
                "see state.py");
 
 // The loader replaces these symbols with maps.
-extern char flows, candidates, proposals, traces, changes, tunnel, acks;
+extern char flows, candidates, proposals, traces, changes, tunnel, acks, lease;
 
 INLINE void *lookup_index(void *array, __u32 index) { return map_lookup(array, &index); }
 
@@ -443,6 +447,13 @@ PROGRAM(nic_ingress) {
     return NEXT;
 }
 
+// A clsact filter outlives the router, and with it the invalidation. So the filter is only this program, which calls one
+// of the programs above through the program array `lease`. The kernel empties that array when the router's process ends.
+PROGRAM(weave_leased) {
+    tail_call(skb, &lease, 0);
+    return NEXT;
+}
+
 // The last two programs are filters of netlink sockets. The kernel runs them for each notification, within the system
 // call that made the change. They discard the notification.
 PROGRAM(invalidate) {
@@ -451,10 +462,16 @@ PROGRAM(invalidate) {
     return 0;
 }
 
-// After a change of qdiscs, no existing entry gets another verdict: the router must admit each flow again.
+// After a change of qdiscs, no existing entry gets another verdict: the router must admit each flow again. The
+// cache's own clsact filters do not count. Nor do filter chains, whose notifications name no sender, and precede or
+// follow the notification of a filter.
 PROGRAM(qdisc_changed) {
     struct change_counters *counters = lookup_index(&changes, 0);
-    if (!counters) return 0;
+    struct nlmsghdr header = {};
+    load_bytes(skb, 0, &header, sizeof header);
+    if (!counters || header.nlmsg_pid == counters->own_netlink_port || header.nlmsg_type == RTM_NEWCHAIN
+        || header.nlmsg_type == RTM_DELCHAIN)
+        return 0;
     __sync_fetch_and_add(&counters->qdisc_changes, 1);
     invalidate_verdicts(counters);
     return 0;

@@ -25,7 +25,8 @@ FLOW = Struct("=I6s6s16s16s2s2sBB2x")
 PROPOSAL = Struct(f"={FLOW.size}sQ")
 ADMISSION = Struct("=II4sI")
 ENTRY = Struct(f"={ADMISSION.size}xQQI92x")
-CHANGES = Struct("=8xI12x")
+CHANGES = Struct("=8xI12xQ")
+"""The count of qdisc changes, and the netlink port whose changes are not counted."""
 TUNNEL = Struct("=I2s2x")
 TRACE_BYTES = 128
 CANDIDATE_BYTES = 16
@@ -105,7 +106,7 @@ class CachedFlow:
 
 @dataclass(frozen=True, slots=True)
 class QdiscSnapshot:
-    """The devices with bandwidth limits or tc filters, which cached frames must not bypass."""
+    """The devices with bandwidth limits or tc filters of other programs, which cached frames must not bypass."""
 
     qdisc_change_count: int
     """The kernel's count of qdisc changes before the qdiscs were listed."""

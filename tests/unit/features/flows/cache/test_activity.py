@@ -1,6 +1,7 @@
 """The selection of busy ports."""
 
 from weave.features.flows.cache.activity import (
+    CNI_CHAIN_S,
     EARLY_PERIOD_S,
     EARLY_POLL_S,
     IDLE_PORT_S,
@@ -24,6 +25,13 @@ def test_a_port_has_the_programs_from_its_first_busy_second_until_it_is_idle_or_
     assert busy_ports(activity, {WEB: 1100, DB: 100}, 1) == {WEB, DB}
     assert busy_ports(activity, {WEB: 1101}, 2) == {WEB}
     assert busy_ports(activity, {WEB: 1102}, 1 + IDLE_PORT_S) == set()
+
+
+def test_floods_do_not_select_a_port_while_later_cni_plugins_may_still_configure_it() -> None:
+    activity = BusyPortDetector(receiver_delay_s=CNI_CHAIN_S)
+    for second in range(int(CNI_CHAIN_S) + 1):
+        activity.update({WEB: PacketCounts(100 * second, 0), DB: PacketCounts(3, 100 * second)}, second)
+        assert (WEB in activity.busy_ports, DB in activity.busy_ports) == (second >= 1, second >= CNI_CHAIN_S)
 
 
 def test_at_the_limit_a_busy_port_replaces_only_a_much_slower_port() -> None:

@@ -34,7 +34,7 @@ def refuse(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
 
 @pytest.mark.parametrize(
     ("code", "reason"),
-    [(errno.EINVAL, "needs Linux 6.6"), (errno.EPERM, "needs CAP_SYS_ADMIN"), (errno.ENOSYS, "bpf system call")],
+    [(errno.EINVAL, "needs Linux 5.11"), (errno.EPERM, "needs CAP_SYS_ADMIN"), (errno.ENOSYS, "bpf system call")],
 )
 def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
     monkeypatch: pytest.MonkeyPatch, code: int, reason: str
