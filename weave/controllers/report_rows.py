@@ -5,12 +5,16 @@ not modify the lists or their rows.
 """
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from weave.api.report import DnsRecordReport, EndpointReport
 from weave.controllers.containers.endpoints import endpoint_to_report
 from weave.dns import RecordStore
 from weave.model.names import PeerName
 from weave.net import Endpoint
+
+MAX_REVISIONS = 4
+"""The number of endpoint lists that are kept. Requests of other clients add revisions between two long polls."""
 
 
 class EndpointRowCache:
@@ -48,6 +52,40 @@ class EndpointRowCache:
     def _row(self, endpoint: Endpoint) -> EndpointReport:
         peer = endpoint.peer or self._local_peer
         return endpoint_to_report(endpoint, peer, self._nicknames.get(peer, ""), is_local=peer == self._local_peer)
+
+
+class EndpointChanges(NamedTuple):
+    """The difference between two endpoint lists."""
+
+    new_or_changed: list[EndpointReport]
+    removed_macs: list[str]
+
+
+class EndpointHistory:
+    """Numbers the endpoint lists that the API has served, so that a client can request only the changes."""
+
+    def __init__(self, first_revision: int) -> None:
+        """Each router process must start at a random revision, so that it knows no revision of another process."""
+        self.revision = first_revision
+        self._rows_by_revision: dict[int, dict[str, EndpointReport]] = {first_revision: {}}
+
+    def record(self, rows: Sequence[EndpointReport]) -> None:
+        """Make these rows the current revision. Of several rows with one MAC, the last counts, as in `weave-npc`."""
+        rows_by_mac = {row["MAC"]: row for row in rows}
+        if rows_by_mac != self._rows_by_revision[self.revision]:
+            self.revision += 1
+            self._rows_by_revision.pop(self.revision - MAX_REVISIONS, None)
+        self._rows_by_revision[self.revision] = rows_by_mac
+
+    def changes_since(self, revision: int | None) -> EndpointChanges | None:
+        """Return the changes from a revision to the current revision; None if that revision is unknown."""
+        if revision is None or revision not in self._rows_by_revision:
+            return None
+        before = self._rows_by_revision[revision]
+        current = self._rows_by_revision[self.revision]
+        return EndpointChanges(
+            [row for mac, row in current.items() if before.get(mac) is not row], sorted(before.keys() - current.keys())
+        )
 
 
 class DnsRecordRowCache:

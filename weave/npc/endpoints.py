@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from weave.errors import RemoteError
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
@@ -16,9 +17,11 @@ MAIN_INTERFACE = "eth0"
 """The name that Kubernetes gives a pod's primary interface."""
 GRACE_S = 15.0
 """A restarted router relearns its peers' endpoints within two seconds. The previous ones stay valid this long."""
+ContainerKey = tuple[str, str, str, str]
+"""A container's namespace and ID, and its router's nickname and peer name."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class NetworkEndpoint:
     """A container's or host's interface on the weave network, as the router lists it."""
 
@@ -38,13 +41,13 @@ class NetworkEndpoint:
     interface: str = ""
     """The name of the interface in its container."""
 
-    @property
+    @cached_property
     def pod(self) -> NamespacedName | None:
         """Return the pod that owns the interface; None for a container outside Kubernetes."""
         pod = pod_key_of(self.labels)
         return None if pod is None else NamespacedName(*pod)
 
-    @property
+    @cached_property
     def is_host_interface(self) -> bool:
         """Return whether this interface belongs to a host (weave bridge, `weave expose`) rather than to a container."""
         return self.container == HOST
@@ -53,6 +56,28 @@ class NetworkEndpoint:
     def namespaced_name(self) -> NamespacedName:
         """Return the declared namespace and the ID of the container. Other hosts may use the same ID."""
         return NamespacedName(*namespace_and_pod_name(self.labels, self.container))
+
+    @cached_property
+    def container_key(self) -> ContainerKey:
+        """Return a key that is equal for the interfaces of one container, and unique across hosts."""
+        return *namespace_and_pod_name(self.labels, self.container), self.peer_nickname, self.peer_name
+
+    @cached_property
+    def address_set(self) -> frozenset[IPAddress]:
+        """Return the addresses as a set. A union of sets reuses the hashes, which are slow to compute for IPs."""
+        return frozenset(self.addresses)
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointUpdate:
+    """The endpoints in a response to `GET /endpoints`: all of them, or the changes since the previous response."""
+
+    generation: int
+    revision: int | None
+    """None from the router of an earlier release, which sends no changes."""
+    endpoints: Sequence[NetworkEndpoint]
+    removed_macs: Sequence[str] | None = None
+    """None if `endpoints` is the complete list."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +228,23 @@ def parse_router_endpoints(value: object) -> tuple[int, list[NetworkEndpoint]]:
     return generation, [_parse_router_endpoint(entry) for entry in value["endpoints"]]
 
 
+def parse_endpoint_update(value: object, *, accepts_changes: bool) -> EndpointUpdate:
+    """Parse `GET /endpoints`; raise `RemoteError` if it is invalid, or if it has changes that were not requested."""
+    match value:
+        case {
+            "generation": int(generation),
+            "revision": int(revision),
+            "changed_endpoints": list(changed),
+            "removed_macs": list(removed),
+        } if accepts_changes:
+            endpoints = [_parse_router_endpoint(entry) for entry in changed]
+            return EndpointUpdate(generation, revision, endpoints, [str(mac) for mac in removed])
+    generation, endpoints = parse_router_endpoints(value)
+    assert isinstance(value, Mapping)
+    first_revision = value.get("revision")
+    return EndpointUpdate(generation, first_revision if isinstance(first_revision, int) else None, endpoints)
+
+
 def _parse_router_endpoint(entry: object) -> NetworkEndpoint:
     try:
         assert isinstance(entry, Mapping)
@@ -262,6 +304,16 @@ class EndpointStore:
         self.has_received_endpoints = True
         self._endpoints_by_mac = {endpoint.mac: self._intern_endpoint(endpoint) for endpoint in endpoints}
 
+    def apply_update(self, update: EndpointUpdate) -> None:
+        """Store the router's complete list, or apply its changes to the stored list."""
+        if update.removed_macs is None:
+            self.replace_endpoints(update.endpoints)
+            return
+        for mac in update.removed_macs:
+            self._endpoints_by_mac.pop(mac, None)
+        for endpoint in update.endpoints:
+            self._endpoints_by_mac[endpoint.mac] = self._intern_endpoint(endpoint)
+
     def restart_grace_deadline(self) -> float | None:
         """Return the expiry time of the remote endpoints kept from before a router restart; None if there are none."""
         return self._restart_grace_ends_at if self._pre_restart_endpoints else None
@@ -273,10 +325,8 @@ class EndpointStore:
         """
         if now >= self._restart_grace_ends_at:
             self._pre_restart_endpoints = {}
-        retained = {
-            mac: endpoint for mac, endpoint in self._pre_restart_endpoints.items() if mac not in self._endpoints_by_mac
-        }
-        return [endpoint for _, endpoint in sorted({**retained, **self._endpoints_by_mac}.items())]
+        endpoints_by_mac = self._pre_restart_endpoints | self._endpoints_by_mac
+        return [endpoints_by_mac[mac] for mac in sorted(endpoints_by_mac)]
 
     def _intern_endpoint(self, endpoint: NetworkEndpoint) -> NetworkEndpoint:
         """Return the stored object that equals `endpoint`, or else `endpoint`.

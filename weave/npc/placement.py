@@ -20,7 +20,7 @@ Every host of the mesh is a node. A host adds its addresses to the Node object o
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from functools import reduce
@@ -32,7 +32,7 @@ from weave.model.bridge_services import BridgeServices
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
 from weave.model.policy_labels import has_policy_labels, override_labels
-from weave.npc.endpoints import HostNetwork, MeshHost, NetworkEndpoint
+from weave.npc.endpoints import ContainerKey, HostNetwork, MeshHost, NetworkEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
 from weave.npc.policy.manifests import NAME_LABEL
@@ -51,8 +51,6 @@ from weave.npc.ruleset.compiler import LocalPods
 NAMELESS = "nameless"
 DIGEST_CHARACTERS = 12
 """The length of the hash in a shortened name. Two names collide with a probability of 10^-14."""
-_Home = tuple[NamespacedName, str, str]
-"""A container's identity: (container name, router nickname, router peer name)."""
 
 
 class PodSource(Enum):
@@ -72,6 +70,42 @@ class CompilerInput:
     """The local pods that are not admitted yet, because the source has not reported them or their namespaces."""
 
 
+class _Container:
+    """A container's endpoints, and what follows from them alone. It is reused until one of the endpoints changes."""
+
+    def __init__(self, endpoints: list[NetworkEndpoint]) -> None:
+        first = endpoints[0]
+        labels = _merge_labels(endpoints)
+        workload = workload_key_of(labels, first.container)
+        name = workload.name or NAMELESS
+        self.endpoints = endpoints
+        self.is_local = first.is_local
+        self.is_named_after_host = not first.is_local or compose_service_of(labels) is not None
+        """Whether the pod's name has the host's name, if other hosts have replicas."""
+        self.workload = (workload.namespace, workload.name)
+        self.workload_on_host = (*self.workload, first.peer_nickname, first.peer_name)
+        self.plain_key = _pod_key(workload.namespace, name)
+        self.key_with_host = _pod_key(workload.namespace, f"{name}@{first.peer_nickname or first.peer_name}")
+        self.key_with_id = _pod_key(workload.namespace, f"{name}-{short_id(first.container)}")
+        self._inputs_and_pod: tuple[object, Pod] | None = None
+
+    def to_pod(
+        self,
+        key: NamespacedName,
+        manifests: Mapping[NamespacedName, Pod],
+        foreign_ips: tuple[IPAddress, ...],
+        bridge_services: BridgeServices,
+    ) -> Pod:
+        """Return the container's pod. The pod keeps its object identity while it is unchanged."""
+        inputs = (key, manifests, foreign_ips, bridge_services)
+        known_inputs, pod = self._inputs_and_pod or (None, None)
+        if pod is None or inputs != known_inputs:
+            built = _container_to_pod(key, self.endpoints, manifests, foreign_ips, bridge_services)
+            pod = pod if pod is not None and pod == built else built
+        self._inputs_and_pod = inputs, pod
+        return pod
+
+
 @dataclass(slots=True)
 class CompilerInputBuilder:
     """Combines a `ClusterSnapshot` with the interfaces and IPs from the router.
@@ -81,6 +115,7 @@ class CompilerInputBuilder:
 
     pod_source: PodSource
     _interned_pods: dict[NamespacedName, Pod] = field(default_factory=dict)
+    _containers: dict[ContainerKey, _Container] = field(default_factory=dict)
     _undeclared_namespaces: dict[str, Namespace] = field(default_factory=dict)
     """The namespaces that have no manifest."""
     _cached_namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
@@ -150,19 +185,22 @@ class CompilerInputBuilder:
     def _build_from_containers(
         self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint], host_network: HostNetwork
     ) -> CompilerInput:
-        groups: dict[_Home, list[NetworkEndpoint]] = {}
+        groups: dict[ContainerKey, list[NetworkEndpoint]] = {}
         remote_bridges: set[IPAddress] = set()
         others: set[IPAddress] = set()
         for endpoint in endpoints:
             if not endpoint.is_host_interface:
-                groups.setdefault((endpoint.namespaced_name, endpoint.peer_nickname, endpoint.peer_name), []).append(
-                    endpoint
-                )
+                groups.setdefault(endpoint.container_key, []).append(endpoint)
             elif endpoint.is_local:
                 others.update(endpoint.addresses)
             else:
                 remote_bridges.update(endpoint.addresses)
-        named = _assign_unique_names(groups)
+        known = self._containers
+        self._containers = {
+            key: known[key] if key in known and known[key].endpoints == group else _Container(group)
+            for key, group in groups.items()
+        }
+        named = _assign_unique_names(self._containers.values())
         foreign = _assign_foreign_interfaces(host_network.foreign_interfaces, named)
         foreign_ips: dict[NamespacedName | None, tuple[IPAddress, ...]] = {}
         for pod, interface in foreign:
@@ -170,11 +208,10 @@ class CompilerInputBuilder:
         reassigned = {address for _, interface in foreign for address in interface.addresses}  # Docker's list may lag
         services = tuple(row for row in host_network.bridge_services if row.address not in reassigned)
         made = {
-            key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods, foreign_ips.get(key, ()), services))
-            for key, group in named.items()
+            key: container.to_pod(key, cluster.pods, foreign_ips.get(key, ()), services)
+            for key, container in named.items()
         }
-        self._interned_pods = made
-        local = {key: made[key].addresses for key, group in named.items() if group[0].is_local}
+        local = {key: made[key].addresses for key, container in named.items() if container.is_local}
         if (dns := HostDns(_sort_addresses(others), host_network.resolvers)) != self._host_dns:
             self._host_dns = dns
         everything = replace(
@@ -219,7 +256,7 @@ def _add_bridge_addresses(hosts: Sequence[MeshHost], endpoints: Sequence[Network
             )
             by_peer[endpoint.peer_name] = replace(known, addresses=known.addresses.union(endpoint.addresses))
         else:
-            used.update(endpoint.addresses)
+            used |= endpoint.address_set
     return [replace(host, addresses=host.addresses - used) for host in by_peer.values()]
 
 
@@ -265,44 +302,45 @@ def _merge_labels(group: Sequence[NetworkEndpoint]) -> dict[str, str]:
     return reduce(override_labels, (endpoint.labels for endpoint in group[1:]), dict(group[0].labels))
 
 
-def _assign_unique_names(
-    groups: Mapping[_Home, Sequence[NetworkEndpoint]],
-) -> dict[NamespacedName, Sequence[NetworkEndpoint]]:
-    """Return the endpoints of each container, keyed by a name that is unique across hosts.
+def _assign_unique_names(containers: Collection[_Container]) -> dict[NamespacedName, _Container]:
+    """Return each container, keyed by a name that is unique across hosts.
 
     Containers on different hosts may have the same name (`ip netns add blue`). The local container then keeps the name
     `blue`, and the container on host h2 is called `blue@h2`. The replicas of a Compose service have the same names on
     all hosts: `web@h2`, or `web-ID` if h2 has several.
     """
-    labels = {home: _merge_labels(group) for home, group in groups.items()}
-    keys = {home: workload_key_of(labels[home], group[0].container) for home, group in groups.items()}
-    replicas = Counter(keys.values())
-    replicas_by_host = Counter((key, host, peer) for (_, host, peer), key in keys.items())
-    named: dict[NamespacedName, Sequence[NetworkEndpoint]] = {}
-    for home, group in groups.items():
-        _, host, peer = home
-        key = keys[home]
-        name = key.name or NAMELESS
-        if replicas_by_host[key, host, peer] > 1:
-            name = f"{name}-{short_id(group[0].container)}"
-        elif replicas[key] > 1 and (not group[0].is_local or compose_service_of(labels[home])):
-            name = f"{name}@{host or peer}"
-        name = _truncate_pod_name(name)
-        while (
-            NamespacedName(key.namespace, name) in named
-        ):  # two hosts have the same nickname, or a container has such a name
-            name = _truncate_pod_name(f"{name}@{peer}")
-        named[NamespacedName(key.namespace, name)] = group
+    replicas = Counter(container.workload for container in containers)
+    replicas_by_host = Counter(container.workload_on_host for container in containers)
+    named: dict[NamespacedName, _Container] = {}
+    for container in containers:
+        if replicas_by_host[container.workload_on_host] > 1:
+            key = container.key_with_id
+        elif replicas[container.workload] > 1 and container.is_named_after_host:
+            key = container.key_with_host
+        else:
+            key = container.plain_key
+        while key in named:  # two hosts have the same nickname, or a container has such a name
+            key = _pod_key(key.namespace, f"{key.name}@{container.endpoints[0].peer_name}")
+        named[key] = container
     return named
 
 
+def _pod_key(namespace: str, name: str) -> NamespacedName:
+    return NamespacedName(namespace, _truncate_pod_name(name))
+
+
 def _assign_foreign_interfaces(
-    interfaces: Sequence[ForeignInterface], named: Mapping[NamespacedName, Sequence[NetworkEndpoint]]
+    interfaces: Sequence[ForeignInterface], named: Mapping[NamespacedName, _Container]
 ) -> tuple[tuple[NamespacedName | None, ForeignInterface], ...]:
     """Pair each foreign interface with its pod; with None while the router lists no endpoint of its container."""
     if not interfaces:
         return ()
-    pods = {endpoint.container: key for key, group in named.items() for endpoint in group if endpoint.is_local}
+    pods = {
+        endpoint.container: key
+        for key, container in named.items()
+        for endpoint in container.endpoints
+        if endpoint.is_local
+    }
     return tuple((pods.get(interface.container), interface) for interface in interfaces)
 
 

@@ -2,6 +2,9 @@
 
 The router responds to `GET /endpoints` when something has changed. While the router is down, the watch retries and the
 rules stay in force.
+
+A request names the revision of the stored endpoints, and the response has only the changes. After any error, and from
+a router that does not know the revision, the watch gets the complete list.
 """
 
 import json
@@ -22,10 +25,10 @@ from weave.npc.endpoints import (
     EndpointStore,
     is_endpoint_list_complete,
     parse_cluster_identity,
+    parse_endpoint_update,
     parse_host_network,
     parse_joined_cluster_endpoints,
     parse_mesh_hosts,
-    parse_router_endpoints,
     parse_selector_keys,
 )
 from weave.system.router_command import start_command
@@ -54,6 +57,8 @@ class RouterEndpointWatcher:
     on_connected: Hook[[]] = field(default_factory=Hook)
     """Called at the first response of each router process."""
     _endpoints_generation: int | None = field(default=None)
+    _endpoints_revision: int | None = None
+    """The revision of the stored endpoints; None if the next response must list all endpoints."""
     _joined_endpoints_generation: int | None = field(default=None)
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
     _reported_policy_required: bool | None = field(default=None)
@@ -94,7 +99,7 @@ class RouterEndpointWatcher:
 
     def _store_endpoints_response(self, response: object) -> None:
         """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
-        generation, endpoints = parse_router_endpoints(response)
+        update = parse_endpoint_update(response, accepts_changes=self._endpoints_revision is not None)
         hosts = parse_mesh_hosts(response)
         identity = parse_cluster_identity(response)
         host_network = parse_host_network(response)
@@ -103,14 +108,18 @@ class RouterEndpointWatcher:
             self.error = ""
             self.on_connected()
             self.endpoint_store.record_router_restart(trio.current_time())
-            log.info("connected to the router; watching its container interfaces", extra=fields(count=len(endpoints)))
+            log.info(
+                "connected to the router; watching its container interfaces", extra=fields(count=len(update.endpoints))
+            )
         if joined_generation != self._joined_endpoints_generation or self._endpoints_generation is None:
             self._joined_endpoints_generation = joined_generation
             self.endpoint_store.joined_cluster_endpoints = joined or ()
             self.on_changed()
-        if generation != self._endpoints_generation or host_network != self.endpoint_store.host_network:
-            self._endpoints_generation = generation
-            self.endpoint_store.replace_endpoints(endpoints)
+        is_known = (update.generation, update.revision) == (self._endpoints_generation, self._endpoints_revision)
+        if not is_known or host_network != self.endpoint_store.host_network:
+            self._endpoints_generation = update.generation
+            self._endpoints_revision = update.revision
+            self.endpoint_store.apply_update(update)
             self._takes_selector_keys, self._selector_keys = parse_selector_keys(response)
             self.endpoint_store.mesh_hosts = hosts
             self.endpoint_store.host_network = host_network
@@ -120,6 +129,7 @@ class RouterEndpointWatcher:
 
     def _handle_disconnect(self, reason: str) -> None:
         self._endpoints_generation = None
+        self._endpoints_revision = None
         self._reported_policy_required = None
         if not self.error or not self.endpoint_store.has_received_endpoints:
             log.log(
@@ -134,6 +144,8 @@ class RouterEndpointWatcher:
         query = {} if self._endpoints_generation is None else {"after": str(self._endpoints_generation)}
         if query and self._joined_endpoints_generation is not None:  # older routers reject this parameter
             query["joined_after"] = str(self._joined_endpoints_generation)
+        if self._endpoints_revision is not None:
+            query["since"] = str(self._endpoints_revision)
         if self.error:  # it may have restarted with other options
             response = await request_router_api(self.router_socket, "GET", request_path("dns-address"))
             self.router_serves_dns = response.status != HTTPStatus.NOT_FOUND

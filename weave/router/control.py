@@ -7,6 +7,7 @@ method raises an error of `weave.api.errors`, a plain `LocalError` (the request 
 `EnvironmentFailure` (kernel, disk or peers failed, 503).
 """
 
+import secrets
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
@@ -22,6 +23,8 @@ from weave.api.samples import Metric
 from weave.controllers.hosts.nicknames import match_for_removal
 from weave.controllers.peer_state import persist_dial_targets
 from weave.controllers.presence.limits import HOLD_S
+from weave.controllers.report_rows import EndpointHistory
+from weave.controllers.router_core import GENERATION_BITS
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.upstream import read_host_resolvers
 from weave.ipam.encoding.entries import decode_ring_membership
@@ -52,6 +55,7 @@ class RouterControl:
 
     def __init__(self, components: RouterComponents, on_stop: StopCallback) -> None:
         self.components = components
+        self.endpoint_history = EndpointHistory(secrets.randbits(GENERATION_BITS))
         self._core = components.core
         self._on_stop = on_stop
         self._dial_targets_lock = trio.Lock()

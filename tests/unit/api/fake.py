@@ -43,6 +43,7 @@ from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode_cni_config
 from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
+from weave.controllers.report_rows import EndpointHistory
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe, SiteObservations
 from weave.diagnosis.recording import observations_to_json
@@ -486,6 +487,7 @@ class FakeControl:
 
     is_ready: bool = True
     the_report: Report = field(default_factory=report)
+    endpoint_history: EndpointHistory = field(default_factory=lambda: EndpointHistory(100))
     held: dict[str, list[IPInterface]] = field(default_factory=dict)
     attached: dict[str, ContainerAttachment] = field(default_factory=dict)
     names: list[tuple[str, str, IPAddress]] = field(default_factory=list)

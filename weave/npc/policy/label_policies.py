@@ -10,7 +10,7 @@ misplaced comma can turn the rest into a wider rule.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from weave.defaults import MAX_PORT
@@ -85,6 +85,14 @@ def list_label_policies(cluster: ClusterSnapshot) -> Iterator[tuple[NetworkPolic
         if policy.origin is PolicyOrigin.LABEL:
             pod = cluster.pods[NamespacedName(policy.namespace, policy.name.removeprefix(NAME_PREFIX))]
             yield policy, pod, read_policy_labels(pod.labels)
+
+
+def omit_remote_label_policies(
+    policies: Iterable[NetworkPolicy], local_pods: Iterable[NamespacedName]
+) -> list[NetworkPolicy]:
+    """Return the policies that can select a local pod. A label policy selects only the pod that it is named after."""
+    local_names = {NAME_PREFIX + pod.name for pod in local_pods}
+    return [policy for policy in policies if policy.origin is not PolicyOrigin.LABEL or policy.name in local_names]
 
 
 def parse_label_policy(pod: Pod) -> NetworkPolicy:

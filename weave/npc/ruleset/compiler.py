@@ -11,11 +11,13 @@ pod is cheap. A new compiler returns the same ruleset for the same cluster.
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from operator import is_
 
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.npc.policy.domain_backends import FrontendsByDomain, add_implied_peers
 from weave.npc.policy.host_dns import has_dns_rule, has_domain_rule, list_trusted_dns_servers
+from weave.npc.policy.label_policies import omit_remote_label_policies
 from weave.npc.policy.matching import OriginPolicies, split_by_origin
 from weave.npc.policy.model import (
     ClusterIdentity,
@@ -185,7 +187,7 @@ class RulesetCompiler:
         if cluster.cluster_identity != self._cluster_identity:  # the compiled chains depend on it
             self._cluster_identity = cluster.cluster_identity
             self._chains_and_sets = _ChainsAndSets()
-        self._reindex_policies(cluster)
+        self._reindex_policies(cluster, local)
         self._cached_local_pods = dict(self._compile_local_pods(cluster, local))
         governed = [entry for pod in self._cached_local_pods.values() for entry in pod.dispatch_map_entries]
         profiles = {identity: profile for _, _, identity, profile in governed}
@@ -267,22 +269,22 @@ class RulesetCompiler:
             filled |= self._resolver_sets
         return filled
 
-    def _reindex_policies(self, cluster: ClusterSnapshot) -> None:
+    def _reindex_policies(self, cluster: ClusterSnapshot, local: LocalPods) -> None:
         """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
-        state = (cluster.policies, cluster.cluster_policies, cluster.namespaces, cluster.host_dns)
+        policies = omit_remote_label_policies(cluster.policies.values(), local.addresses_by_pod)
+        state = (cluster.cluster_policies, cluster.namespaces, cluster.host_dns, *policies)
         if (
-            self._policy_index_cache_key
+            len(state) == len(self._policy_index_cache_key)
             and cluster.frontends_by_domain == self._frontends_by_domain
-            and all(old is new for old, new in zip(self._policy_index_cache_key, state, strict=True))
+            and all(map(is_, state, self._policy_index_cache_key))
         ):
             return
         self._policy_index_cache_key = state
         self._frontends_by_domain = cluster.frontends_by_domain
         self._cached_local_pods = {}
         self._policies_by_namespace = {}
-        for key in sorted(cluster.policies, key=lambda key: (key.namespace, key.name)):
-            policy = add_implied_peers(cluster.policies[key], cluster)
-            self._policies_by_namespace.setdefault(key.namespace, []).append(policy)
+        for policy in sorted(policies, key=lambda policy: (policy.key.namespace, policy.key.name)):
+            self._policies_by_namespace.setdefault(policy.namespace, []).append(add_implied_peers(policy, cluster))
         ordered = sorted(
             (add_implied_peers(policy, cluster) for policy in cluster.cluster_policies.values()),
             key=lambda policy: (policy.priority, policy.name),

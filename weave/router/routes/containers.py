@@ -18,6 +18,7 @@ from weave.api.errors import NotFound
 from weave.api.report import EndpointReport
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
+from weave.controllers.report_rows import EndpointHistory
 from weave.errors import LocalError
 from weave.model.addresses import IPInterface
 from weave.model.bridge_services import bridge_services_to_json
@@ -247,6 +248,14 @@ async def _set_selector_keys(control: RouterControl, call: ApiCall) -> ApiReply:
         1,
         maximum=MAX_GENERATION,
     ),
+    ArgumentSpec(
+        "since",
+        ArgumentType.NUMBER,
+        "The `revision` of an earlier response. If the router still knows it, `changed_endpoints` and `removed_macs` "
+        "replace `endpoints`.",
+        1,
+        maximum=MAX_GENERATION,
+    ),
     may_wait_for_peers=True,
 )
 async def _list_endpoints(control: RouterControl, call: ApiCall) -> ApiReply:
@@ -266,7 +275,7 @@ async def _list_endpoints(control: RouterControl, call: ApiCall) -> ApiReply:
         json_value={
             **await _joined_cluster_json_fields(control, after, joined_after),
             "generation": generation,
-            "endpoints": [_endpoint_to_json(endpoint) for endpoint in endpoints],
+            **_endpoint_json_fields(control.endpoint_history, endpoints, call.int_argument("since")),
             "hosts": [
                 {
                     "peer": host.peer,
@@ -317,6 +326,21 @@ async def _joined_cluster_json_fields(
     if after is None or joined_after not in (None, generation):
         value["joined_endpoints"] = control.joined_cluster_endpoints()
     return value
+
+
+def _endpoint_json_fields(
+    history: EndpointHistory, endpoints: Sequence[EndpointReport], since: int | None
+) -> dict[str, object]:
+    """Return the changes after the revision `since`; all endpoints if that revision is unknown."""
+    history.record(endpoints)
+    changes = history.changes_since(since)
+    if changes is None:
+        return {"revision": history.revision, "endpoints": list(map(_endpoint_to_json, endpoints))}
+    return {
+        "revision": history.revision,
+        "changed_endpoints": list(map(_endpoint_to_json, changes.new_or_changed)),
+        "removed_macs": changes.removed_macs,
+    }
 
 
 def _endpoint_to_json(endpoint: EndpointReport) -> dict[str, object]:
