@@ -1,15 +1,15 @@
 """Program the kernel with the remote endpoints from gossip, and with the links that `link_modes` chooses.
 
 A gossip change triggers the reconciler. The reconciler passes the complete desired state to the datapath, which applies
-the difference. Changes that arrive during a pass are applied together in the next pass. Forwarding entries of the
-previous router process stay until the peers have announced their endpoints, so that a restart does not interrupt
-connections.
+the difference. Changes that arrive during a pass are applied together in the next pass. If only endpoints have changed,
+the pass keeps the links and programs only forwarding entries. Forwarding entries of the previous router process stay
+until the peers have announced their endpoints, so that a restart does not interrupt connections.
 """
 
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
@@ -62,6 +62,15 @@ DRIFT_RESYNC_S = 30.0
 """The kernel notifies the router of most drift at once. The resync finds the rest, such as a changed sysctl."""
 
 
+class _ProgrammedLinks(NamedTuple):
+    """The result of a successful pass that chose the links."""
+
+    remotes: Sequence[Remote]
+    standby_peers: frozenset[PeerName]
+    expires_at: float
+    """The time at which a timer needs the links to be chosen again."""
+
+
 class LinkManager:
     """Reconciles the kernel's forwarding entries and devices with the remote endpoints and the links to peers."""
 
@@ -102,7 +111,7 @@ class LinkManager:
         """The endpoints of joined clusters. They are only programmed into the kernel, and `endpoints` omits them."""
         self._reconciler = Reconciler(
             "links",
-            self._program_datapath,
+            self._reconcile,
             impact="cannot program the links to other hosts",
             debounce_s=DEBOUNCE_S,
             max_backoff_s=MAX_BACKOFF_S,
@@ -114,6 +123,8 @@ class LinkManager:
             watch=self._watch_drift,
             resync_s=DRIFT_RESYNC_S,
         )
+        self._programmed_links: _ProgrammedLinks | None = None
+        self._are_links_outdated = True
         self._has_datapath_drifted = False
         self._adopted_fdb_entries = AdoptedFdbEntries({}, now=0.0)
         self._verified_addresses = VerifiedAddressStore(settings.socket)
@@ -177,6 +188,7 @@ class LinkManager:
 
     def schedule_reconcile(self) -> None:
         """Reselect the link modes after a change of peers or underlay addresses."""
+        self._are_links_outdated = True
         self._reconciler.trigger()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -201,12 +213,14 @@ class LinkManager:
         self._adopted_fdb_entries.drop_entries_without_link(self.links)
         if self._encrypted_tunnels is not None:
             await self._encrypted_tunnels.remove_leftover_tunnels()
+        self.schedule_reconcile()
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
     async def remove_links_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
         """Remove the previous router process's links to hosts whose IPs are outside the local cluster's `ranges`."""
         self._adopted_fdb_entries.drop_entries_outside_ranges(ranges)
+        self.schedule_reconcile()
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
@@ -230,9 +244,9 @@ class LinkManager:
         if self.direct_routing is not None:
             self.direct_routing.direct_links.check()
         if self._prove_interfaces(only_if_new=False):
-            self._reconciler.trigger()
+            self.schedule_reconcile()
         if self._modes.have_addresses_changed() or self._sleeve_sessions.have_wan_links_changed():
-            self._reconciler.trigger()
+            self.schedule_reconcile()
 
     @property
     def _pinned_subnets(self) -> Sequence[IPNetwork]:
@@ -286,7 +300,23 @@ class LinkManager:
         sources = () if self._settings.passwords else self._datapath.adopted_vxlan_sources()
         self._adopted_fdb_entries = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind, sources)
 
-    async def _program_datapath(self) -> None:
+    async def _reconcile(self) -> None:
+        programmed = self._programmed_links
+        self._programmed_links = None  # unknown, should this pass fail or be cancelled
+        is_outdated = self._are_links_outdated or bool(self._adopted_fdb_entries)  # endpoints replace adopted entries
+        self._are_links_outdated = False
+        if programmed is None or is_outdated or trio.current_time() >= programmed.expires_at:
+            programmed = await self._program_links_and_endpoints()
+        else:
+            endpoints = self._add_joined_cluster_endpoints(self.endpoints())
+            await self.before_forwarding()
+            await self._program_endpoints(programmed.remotes, endpoints, programmed.standby_peers)
+        self._reconciler.trigger_at(programmed.expires_at)
+        if self._datapath.device_error is not None:
+            raise EnvironmentFailure(self._datapath.device_error)
+        self._programmed_links = programmed
+
+    async def _program_links_and_endpoints(self) -> _ProgrammedLinks:
         started = trio.current_time()
         self._choose_link_modes()
         self._sleeve_sessions.update_wan_links()
@@ -314,22 +344,26 @@ class LinkManager:
             self._datapath.set_proved_interfaces({vtep: proved[vtep] for vtep in self._plain_vteps() & proved.keys()})
             # A peer moves its traffic to a standby session without notice, so the TAP device must be in the bridge.
             await self._datapath.set_remotes(remotes, accepted, needs_sleeve=bool(standby))
-            await self._datapath.set_endpoints(endpoints)
-            has_peers = self._sleeve_sessions.configure(remotes, endpoints, standby)
+            has_peers = await self._program_endpoints(remotes, endpoints, standby)
             await self._sleeve_sessions.stop_if_idle(
                 is_needed=has_peers or any(remote.vtep is None for remote in remotes)
             )
             self._vxlan_prober.set_paths(self._modes.vxlan_paths_to_probe, self._datapath.mtu)
-            if self.direct_routing is not None:
-                self.direct_routing.choose_direct_peers(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
         except EnvironmentFailure as exc:
             self.datapath_error = str(exc)
             raise
         self.datapath_error = None
         self._last_reconcile_duration_s = trio.current_time() - started
-        self._reconciler.trigger_at(self._next_reconcile_time())
-        if self._datapath.device_error is not None:
-            raise EnvironmentFailure(self._datapath.device_error)
+        return _ProgrammedLinks(remotes, standby, self._next_reconcile_time())
+
+    async def _program_endpoints(
+        self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint], standby: frozenset[PeerName]
+    ) -> bool:
+        """Program the forwarding entries of the kernel and the sleeve process; return whether the sleeve has peers."""
+        await self._datapath.set_endpoints(endpoints)
+        if self.direct_routing is not None:
+            self.direct_routing.choose_direct_peers(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
+        return self._sleeve_sessions.configure(remotes, endpoints, standby)
 
     def _add_joined_cluster_endpoints(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
         """Add the endpoints of joined clusters, except those with a MAC or an IP of another host in this cluster."""
@@ -380,7 +414,7 @@ class LinkManager:
     def accept_relay_request(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
         self._sleeve_sessions.record_relay_request(client)
-        self._reconciler.trigger()
+        self.schedule_reconcile()
 
     def _prune_adopted_entries(self) -> None:
         """Drop the previous router process's FDB entries that are stale or would leak unencrypted traffic."""

@@ -253,6 +253,21 @@ async def test_a_burst_of_gossip_is_one_pass(autojump_clock: MockClock) -> None:
         assert host.datapath.passes == before + 1
 
 
+async def test_an_endpoint_does_not_reselect_the_links(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.set_peers(h2())
+        host.prober.probed.clear()
+        await host.receive(ANNOUNCEMENT)
+        assert (host.datapath.endpoints, host.prober.probed) == ([WEB], set())
+
+
+async def test_a_peer_and_its_endpoint_are_programmed_in_one_pass(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        host.manager.apply_endpoint_gossip([ANNOUNCEMENT])
+        await host.set_peers(h2())
+        assert (host.datapath.remotes, host.datapath.endpoints) == ([Remote(H2, H2_ADDRESS)], [WEB])
+
+
 async def test_malformed_gossip_is_refused_and_the_link_stays(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
         await host.set_peers(replace(h2(pp="not a port"), addresses=("not an address", str(H2_ADDRESS))))
