@@ -6,6 +6,9 @@
 
 `h0` is the header of fragment 0, and `c0` is its ciphertext. One `sendmsg` with UDP_SEGMENT sends all fragments of a
 frame batch. It is called through ctypes because Python's `sendmsg` would need a list of buffers for each datagram.
+
+A virtual link such as a veth pair does not segment that GSO packet. A firewall rule that matches the packet length
+behind such a link drops all fragments together, which path MTU discovery does not detect; the link's MTU does work.
 """
 
 import ctypes
