@@ -82,8 +82,8 @@ class _Container:
         self.is_local = first.is_local
         self.is_named_after_host = not first.is_local or compose_service_of(labels) is not None
         """Whether the pod's name has the host's name, if other hosts have replicas."""
-        self.workload = (workload.namespace, workload.name)
-        self.workload_on_host = (*self.workload, first.peer_nickname, first.peer_name)
+        self.workload = workload
+        self.workload_on_host = (workload, first.peer_nickname, first.peer_name)
         self.plain_key = _pod_key(workload.namespace, name)
         self.key_with_host = _pod_key(workload.namespace, f"{name}@{first.peer_nickname or first.peer_name}")
         self.key_with_id = _pod_key(workload.namespace, f"{name}-{short_id(first.container)}")

@@ -10,6 +10,7 @@ Semantics: `networking.k8s.io/v1` NetworkPolicy, and ClusterNetworkPolicy of `po
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import NamedTuple
 
 from weave.api.destinations import ServiceFrontend
 from weave.model.addresses import IPAddress, IPNetwork
@@ -487,9 +488,8 @@ class TranslatedCiliumPolicy:
         return tuple(problem for part in self.translated_policies for problem in part.problems)
 
 
-@dataclass(frozen=True, slots=True)
-class NamespacedName:
-    """The namespace and name of a pod or NetworkPolicy."""
+class NamespacedName(NamedTuple):
+    """The namespace and name of a pod or NetworkPolicy. As a tuple, it hashes much faster than a dataclass."""
 
     namespace: str
     name: str

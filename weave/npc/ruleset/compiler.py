@@ -164,6 +164,17 @@ class _ChainsAndSets:
     set_names_by_domain: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
 
 
+@dataclass(frozen=True, slots=True)
+class _Dispatch:
+    """The local pods' addresses in the maps and sets that dispatch packets. Remote pods do not change them."""
+
+    local_pods: list[_LocalPod]
+    chains_by_map: dict[str, dict[str, str]]
+    policed_ips: dict[int, frozenset[str]]
+    resolving_ips: dict[int, frozenset[str]]
+    """The addresses of the pods that have domain name rules."""
+
+
 class RulesetCompiler:
     """Compiles cluster state to rulesets, and reuses the results of the previous compilation where possible."""
 
@@ -180,6 +191,7 @@ class RulesetCompiler:
         """None after a change of the policies or of the profiles."""
         self._cached_local_pods: dict[NamespacedName, _LocalPod] = {}
         """The local pods of the last compilation, sorted."""
+        self._dispatch: _Dispatch | None = None
 
     def compile(self, cluster: ClusterSnapshot, local: LocalPods) -> PolicyRuleset:
         """Return the ruleset for this host."""
@@ -187,15 +199,40 @@ class RulesetCompiler:
         if cluster.cluster_identity != self._cluster_identity:  # the compiled chains depend on it
             self._cluster_identity = cluster.cluster_identity
             self._chains_and_sets = _ChainsAndSets()
+            self._dispatch = None
         self._reindex_policies(cluster, local)
         self._cached_local_pods = dict(self._compile_local_pods(cluster, local))
-        governed = [entry for pod in self._cached_local_pods.values() for entry in pod.dispatch_map_entries]
+        local_pods = list(self._cached_local_pods.values())
+        if self._dispatch is None or self._dispatch.local_pods != local_pods:
+            self._dispatch = self._compile_dispatch(local_pods, detects_snat_clients=local.detects_snat_clients)
+        self._sets = self._populate_sets(cluster)
+        rules = PolicyRuleset(
+            self._sets,
+            self._chains_and_sets.chains,
+            self._dispatch.chains_by_map,
+            self._dispatch.policed_ips,
+            _bridge_allowlist_by_family(local_pods, local.non_pod_addresses),
+            self._chains_and_sets.denial_reasons,
+            self._dispatch.resolving_ips,
+            self._chains_and_sets.set_names_by_domain,
+            build_foreign_port_sets(
+                local.foreign_interfaces,
+                {key for key, pod in self._cached_local_pods.items() if pod.dispatch_map_entries},
+            ),
+            snat_source_ips=self._list_snat_source_ips() if local.detects_snat_clients else {},
+        )
+        probes = self._chains_and_sets.dns_probes
+        return replace(rules, dns_denied_sets=build_dns_denied_sets(rules, cluster.host_dns, probes))
+
+    def _compile_dispatch(self, local_pods: list[_LocalPod], *, detects_snat_clients: bool) -> _Dispatch:
+        """Compile the chains of the local pods' profiles, and map each address to its chain."""
+        governed = [entry for pod in local_pods for entry in pod.dispatch_map_entries]
         profiles = {identity: profile for _, _, identity, profile in governed}
         if profiles.keys() != self._chains_and_sets.profiles.keys():
             self._chains_and_sets = self._build_chains_and_sets(profiles)
             self._resolver_sets = None
             specs = [spec for _, _, spec in self._chains_and_sets.dynamic_sets.values()]
-            self._set_element_tracker.retain_sets([*specs, *([ALL_NODES] if local.detects_snat_clients else ())])
+            self._set_element_tracker.retain_sets([*specs, *([ALL_NODES] if detects_snat_clients else ())])
         dispatch: dict[str, dict[str, str]] = {
             name: {} for family in FAMILIES for name in list_dispatch_map_names(family)
         }
@@ -209,24 +246,12 @@ class RulesetCompiler:
                 resolving[family].add(address)
             dispatch[name][address] = self._chains_and_sets.pod_chain_names[identity]
             policed[family].add(address)
-        self._sets = self._populate_sets(cluster)
-        rules = PolicyRuleset(
-            self._sets,
-            self._chains_and_sets.chains,
+        return _Dispatch(
+            local_pods,
             dispatch,
             {family: frozenset(addresses) for family, addresses in policed.items()},
-            _bridge_allowlist_by_family(self._cached_local_pods.values(), local.non_pod_addresses),
-            self._chains_and_sets.denial_reasons,
             {family: frozenset(addresses) for family, addresses in resolving.items()},
-            self._chains_and_sets.set_names_by_domain,
-            build_foreign_port_sets(
-                local.foreign_interfaces,
-                {key for key, pod in self._cached_local_pods.items() if pod.dispatch_map_entries},
-            ),
-            snat_source_ips=self._list_snat_source_ips() if local.detects_snat_clients else {},
         )
-        probes = self._chains_and_sets.dns_probes
-        return replace(rules, dns_denied_sets=build_dns_denied_sets(rules, cluster.host_dns, probes))
 
     def _list_snat_source_ips(self) -> dict[int, frozenset[str]]:
         return {family: self._set_element_tracker.elements(ALL_NODES, family) for family in FAMILIES}
@@ -237,9 +262,7 @@ class RulesetCompiler:
         """Yield the local pods in sorted order. Only new and changed pods are compiled."""
         classes: dict[_PodClass, dict[Direction, _PolicyProfile]] = {}
         foreign = local.foreign_addresses
-        for key, addresses in sorted(
-            local.addresses_by_pod.items(), key=lambda entry: (entry[0].namespace, entry[0].name)
-        ):
+        for key, addresses in sorted(local.addresses_by_pod.items()):
             pod = cluster.pods.get(key)
             known = self._cached_local_pods.get(key)
             if known is not None and known.pod is pod and known.addresses == addresses:
@@ -283,7 +306,7 @@ class RulesetCompiler:
         self._frontends_by_domain = cluster.frontends_by_domain
         self._cached_local_pods = {}
         self._policies_by_namespace = {}
-        for policy in sorted(policies, key=lambda policy: (policy.key.namespace, policy.key.name)):
+        for policy in sorted(policies, key=lambda policy: policy.key):
             self._policies_by_namespace.setdefault(policy.namespace, []).append(add_implied_peers(policy, cluster))
         ordered = sorted(
             (add_implied_peers(policy, cluster) for policy in cluster.cluster_policies.values()),
