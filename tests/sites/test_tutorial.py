@@ -1,6 +1,6 @@
-"""The commands of docs/tutorial.md, on three lab hosts with Docker, Traefik and Redis.
+"""The commands of the README and of docs/tutorial.md, on lab hosts with Docker, Traefik and Redis.
 
-The installation needs systemd, so all three hosts are connected from the start. The tutorial installs with the README's
+The installation needs systemd, so the lab connects the hosts instead. The tutorial installs with the README's
 commands, which tests/install/readme.sh runs, as it does the final `apt-get purge`. Here, `poweroff` cuts the host's
 links, and `scp` copies between the hosts' directories. The images are built from this machine's programs.
 """
@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.lab.dockerd import DockerHosts, docker_hosts
+from tests.lab.dockerd import Dockerd, DockerHosts, docker_hosts
 from tests.lab.documented_commands import wait_for_recreations
-from tests.lab.world import LAB
+from tests.lab.world import LAB, TRUSTED
 from tests.programs import PROJECT, program
 from tests.sites import readme
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S
@@ -27,6 +27,15 @@ pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "redis-server", "curl
 TUTORIAL = (PROJECT / "docs" / "tutorial.md").read_text(encoding="utf-8")
 HOSTS = ("h1", "h2", "h3")
 BLOCK = re.compile(r"```sh\n# on ([^\n]+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
+VARYING = re.compile(
+    r"""\d+(\.\d+){3}(:\d+)?               # an IP, and the port of a tunnel
+      | \b[0-9a-f]{12}\b                   # a container's ID
+      | (sleeve|vxlan)\ \S+\ ms\ \S+       # the path, RTT and loss of a link
+      | (?<=visit\ )\d+
+      | (?<=,\ weave\ )\S+                 # the version
+      | (?<=Exited\ \(0\)\ ).*\ ago""",
+    re.VERBOSE,
+)
 INSTALL = "sh dist/install.sh"
 PURGE = " && apt-get purge weave"
 PRELUDE = """
@@ -41,21 +50,23 @@ class Step(NamedTuple):
     expected: list[str]
 
 
-def read_tutorial_steps() -> Iterator[Step]:
-    text = re.sub(r"\bhost(\d)", r"h\1", TUTORIAL.partition("\n## 2. ")[2])
-    for hosts, script, output in BLOCK.findall(text):
-        if not script.startswith(INSTALL):
-            yield Step(tuple(hosts.split(", ")), script, output.splitlines())
+def read_steps(text: str) -> list[Step]:
+    blocks = BLOCK.findall(re.sub(r"\bhost(\d)", r"h\1", text))
+    return [Step(tuple(hosts.split(", ")), script, output.splitlines()) for hosts, script, output in blocks]
+
+
+def normalize(line: str) -> str:
+    return VARYING.sub("*", " ".join(line.split()))
 
 
 def has_lines(output: str, expected: list[str]) -> bool:
     """Return whether each expected line matches another line of the output.
 
-    `...` matches any text, and column widths do not matter.
+    `...` matches any text. Column widths and the values of `VARYING` do not matter.
     """
-    lines = [" ".join(line.split()) for line in output.splitlines()]
-    for expected_line in expected:
-        pattern = " ?.* ?".join(re.escape(" ".join(part.split())) for part in expected_line.split("..."))
+    lines = [normalize(line) for line in output.splitlines()]
+    for expected_line in filter(None, expected):
+        pattern = " ?.* ?".join(re.escape(normalize(part)) for part in expected_line.split("..."))
         matching = [line for line in lines if re.fullmatch(pattern, line)]
         if not matching:
             return False
@@ -65,9 +76,19 @@ def has_lines(output: str, expected: list[str]) -> bool:
 
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[DockerHosts]:
-    with docker_hosts("tutorial", DOCKER_VERSION, hosts=HOSTS) as made:
-        readme.add_images(traefik=made.docker["h1"], web=made.docker["h3"], db=made.docker["h2"])
+    with docker_hosts("tutorial", DOCKER_VERSION, hosts=HOSTS[:2]) as made:
+        readme.add_images(traefik=made.docker["h1"], web=made.docker["h1"], db=made.docker["h2"])
         yield made
+
+
+def add_third_host(hosts: DockerHosts) -> None:
+    place = hosts.docker["h1"].place.with_name("h3")
+    place.mkdir()
+    hosts.net.lab.up(3, options=[*TRUSTED, f"--docker={place}/docker.sock"])
+    daemon = hosts.docker["h3"] = Dockerd(hosts.net.lab.name, "h3", place, version=DOCKER_VERSION)
+    daemon.start()
+    daemon.add_image()
+    hosts.net.agreed(*HOSTS)
 
 
 def run_in_terminal(hosts: DockerHosts, host: str, script: str) -> tuple[int, str]:
@@ -113,7 +134,10 @@ def reconnect(hosts: DockerHosts) -> None:
 
 def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
     script = step.script
-    if script == "poweroff\n":
+    if script.startswith(INSTALL):
+        if host not in hosts.docker:
+            add_third_host(hosts)
+    elif script == "poweroff\n":
         for other in set(HOSTS) - {host}:
             hosts.net.lab.cut(host, other)
     elif PURGE in script:
@@ -128,13 +152,27 @@ def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
 
 
 def test_the_tutorial_installs_with_the_commands_of_the_readme() -> None:
-    commands = re.findall(f"^{INSTALL}.*", TUTORIAL, re.MULTILINE)
+    commands = re.findall(f"^(?:{INSTALL}|sudo make).*", TUTORIAL, re.MULTILINE)
     assert commands
     assert [command for command in commands if command not in readme.TEXT] == []
 
 
+def test_the_readme_works(hosts: DockerHosts) -> None:
+    steps = read_steps(readme.TEXT)
+    assert sum(bool(step.expected) for step in steps) >= 2
+    for daemon in hosts.docker.values():
+        (daemon.place / "compose.yaml").write_text(readme.COMPOSE_FILE)
+    try:
+        for step in steps:
+            run_step(hosts, step.hosts[0], step._replace(script=f"cd && {step.script}"))
+    finally:
+        for host in hosts.docker:
+            succeed(hosts, host, "cd && docker compose down --timeout 0 && rm -f compose.yaml .env")
+
+
 def test_the_tutorial_works(hosts: DockerHosts) -> None:
-    steps = list(read_tutorial_steps())
+    """This test removes weave from the hosts, so it comes last."""
+    steps = read_steps(TUTORIAL.partition("\n## 2. ")[2])
     assert sum(bool(step.expected) for step in steps) >= 6
     assert PURGE in steps[-1].script
     for step in steps:
