@@ -36,7 +36,7 @@ from tests.home_lab.traffic import (
 )
 from tests.lab.wan import acme
 from tests.lab.world import LAB
-from weave.api.severity import BROKEN
+from weave.api.severity import BROKEN, OK
 from weave.api.text.check import render_check
 
 pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "knotd", "redis-server", *acme.PROGRAMS)]
@@ -133,11 +133,12 @@ def list_violations(step: Step, downtime_s: float, counts: Counter[tuple[str, st
     ]
 
 
-def assert_not_broken(lab: HomeLab, host: str) -> None:
+def run_check(lab: HomeLab, host: str) -> str:
+    """Print the result of a plain check with its duration, and return the state of its verdict."""
     started_at = time.monotonic()
     report = lab.query(host, "check")
     print(f"\nweave check on {host}: {time.monotonic() - started_at:.1f} s\n{render_check(report)}")
-    assert report["Verdict"]["State"] != BROKEN
+    return report["Verdict"]["State"]
 
 
 def wait_for_responses(lab: HomeLab) -> None:
@@ -171,7 +172,7 @@ class TestUnderTraffic:
 
     def test_the_new_deployment_is_healthy(self, lab: HomeLab, traffic: Traffic) -> None:
         assert not [name for name in DENIED if traffic.counts()[name, PASSED]]
-        assert_not_broken(lab, "home1")
+        assert run_check(lab, "home1") == OK, "the healthy lab has a warning"
 
     @pytest.mark.parametrize("step", STEP_CASES)
     def test_step(self, lab: HomeLab, traffic: Traffic, step: Step) -> None:
@@ -180,7 +181,7 @@ class TestUnderTraffic:
         step.perform(operator)
         wait_until_healthy(lab, traffic)
         assert not list_violations(step, operator.downtime_s, traffic.counts() - before), traffic.describe_errors()
-        assert_not_broken(lab, HOSTS[STEPS.index(step) % len(HOSTS)])
+        assert run_check(lab, HOSTS[STEPS.index(step) % len(HOSTS)]) != BROKEN
 
 
 def test_the_uninstallation_leaves_nothing(lab: HomeLab) -> None:

@@ -69,7 +69,7 @@ class FindingReport(TypedDict):
     Safe: bool
     """`weave check --fix` may run the command on this host."""
     Container: NotRequired[ContainerRefReport]
-    """The container that has lost its interface or could not start, and so is not in the router's report."""
+    """The container that has an ignored label, has lost its interface, or could not start."""
     Breakdown: NotRequired[BreakdownReport]
     Basis: NotRequired[str]
     """How the finding is known: measured, reported, inferred or not-tested."""
@@ -179,8 +179,8 @@ def build_verdict(findings: Sequence[FindingReport], unresponsive: Sequence[str]
 
     The verdict is `ok` only if all hosts answered without an error or a warning.
     """
-    roots = [row for row in findings if not row.get("ExplainedBy")]
-    worst = next((row for state in (BROKEN, WARNING) for row in roots if row["State"] == state), None)
+    roots_first = sorted(findings, key=lambda row: bool(row.get("ExplainedBy")))
+    worst = next((row for state in (BROKEN, WARNING) for row in roots_first if row["State"] == state), None)
     if worst is not None:
         place = f"on {worst['Host']}: " if worst["Host"] else ""
         return {"State": worst["State"], "Text": f"{place}{worst['Cause']}"}

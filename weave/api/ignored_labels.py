@@ -8,11 +8,11 @@ from weave.api import codes
 from weave.api.egress import LABEL as EGRESS_IP_LABEL
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.services import LABEL as SERVICE_LABEL
-from weave.api.sites import ENABLE_LABEL, SITE_LABEL
+from weave.api.sites import ENABLE_LABEL, SITE_LABEL, has_ignored_traefik_labels
 from weave.api.via import FORWARDER_LABEL
 from weave.model.labels import HAS_VOLUME, LABELS_UNKNOWN, NAMESPACE, Labels, is_label_key, is_label_value
 from weave.model.policy_labels import ALLOW_LABEL, POLICY_LABELS, decode_policy_labels
-from weave.model.withheld_labels import MARKER_PREFIX, traefik_keys
+from weave.model.withheld_labels import MARKER_PREFIX
 
 TEXT_LABELS = (*POLICY_LABELS, SERVICE_LABEL, SITE_LABEL, "weave.network/networks")
 """The labels whose value has a syntax of its own, which their feature validates."""
@@ -37,7 +37,7 @@ def mark_unusable_labels(labels: Labels) -> dict[str, str]:
         for key, value in sorted(labels.items())
         if key not in TEXT_LABELS and not (is_label_key(key) and is_label_value(value)) and _is_for_weave(key)
     ]
-    if SITE_LABEL in labels and ENABLE_LABEL not in labels and traefik_keys(labels):
+    if has_ignored_traefik_labels(labels):
         keys.append(ENABLE_LABEL)
     return {MARKER_PREFIX + _escape(key): "" for key in keys[:MAX_KEYS]}
 

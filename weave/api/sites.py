@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from weave.model.go_booleans import FALSE
+from weave.model.withheld_labels import traefik_keys
 
 if TYPE_CHECKING:
     from weave.api.check import FindingReport
@@ -114,12 +115,18 @@ class SitesReport(TypedDict):
     Findings: list[SiteFindingReport]
 
 
+NO_PROXY = "no proxy; to name one, run `weave sites proxy add PROJECT/SERVICE`"
 NO_SITES: SitesReport = {"Sites": [], "Proxies": [], "Allowed": [], "Domains": [], "Findings": []}
 
 
 def is_traefik_enabled(labels: Mapping[str, str]) -> bool:
     """Return whether a container's Traefik labels count. They do for an invalid value, which then gets a finding."""
     return labels.get(ENABLE_LABEL, "false") not in FALSE
+
+
+def has_ignored_traefik_labels(labels: Mapping[str, str]) -> bool:
+    """Return whether a container with `weave.site` has Traefik labels, but lacks `traefik.enable`."""
+    return SITE_LABEL in labels and ENABLE_LABEL not in labels and bool(traefik_keys(labels))
 
 
 def normalise_host_name(text: str) -> str:

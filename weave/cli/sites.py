@@ -6,7 +6,7 @@ from typing import cast
 
 import click
 
-from weave.api.sites import LAN_DNS_PORT, BackendState, ProxyReport, ProxyType, SitesReport
+from weave.api.sites import LAN_DNS_PORT, NO_PROXY, BackendState, ProxyReport, ProxyType, SitesReport
 from weave.api.text.formatting import align_columns
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.errors import RemoteError
@@ -38,7 +38,9 @@ def sites(as_json: bool) -> None:
 
 
 def _render_sites(report: SitesReport) -> Iterator[str]:
+    from weave.api.check import finding_to_json
     from weave.api.text.check import format_finding
+    from weave.diagnosis.findings.sites import listed_site_findings
 
     rows = [
         (site["Name"], site["Project"], row["Container"], row["NickName"], row["Address"], row["Port"], row["State"])
@@ -49,12 +51,16 @@ def _render_sites(report: SitesReport) -> Iterator[str]:
         yield from align_columns([("SITE", "PROJECT", "CONTAINER", "HOST", "ADDRESS", "PORT", "STATE"), *rows])
         yield ""
     if not report["Proxies"]:
-        yield "no proxy; to name one, run `weave sites proxy add PROJECT/SERVICE`"
+        yield NO_PROXY
     elif not rows:
         yield "no container has the label traefik.enable=true or weave.site"
+    is_partitioned = any(row["Finding"]["Subject"] == "mesh" for row in report["Findings"])
+    absent = "on no reachable host" if is_partitioned else "not running"
     for proxy in report["Proxies"]:
-        where = f"on {', '.join(proxy['Hosts'])}" if proxy["Hosts"] else "not running"
+        where = f"on {', '.join(proxy['Hosts'])}" if proxy["Hosts"] else absent
         yield f"proxy: {proxy['Workload']} ({proxy['Type']}), {where}, reads {proxy['Source']}"
+    if stopped := report.get("Stopped"):
+        yield f"without a known container: {', '.join(stopped)}"
     if report["Allowed"]:
         yield f"allowed: {', '.join(report['Allowed'])}"
     for name, projects in report.get("Shared", {}).items():
@@ -64,6 +70,7 @@ def _render_sites(report: SitesReport) -> Iterator[str]:
         upstreams = f", public records from {', '.join(entry['Upstreams'])}" if entry.get("Upstreams") else ""
         yield f"domain: {entry['Name']}{lan}{upstreams}"
     yield from (format_finding(row["Finding"]) for row in report["Findings"])
+    yield from (format_finding(finding_to_json(finding)) for finding in listed_site_findings(report))
 
 
 @sites.group(name="proxy", cls=GroupWithSuggestions, epilog="Example: weave sites proxy add edge/traefik")

@@ -9,6 +9,7 @@ from dataclasses import replace
 import trio
 
 from weave.api import codes
+from weave.api.absence import assumes_absence
 from weave.api.errors import NotFound
 from weave.api.findings import Finding, Qualifier
 from weave.api.virtual_servers import vip_without_backends_warnings
@@ -29,8 +30,8 @@ from weave.diagnosis.name_check import (
 from weave.diagnosis.network_check import NetworkChecker
 from weave.diagnosis.observations import ConnectionObservations
 from weave.diagnosis.query_check import QueryChecker
-from weave.diagnosis.results import PathCheckResult
-from weave.diagnosis.status import RouterStatus
+from weave.diagnosis.results import CheckResult, PathCheckResult
+from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.diagnosis.trace.endpoints import (
     LAN,
     EndpointPairs,
@@ -97,6 +98,11 @@ class ConnectionChecker:
             queries = await self._query_checker.follow_unanswered_queries(self._cached_status(), findings, source)
             observed = replace(observed, unanswered_queries=queries)
         result = judge(observed)
+        with trio.move_on_at(deadline):
+            warnings = await self._network_checker.read_container_warnings(_list_containers(result))
+            observed = replace(observed, endpoint_warnings=warnings)
+            if any(map(assumes_absence, result.findings)):
+                observed = replace(observed, unknown_hosts=await self._network_checker.find_unknown_hosts())
         if result.path_results and any(error.has_code(*MISSING_RECORDS) for error in result.errors):
             mismatches = _domain_mismatches((await self._network_checker.observe_network()).findings)
             return replace(observed, findings=[*observed.findings, *mismatches])
@@ -106,12 +112,15 @@ class ConnectionChecker:
         return replace(observed, suspects=await self._network_checker.read_suspects(hosts))
 
     async def _observe_absent_container(self, source: str, destination: str, error: NotFound) -> ConnectionObservations:
-        """Explain a name of a container that is stopped or not attached; raise `error` for any other name."""
+        """Explain a name of a container that is stopped or not attached; raise `NotFound` for any other name."""
         status = self._cached_status()
         name = destination if source == LAN or matches_any_endpoint(status, source) else source
         if absent := await self._network_checker.find_absent_containers(name):
             return ConnectionObservations(source, destination, status.nickname, findings=absent)
-        raise error
+        causes = [
+            finding.reported_by(status.nickname).text for finding in await self._network_checker.find_unknown_hosts()
+        ]
+        raise NotFound(". ".join([*causes, str(error)]))
 
     async def _observe_all_addresses(
         self, source: str, destination: str, flow: TracedFlow, deadline: float
@@ -235,6 +244,13 @@ class ConnectionChecker:
             return ()
         flow = replace(flow, runs_extra_tests=False)
         return (await self._address_checker.check_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=False)).paths
+
+
+def _list_containers(result: CheckResult) -> list[Endpoint]:
+    """Return the containers at the ends of the probed paths, except those whose router has not responded."""
+    silent = {finding.host for finding in result.findings if finding.subject == "router"}
+    ends = (end for path in result.path_results for end in (path.trace.source, path.trace.destination))
+    return [end.overlay_endpoint for end in ends if end.overlay_endpoint and not end.is_host and end.host not in silent]
 
 
 def _find_differing_answer(observed: ConnectionObservations, pairs: EndpointPairs) -> Finding | None:

@@ -5,8 +5,9 @@ host       request   "v": 2 to ask for structured findings; "s": true to ask onl
                      without probes. An older router ignores "s". "p": true to run the workload probes too, and to
                      get the notes about what was not tested.
            response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings (see `trace.messages`)
-container  request   "n": the name of a container that is not on the weave network
-           response  "g": the findings that say why
+container  request   "n": the name of a container that is not on the weave network; "i": instead, the ids of attached
+                     containers. An older router ignores "i".
+           response  "g": the findings that say why, and a runtime that does not respond; for "i", those about the ids
 alive      response  none; the response proves that the router is responsive
 """
 
@@ -42,10 +43,10 @@ from weave.diagnosis.findings.underlay import (
     setting_mismatch_findings,
 )
 from weave.diagnosis.host_check import HostChecker
-from weave.diagnosis.judge.causes import LINK, merge_host_findings, sort_by_severity
+from weave.diagnosis.judge.causes import LINK, UNREACHABLE_HOSTS, merge_host_findings, sort_by_severity
 from weave.diagnosis.observations import AddressObservations, NetworkObservations
 from weave.diagnosis.results import PathCheckResult
-from weave.diagnosis.status import Peer, RouterStatus
+from weave.diagnosis.status import Endpoint, Peer, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint
 from weave.diagnosis.trace.messages import (
     MAX_TEXT,
@@ -60,7 +61,7 @@ from weave.errors import WeaveError
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
 from weave.system.concurrency import gather
-from weave.wire import Plain, expect_str
+from weave.wire import Plain, expect_list, expect_str
 
 TIMEOUT_S = 6.0
 """The timeout for other hosts. Most hosts respond within two seconds, but an overloaded host needs longer."""
@@ -68,6 +69,7 @@ EXTRA_TIMEOUT_S = 12.0
 """The timeout extension for a router that answered the liveness request and may have many containers to check."""
 SUSPECTS_S = 5.0
 """The timeout for the hosts on a failing path to report their settings."""
+MAX_CONTAINER_IDS = 64
 STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
 
@@ -140,8 +142,29 @@ class NetworkChecker:
 
     async def find_absent_containers(self, name: str) -> list[Finding]:
         """Ask each host whether its runtime has a stopped or unattached container with a name."""
+        findings = await self._query_containers({"o": "container", "n": name}, self._cached_status().peers)
+        return [finding for finding in findings if not finding.has_code(codes.RUNTIME_UNRESPONSIVE)]
+
+    async def find_unknown_hosts(self) -> list[Finding]:
+        """Return the findings about unreachable hosts, and about runtimes that do not respond."""
         status = self._cached_status()
-        request: Mapping[str, Plain] = {"o": "container", "n": name}
+        unreachable = [finding for finding in mesh_findings(status) if finding.has_code(*UNREACHABLE_HOSTS)]
+        return [*unreachable, *await self._query_containers({"o": "container", "n": ""}, status.peers)]
+
+    async def read_container_warnings(self, endpoints: Collection[Endpoint]) -> list[Finding]:
+        """Return what the hosts of some containers report about those containers."""
+        owners = {endpoint.peer for endpoint in endpoints}
+        request: Mapping[str, Plain] = {
+            "o": "container",
+            "n": "",
+            "i": [*sorted({endpoint.container_id for endpoint in endpoints})[:MAX_CONTAINER_IDS]],
+        }
+        return await self._query_containers(
+            request, [peer for peer in self._cached_status().peers if peer.name in owners]
+        )
+
+    async def _query_containers(self, request: Mapping[str, Plain], peers: Sequence[Peer]) -> list[Finding]:
+        status = self._cached_status()
 
         async def ask(peer: Peer) -> list[Finding]:
             with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the caller reports the name as unknown
@@ -152,15 +175,22 @@ class NetworkChecker:
                 return decode_findings(body, peer.nickname)
             return []
 
-        peers = [peer for peer in status.peers if peer.is_reachable]
-        return [finding for findings in await gather(ask, peers) for finding in findings]
+        reachable = [peer for peer in peers if peer.is_reachable]
+        return [finding for findings in await gather(ask, reachable) for finding in findings]
 
     async def handle_container_request(self, request: Body) -> Mapping[str, Plain]:
-        """Respond to a router with the reasons why the local containers with a name are not on the weave network."""
+        """Respond to a router with the findings about local containers."""
         name, status = expect_str(request.get("n"), "a name", max_len=MAX_TEXT), self._cached_status()
+        if ids := expect_list(request.get("i", []), "container ids", max_len=MAX_CONTAINER_IDS):
+            findings = self._components.check_only_findings()
+            about = [finding for finding in findings if finding.container and finding.container.container_id in ids]
+            return encode_findings(about, structured=True)
+        failures = await self._list_runtime_failures(status.nickname)
+        unresponsive = [failure for failure in failures if failure.has_code(codes.RUNTIME_UNRESPONSIVE)]
+        if unresponsive or not name:
+            return encode_findings(unresponsive, structured=True)
         containers = await self._inventory.list_containers(includes_stopped=True)
         attached = {endpoint.container_id for endpoint in status.endpoints if endpoint.is_local}
-        failures = await self._list_runtime_failures(status.nickname)
         return encode_findings(
             [*absent_container_findings(status.nickname, name, containers, attached, failures)], structured=True
         )

@@ -58,6 +58,10 @@ class ConnectionObservations:
     is_published_port_open: bool = False
     """The destination is a published port, and has accepted a connection from the source."""
     unanswered_queries: Sequence[QueryObservations] = ()
+    unknown_hosts: Sequence[Finding] = ()
+    """The unreachable hosts and the runtimes that do not respond, if a finding assumes that a container is absent."""
+    endpoint_warnings: Sequence[Finding] = ()
+    """What plain `weave check` reports about the containers at both ends."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +110,8 @@ class SiteObservations:
     """For `weave check HOSTNAME`, the requests for the site, and the probes of its proxies' ports."""
     addresses: Sequence[AddressObservations] = ()
     """For `weave check HOSTNAME`, the probes of its proxies' external IPs."""
+    unknown_hosts: Sequence[Finding] = ()
+    """For `weave check HOSTNAME`, the unreachable hosts and the runtimes that do not respond."""
 
 
 @dataclass(frozen=True, slots=True)

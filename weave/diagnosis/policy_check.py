@@ -3,7 +3,7 @@
 The check applies only to hosts without Kubernetes, whose policies select Docker's and Podman's containers.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -17,6 +17,7 @@ from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.diagnosis.findings.containers import container_display_name, dns_names_by_container
 from weave.diagnosis.findings.policy_coverage import (
     closed_port_finding,
+    denied_named_client_finding,
     ineffective_label_findings,
     list_containers_outside_weave,
     list_sidecars,
@@ -27,11 +28,13 @@ from weave.diagnosis.findings.policy_coverage import (
     ungoverned_link_findings,
 )
 from weave.diagnosis.gather.interfaces import read_links_by_container
-from weave.diagnosis.status import RouterStatus
+from weave.diagnosis.status import Endpoint, RouterStatus
+from weave.diagnosis.trace.endpoints import TraceEndpoint, named_endpoint_at
 from weave.diagnosis.trace.policy import NpcClient
 from weave.errors import WeaveError
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.labels import DEFAULT_NAMESPACE, NAMESPACE, Labels, namespaces_of
+from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL, read_policy_labels
 from weave.model.runtime_containers import RuntimeContainer
 from weave.model.withheld_labels import public_labels
 
@@ -39,6 +42,22 @@ MAX_PORTS = 64
 """The maximum number of published ports of one container that are evaluated. A range can have thousands."""
 RUNTIME_TIMEOUT_S = 1.0
 """On a host without policies, a slow runtime must not delay `weave check`."""
+MAX_SERVERS = 32
+"""The maximum number of containers per host whose listening ports are compared with the policy labels."""
+ListPorts = Callable[[TraceEndpoint], Awaitable[tuple[Sequence[tuple[str, int]], list[Finding]]]]
+
+
+def _has_entries(endpoint: Endpoint | None, label: str) -> bool:
+    return endpoint is not None and bool(read_policy_labels(endpoint.labels).get(label))
+
+
+def _list_named_servers(status: RouterStatus) -> list[TraceEndpoint]:
+    """Return the local containers that have `weave.allow`, and then those that a label `weave.egress` may name."""
+    has_egress = any(_has_entries(endpoint, EGRESS_LABEL) for endpoint in status.endpoints)
+    local = {row.container_id: row for row in status.endpoints if row.is_local and row.addresses and not row.is_host}
+    servers = [row for row in local.values() if has_egress or _has_entries(row, ALLOW_LABEL)]
+    servers.sort(key=lambda row: not _has_entries(row, ALLOW_LABEL))
+    return [named_endpoint_at(status, row.addresses[0].ip) for row in servers[:MAX_SERVERS]]
 
 
 class PolicyCoverageChecker:
@@ -51,8 +70,10 @@ class PolicyCoverageChecker:
         inventory: RuntimeInventory,
         attachments: Callable[[], Sequence[ContainerAttachment]],
         foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
+        list_listening_ports: ListPorts,
         selector_keys: Callable[[], Collection[str]] = tuple,
     ) -> None:
+        self._list_listening_ports = list_listening_ports
         self._selector_keys = selector_keys
         self._npc_client = policy
         self._components = components
@@ -68,6 +89,8 @@ class PolicyCoverageChecker:
         findings = [replace(finding, host=host) for finding in await self._components.query_findings()]
         try:
             findings += await self._check_interfaces(status)
+            for server in _list_named_servers(status):
+                findings += await self._check_named_clients(status, server)
             attached = {attachment.container for attachment in self._list_attachments()}
             containers = await self._inventory.list_containers()
             attached |= {attachment.container for attachment in self._list_attachments()}  # started in the meantime
@@ -110,6 +133,18 @@ class PolicyCoverageChecker:
                 name = container_display_name(container, names)
                 findings += ungoverned_link_findings(status.nickname, name, ungoverned, policies)
         return findings
+
+    async def _check_named_clients(self, status: RouterStatus, server: TraceEndpoint) -> list[Finding]:
+        """Warn if a client that a label names can reach no port on which a container listens. Send no probes."""
+        ports, warnings = await self._list_listening_ports(server)
+        if not ports:
+            is_server = _has_entries(server.overlay_endpoint, ALLOW_LABEL)
+            return [
+                warning for warning in warnings if is_server and warning.has_code(codes.LISTENERS_ON_OTHER_ADDRESSES)
+            ]
+        flows = [f"{protocol}/{port}" for protocol, port in sorted(ports)]
+        denials = await self._npc_client.list_denied_named_clients(server.address, flows)
+        return [denied_named_client_finding(status, server, flows, denial) for denial in denials]
 
     async def _list_matching_policies(self, container: RuntimeContainer) -> list[str]:
         labels = public_labels(container.labels, self._selector_keys())

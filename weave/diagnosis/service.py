@@ -12,7 +12,7 @@ import trio
 from weave.api import codes
 from weave.api.check import CheckReport, pluralise
 from weave.api.control import SecondaryInterfaceAttachment
-from weave.api.findings import UNCLASSIFIED
+from weave.api.findings import UNCLASSIFIED, Finding
 from weave.api.report import Report
 from weave.api.samples import Sample, SampleKind
 from weave.api.text.completion import reject_secondary_ips
@@ -109,7 +109,13 @@ class DiagnosisService:
         queries = QueryChecker(names, addresses, kube_services, components)
         cluster = ClusterChecker(self.tracer, paths, addresses, kube_services, self._startup_checker)
         coverage = PolicyCoverageChecker(
-            policy, components, inventory, containers.attachments, foreign_interfaces, lambda: containers.selector_keys
+            policy,
+            components,
+            inventory,
+            containers.attachments,
+            foreign_interfaces,
+            paths.list_listening_ports,
+            lambda: containers.selector_keys,
         )
         self._network_checker = NetworkChecker(
             mesh=mesh,
@@ -217,12 +223,18 @@ class DiagnosisService:
         """Request a site through each proxy, and probe the proxies' ports and external IPs."""
         self._cached_status.invalidate()
         ingress: list[IngressProbe] = []
+        unknown_hosts: list[Finding] = []
+
+        async def find_unknown_hosts() -> None:
+            unknown_hosts.extend(await self._network_checker.find_unknown_hosts())
+
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(find_unknown_hosts)
             nursery.start_soon(self._probe_ingress, ingress, name)
             servers = self._components.virtual_servers()
             site = await observe_proxy_vips(self._cached_status(), self._address_checker, servers, name)
         summary = f"{name}: {pluralise(sum(probe.is_served for probe in ingress), 'request')} answered"
-        return build_report(replace(site, ingress=ingress, summary=summary), record=record)
+        return build_report(replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts), record=record)
 
     async def _probe_ingress(self, results: list[IngressProbe], site: str = "") -> None:
         results.extend(await self._ingress_checker.probe_all_hosts(site))

@@ -12,12 +12,12 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding
-from weave.api.sites import SiteBackendReport
 from weave.api.virtual_servers import VirtualServer
 from weave.diagnosis.address_check import AddressChecker
 from weave.diagnosis.findings.sites import (
     SitePath,
     backend_findings,
+    group_backends_by_site,
     list_proxy_ips,
     list_site_paths,
     qualify_site_outage,
@@ -45,7 +45,7 @@ DEADLINE_S = 16.0
 
 async def observe_sites(status: RouterStatus, checker: PathChecker, startup: StartupChecker) -> list[SiteObservations]:
     """Return the observations of each site."""
-    backends = _group_backends_by_site(status)
+    backends = group_backends_by_site(() if status.raw_report is None else status.raw_report.get("Sites", ()))
     paths = {name: list_site_paths(rows) for name, rows in backends.items()}
     ordered = list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(*paths.values())))))
     outcomes = await _probe_paths(status, checker, ordered)
@@ -56,9 +56,9 @@ async def observe_sites(status: RouterStatus, checker: PathChecker, startup: Sta
         untested = [outcome for outcome in probed if isinstance(outcome, Finding)]
         connections = [outcome for outcome in probed if isinstance(outcome, ConnectionObservations)]
         findings = [
-            qualify_site_outage(finding, rows, status.drained_hosts) if finding.has_code(codes.SITE_DOWN) else finding
-            for finding in (*backend_findings(name, rows), *untested)
+            qualify_site_outage(finding, rows, status.drained_hosts) for finding in backend_findings(name, rows)
         ]
+        findings += untested
         if paths[name] and not probed:
             findings.append(codes.SITE_NOT_PROBED.finding(name=name))
         sites.append(SiteObservations(name, findings, connections, starting_ips=starting))
@@ -85,14 +85,6 @@ async def _find_starting_backends(
     paths = (path for outcome in outcomes if not isinstance(outcome, Finding) for path in outcome.probed.paths)
     failed = [*{path.trace.destination.address for path in paths if not is_path_working(path)}]
     return frozenset(compress(failed, await gather(startup.is_starting, failed)))
-
-
-def _group_backends_by_site(status: RouterStatus) -> dict[str, list[SiteBackendReport]]:
-    """Return the backends of each host name. The report has one row for each project that uses the host name."""
-    backends: dict[str, list[SiteBackendReport]] = {}
-    for site in () if status.raw_report is None else status.raw_report.get("Sites", ()):
-        backends.setdefault(site["Name"], []).extend(site["Backends"])
-    return backends
 
 
 async def _probe_paths(

@@ -88,6 +88,8 @@ class ContainerDetails:
     health: Health = Health.HEALTHY
     is_restarting: bool = False
     """The container has exited, and waits for its restart policy. Only Docker reports that."""
+    polls_provider: bool = False
+    """The container's command has the URL of weave's provider for Traefik. Only Docker reports that."""
     addresses: tuple[IPAddress, ...] = ()
     """The container's IPs in all its networks. Only Docker reports them."""
     netns_owner: str = ""

@@ -37,13 +37,14 @@ from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
 from weave.npc.explain.bypasses import find_bypassed_denials, find_namespace_escapes
-from weave.npc.explain.closed_ports import find_closed_ports
+from weave.npc.explain.closed_ports import Ports, find_closed_ports
 from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.label_matches import list_policies_matching_labels
+from weave.npc.explain.named_peers import find_denied_named_clients
 from weave.npc.explain.unmatched import find_unmatched_selectors, unmatchable_peer_warnings
 from weave.npc.placement import PodSource
 from weave.npc.policy.label_policies import list_label_policies
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.matching import ConnectionEndpoint, PolicyIndex
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterSnapshot,
@@ -149,6 +150,7 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
             Route("/policy/selecting", _json_handler(partial(_get_selecting_policies, controller))),
             Route("/policy/matching", _json_handler(partial(_get_matching_policies, controller))),
             Route("/policy/closed", _json_handler(partial(_get_closed_ports, controller))),
+            Route("/policy/named", _json_handler(partial(_get_denied_named_clients, controller))),
             Route("/policy/subjects", _json_handler(partial(_get_subjects, controller))),
             Route("/policy/missed", missed, methods=["POST"]),
             Route("/policy/reload", _json_handler(partial(_reload_files, controller)), methods=["POST"]),
@@ -577,16 +579,22 @@ def _get_matching_policies(controller: PolicyController, request: Request) -> ob
 
 def _get_closed_ports(controller: PolicyController, request: Request) -> object:
     """Return the `?ports=` of the pod at `?address=` that are closed to unknown clients, or bypass a deny rule."""
+    server = _parse_server(controller, request)
+    return {"closed": find_closed_ports(*server), "bypassed": list(islice(find_bypassed_denials(*server), 1))}
+
+
+def _get_denied_named_clients(controller: PolicyController, request: Request) -> object:
+    """Return a client that a label names, and that is denied at all `?ports=` of the pod at `?address=`."""
+    return {"denied": list(islice(find_denied_named_clients(*_parse_server(controller, request)), 1))}
+
+
+def _parse_server(controller: PolicyController, request: Request) -> tuple[PolicyIndex, ConnectionEndpoint, Ports]:
     policies = PolicyIndex(
         ClusterSnapshot() if controller.compiler_input is None else controller.compiler_input.cluster
     )
     server = policies.endpoint_at(ip_address(request.query_params.get("address", "")))
     parsed = map(parse_port, request.query_params.get("ports", "").split(","))
-    ports = [(protocol, port) for protocol, port in parsed if protocol]
-    return {
-        "closed": find_closed_ports(policies, server, ports),
-        "bypassed": list(islice(find_bypassed_denials(policies, server, ports), 1)),
-    }
+    return policies, server, [(protocol, port) for protocol, port in parsed if protocol]
 
 
 def _trace_loaded_rules(controller: PolicyController, request: Request) -> object:

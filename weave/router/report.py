@@ -361,8 +361,8 @@ def dns_report(
     }
 
 
-def ipam_report(view: IpamView) -> IpamReport:
-    """Return the IPAM section of the status report."""
+def ipam_report(view: IpamView, stored_nicknames: Mapping[PeerName, str]) -> IpamReport:
+    """Return the IPAM section of the status report. A restarted mesh lacks the nicknames of unreachable hosts."""
     return {
         "Status": view.status,
         "Code": view.code,
@@ -383,7 +383,7 @@ def ipam_report(view: IpamView) -> IpamReport:
                 "Token": str(range_.token),
                 "Size": range_.size,
                 "Peer": range_.peer,
-                "Nickname": range_.nickname,
+                "Nickname": range_.nickname or stored_nicknames.get(range_.peer, ""),
                 "IsKnownPeer": range_.is_known,
                 "Version": range_.version,
             }
@@ -392,7 +392,7 @@ def ipam_report(view: IpamView) -> IpamReport:
         "Owners": [
             {
                 "Peer": owner.peer,
-                "Nickname": owner.nickname,
+                "Nickname": owner.nickname or stored_nicknames.get(owner.peer, ""),
                 "IPs": owner.size,
                 "Percent": owner.percent,
                 "Active": owner.active,

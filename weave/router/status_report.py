@@ -3,6 +3,7 @@
 import trio
 
 from weave import __version__
+from weave.api.absence import defer_fix
 from weave.api.report import Report
 from weave.controllers.report_rows import DnsRecordRowCache
 from weave.controllers.router_core import RouterCore
@@ -15,7 +16,8 @@ def status_report(core: RouterCore, name_rows: DnsRecordRowCache, *, is_ready: b
     nicknames = core.mesh.core.nicknames()
     mtu = core.datapath.mtu
     tunnels = {} if core.secure_links is None else core.secure_links.tunnel_qualities()
-    rings = [] if core.ipam is None else [report.ipam_report(view) for view in core.ipam.views()]
+    stored_nicknames, unreachable = core.hosts.nicknames(), core.hosts.list_unreachable_nicknames()
+    rings = [] if core.ipam is None else [report.ipam_report(view, stored_nicknames) for view in core.ipam.views()]
     return {
         "Ready": is_ready,
         "Version": __version__,
@@ -28,7 +30,7 @@ def status_report(core: RouterCore, name_rows: DnsRecordRowCache, *, is_ready: b
             uid=core.mesh_instance_id,
             mtu=mtu,
             refused=core.component_registry.rejected_message_counts(),
-            warnings=core.component_registry.warnings(),
+            warnings=[defer_fix(warning, unreachable) for warning in core.component_registry.warnings()],
             now=now,
         ),
         "IPAM": rings[0] if rings else None,

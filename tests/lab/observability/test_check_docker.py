@@ -19,7 +19,7 @@ def hosts() -> Iterator[DockerHosts]:
         yield made
 
 
-def expect(hosts: DockerHosts, status: int, *texts: str, args: tuple[str, ...] = ()) -> None:
+def expect(hosts: DockerHosts, status: int, *texts: str, args: tuple[str, ...] = ()) -> str:
     done = hosts.net.until(
         lambda: hosts.net.lab.execute("h1", "weave", "check", *args, timeout=DEADLINE_S),
         lambda done: done.returncode == status and all(text in done.stdout for text in texts),
@@ -27,6 +27,7 @@ def expect(hosts: DockerHosts, status: int, *texts: str, args: tuple[str, ...] =
         DEADLINE_S,
     )
     print(done.stdout)
+    return done.stdout
 
 
 @pytest.mark.parametrize(
@@ -40,6 +41,20 @@ def test_a_failed_start_is_an_error_until_the_container_is_removed(hosts: Docker
         expect(hosts, 1, "BROKEN container on h1: Docker cannot start the container web in shop", step, args=args)
     docker.run("rm", "web")
     expect(hosts, 0)
+
+
+@pytest.mark.exhaustive
+def test_a_crash_is_a_warning_and_a_stop_is_not(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    scripts = {"crashed": "exit 3", "stopped": "trap 'exit 3' TERM; sleep 3600 & wait"}
+    compose = ("--label=com.docker.compose.project=shop", "--label=com.docker.compose.service=job")
+    try:
+        for name, script in scripts.items():
+            docker.run("run", "-d", f"--name={name}", "--network=shop", *compose, IMAGE, "sh", "-c", script)
+        docker.run("stop", "--time=1", "stopped")
+        assert "container stopped" not in expect(hosts, 0, "? container on h1: the container crashed is stopped")
+    finally:
+        docker.call("rm", "-f", *scripts)
 
 
 def test_a_network_that_no_container_can_join_is_an_error(hosts: DockerHosts) -> None:

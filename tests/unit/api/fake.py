@@ -227,7 +227,7 @@ class FakeSites:
     async def start(self) -> "FakeSites":
         return self
 
-    def report(self) -> SitesReport:
+    async def report(self) -> SitesReport:
         return self.the_report
 
     async def put(self, kind: str, name: str, arguments: Sequence[str] = ()) -> None:
@@ -542,7 +542,7 @@ class FakeControl:
             "policy_set": (self.policy_set,),
             "revocation": (self.revocation_controller, self.invitations, None),
             "services": (self.services, self.services),
-            "sites": (self.sites.start, lambda: True),
+            "sites": (self.sites.start, self.sites.report),
             "vip": (self.drain,),
         }
         operations = [*network_routes.api_operations(self.networks.network_reports, self.remove_docker_networks)]

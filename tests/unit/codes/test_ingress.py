@@ -119,7 +119,9 @@ def check(*changes: Change) -> CheckReport:
             firewall("-i eth0"),
             h1(list_uplinks=["eth0", "wg0"]),
         ),
-        case("ingress-not-tested", OK, "a firewall before the host", ports(80), *NOT_ARRIVED),
+        case("ingress-not-tested", OK, "a firewall before the host", ports(5432), *NOT_ARRIVED),
+        case("published-port-filtered", WARNING, "80/tcp", ports(80), *NOT_ARRIVED),
+        case("published-port-filtered", WARNING, "8000/tcp", proxy({8000: PAGE}), *NOT_ARRIVED),
         case(
             "ingress-not-tested",
             OK,

@@ -220,7 +220,7 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
         "broken mesh: the router of h3 cannot be reached: no connection to 10.0.0.3: connection refused; start "
         "the router on that host",
     ),
-    (alone, f"broken mesh: this host cannot reach any peer: no connection to 10.0.0.9:6783: no answer; {DROPPED}"),
+    (alone, f"broken mesh: this host cannot reach any peer (h2): no connection to 10.0.0.9:6783: no answer; {DROPPED}"),
     (
         link(Mode="none", Reason="that peer cannot"),
         f"broken link: there is no data path to h2: that peer cannot; {codes.LINK_DOWN.remedy}",
@@ -413,7 +413,7 @@ def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
         {**failure("10.0.0.9:40000", RefusalReason.REVOKED.message), "Outbound": False}
     ]
     assert found(reported) == [
-        "broken mesh: this host cannot reach any peer; check that the other routers are running "
+        "broken mesh: this host cannot reach any peer (h2); check that the other routers are running "
         "and that TCP 6783 is open"
     ]
 

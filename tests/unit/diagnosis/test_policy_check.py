@@ -16,6 +16,7 @@ from tests.unit.controllers.containers.inventory import inventory_of
 from tests.unit.npc.idle_controller import controller, endpoint
 from tests.unit.npc.source.updates import upsert
 from weave.api.control import ContainerAttachment
+from weave.api.findings import Finding
 from weave.api.severity import BROKEN, WARNING, is_broken, severity_of
 from weave.controllers.component import ComponentRegistry
 from weave.diagnosis.judge.verdict import judge
@@ -55,6 +56,10 @@ INVENTORY = inventory_of(
 )
 
 
+async def list_no_ports(_endpoint: object) -> tuple[list[tuple[str, int]], list[Finding]]:
+    return [], []
+
+
 @asynccontextmanager
 async def serve_policy(directory: Path, *more: Any) -> AsyncIterator[NpcClient]:
     npc = controller(directory)
@@ -80,7 +85,9 @@ def host(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def test_check_reports_an_ungoverned_container_and_a_closed_port(tmp_path: Path) -> None:
     async with serve_policy(tmp_path) as client:
-        checker = PolicyCoverageChecker(client, ComponentRegistry(), INVENTORY, lambda: ATTACHMENTS, lambda: FOREIGN)
+        checker = PolicyCoverageChecker(
+            client, ComponentRegistry(), INVENTORY, lambda: ATTACHMENTS, lambda: FOREIGN, list_no_ports
+        )
         ungoverned, closed = await checker.check(parse_status(report()))
     assert (ungoverned.code, is_broken(ungoverned), "native" in ungoverned.cause) == ("policy-not-enforced", True, True)
     assert (severity_of(closed), closed.remedy.endswith('{"ports": [{"port": 80, "protocol": "TCP"}]}')) == (
@@ -116,7 +123,9 @@ async def test_check_reports_a_policy_that_matches_only_a_sidecar(
         RuntimeContainer("sidecar", "sidecar", LABELS, ContainerNetworking(netns_owner="db")),
     )
     async with serve_policy(tmp_path) as client:
-        checker = PolicyCoverageChecker(client, ComponentRegistry(), inventory, lambda: ATTACHMENTS, lambda: FOREIGN)
+        checker = PolicyCoverageChecker(
+            client, ComponentRegistry(), inventory, lambda: ATTACHMENTS, lambda: FOREIGN, list_no_ports
+        )
         if expected:
             assert_replayed("policy-misses-shared-netns", BROKEN, await checker.check(parse_status(report())))
         assert [finding.code for finding in await checker.check(parse_status(report()))] == expected
@@ -134,7 +143,12 @@ async def test_check_reports_a_policy_that_selects_a_pod_only_through_a_containe
     inventory = inventory_of(RuntimeContainer("db", "shop", labels, ContainerNetworking(), pod_labels=pod_labels))
     async with serve_policy(tmp_path) as client:
         checker = PolicyCoverageChecker(
-            client, ComponentRegistry(), inventory, lambda: [replace(ATTACHMENTS[0], labels=labels)], tuple
+            client,
+            ComponentRegistry(),
+            inventory,
+            lambda: [replace(ATTACHMENTS[0], labels=labels)],
+            tuple,
+            list_no_ports,
         )
         findings = await checker.check(parse_status(report()))
     assert bool(findings) is is_reported
@@ -169,7 +183,9 @@ async def test_check_reports_a_namespace_that_an_image_has_chosen(
     )
     attachments = list(ATTACHMENTS)
     async with serve_policy(tmp_path, OPEN_SHOP) as client:
-        checker = PolicyCoverageChecker(client, ComponentRegistry(), inventory, lambda: attachments, tuple)
+        checker = PolicyCoverageChecker(
+            client, ComponentRegistry(), inventory, lambda: attachments, tuple, list_no_ports
+        )
         assert await checker.check(parse_status(report())) == []  # attached without the labels
         attachments[0] = replace(attachments[0], labels=labels)
         findings = await checker.check(parse_status(report()))
@@ -187,7 +203,7 @@ async def test_check_reports_a_policy_label_without_effect_although_no_controlle
         RuntimeContainer("sidecar", "sidecar", labels, ContainerNetworking(netns_owner="db")),
     )
     checker = PolicyCoverageChecker(
-        NpcClient(tmp_path / "npc.sock"), ComponentRegistry(), inventory, lambda: ATTACHMENTS, tuple
+        NpcClient(tmp_path / "npc.sock"), ComponentRegistry(), inventory, lambda: ATTACHMENTS, tuple, list_no_ports
     )
     findings = await checker.check(parse_status(report()))
     assert [finding.code for finding in findings] == ["policy-label-not-attached", *["policy-label-not-enforced"] * 2]

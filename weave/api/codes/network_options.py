@@ -1,4 +1,4 @@
-"""The findings about the options and the published ports of Docker networks."""
+"""The findings about the Docker daemon, and about the options and the published ports of its networks."""
 
 from weave.api.findings import Basis, FindingType
 
@@ -52,6 +52,13 @@ GWBRIDGE_TOO_SMALL = FindingType(
     "the subnet {subnet} of docker_gwbridge limits all weave networks of this host to {capacity} running containers",
     remedy="stop these containers, run `docker network rm docker_gwbridge`, and start them again; if this warning "
     "remains, add a larger pool to dockerd's `default-address-pools`",
+)
+RUNTIME_UNRESPONSIVE = FindingType(
+    "runtime-unresponsive",
+    "container",
+    "Docker is stopped or does not respond, so the containers of this host are down or unknown",
+    remedy="start Docker, or read its log; if this host no longer uses Docker, run `weave config set docker off`",
+    explains=("service-empty", "site-proxy-missing", "site-without-proxy", "selector-unmatched", "published-port-dead"),
 )
 DOCKER_HAIRPIN_BLOCKED = FindingType(
     "docker-hairpin-blocked",

@@ -94,14 +94,15 @@ SITE_LABEL_SUPPRESSED = FindingType(
 SITE_LABELS_NOT_ENABLED = FindingType(
     "site-labels-not-enabled",
     "sites",
-    "container {container} has weave.site, but its Traefik labels have no effect, because it lacks traefik.enable",
+    "the Traefik labels of container {container} have no effect, because it lacks traefik.enable",
     remedy="set the label traefik.enable to true or false, and recreate the container",
 )
 SITE_MIDDLEWARES_IGNORED = FindingType(
     "site-middlewares-ignored",
     "sites",
-    "Caddy serves {name} of container {container} without its Traefik routers and middlewares, such as a login",
+    "{proxy} serves {name} of container {container} without {middlewares}",
     remedy="remove the label weave.site, or the Traefik labels",
+    meaning="a site is served without a login in its labels, because the proxy is Caddy or no router uses the login",
 )
 SITE_ROUTER_ON_OTHER_CONTAINER = FindingType(
     "site-router-on-other-container",

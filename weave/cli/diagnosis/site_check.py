@@ -1,5 +1,6 @@
 """`weave check HOSTNAME`: request a site through each proxy, and probe the path from each proxy to each backend."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -8,9 +9,9 @@ import click
 from weave.api import codes
 from weave.api.check import parse_finding, pluralise
 from weave.api.client import Refused
-from weave.api.findings import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.api.legacy_text import upgrade_legacy_check_report
-from weave.api.sites import NO_SITES, BackendState, normalise_host_name
+from weave.api.sites import NO_PROXY, NO_SITES, BackendState, SitesReport, normalise_host_name
 from weave.cli.common import router_client, suggest_similar_name
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
@@ -29,24 +30,38 @@ def observe_site(argument: str) -> SiteObservations:
         report = fetch_sites()
     name = normalise_host_name(argument) or argument
     backends = [row for site in report["Sites"] if site["Name"] == name for row in site["Backends"]]
+    related = [parse_finding(row["Finding"]) for row in report["Findings"] if name in row["Sites"] or not row["Sites"]]
+    unreachable = [finding for finding in related if finding.has_code(codes.PEER_UNREACHABLE)]
+    findings = [finding for finding in related if finding not in unreachable]
     if not backends and name in report.get("Stopped", ()):
-        stopped = codes.SITE_DOWN.finding(name=name, states="its containers are stopped, or no longer have its labels")
-        return SiteObservations(name, [stopped.qualified(Qualifier.STOPPED)], summary=f"{name}: no container up")
-    if not backends:
-        similar = suggest_similar_name(name, [site["Name"] for site in report["Sites"]])
-        raise click.UsageError(
-            f"specify both FROM and TO, a host name of `weave sites`, or nothing to check all hosts{similar}"
+        unknown_hosts = _request_site(name).unknown_hosts
+        states = (
+            "no reachable host runs one"
+            if unknown_hosts
+            else "its containers are stopped, or no longer have its labels"
         )
-    lacks_proxy = not any(row["ProxyAddresses"] for row in backends)  # otherwise the requests test the proxies
-    related = (row for row in report["Findings"] if name in row["Sites"] or (lacks_proxy and not row["Sites"]))
-    findings = [parse_finding(row["Finding"]) for row in related]
+        stopped = codes.SITE_DOWN.finding(name=name, states=states).qualified(Qualifier.STOPPED)
+        warnings = [finding.qualified(Qualifier.UNCONFIRMED) for finding in findings]
+        return SiteObservations(
+            name, [stopped, *warnings], summary=f"{name}: no container up", unknown_hosts=unknown_hosts
+        )
+    if not backends:
+        raise click.UsageError(_explain_unknown_site(name, report, related))
     findings += backend_findings(name, backends, has_proxy=any(proxy["Hosts"] for proxy in report["Proxies"]))
     results = [_observe_path(*path) for path in list_site_paths(backends)[:MAX_PATHS]]
     up = sum(row["State"] == BackendState.UP for row in backends)
     summary = f"{name}: {up} of {pluralise(len(backends), 'container')} up, {pluralise(len(results), 'path')} probed"
-    front = _request_site(name) if up else SiteObservations(name, ())
+    front = _request_site(name) if up else SiteObservations(name, (), unknown_hosts=unreachable)
     summary += f", {pluralise(sum(probe.is_served for probe in front.ingress), 'request')} answered"
     return replace(front, findings=[*findings, *front.findings], connections=results, summary=summary)
+
+
+def _explain_unknown_site(name: str, report: SitesReport, related: Sequence[Finding]) -> str:
+    """Return why a site may be missing from the list, and then the usage. Without a proxy, no host lists its sites."""
+    reasons = [finding.text for finding in related] or ([] if report["Proxies"] else [NO_PROXY])
+    similar = suggest_similar_name(name, [site["Name"] for site in report["Sites"]])
+    usage = f"specify both FROM and TO, a host name of `weave sites`, or nothing to check all hosts{similar}"
+    return "\n".join([*reasons, usage]) if "." in name else usage
 
 
 def _request_site(name: str) -> SiteObservations:

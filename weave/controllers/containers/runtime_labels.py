@@ -8,10 +8,11 @@ projects can use the same label.
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import PurePosixPath
 
 from weave.api.address_request import AddressRequest, DynamicIpRequest
-from weave.api.findings import THIS_HOST, Finding
+from weave.api.findings import THIS_HOST, ContainerRef, Finding
 from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding, mark_unusable_labels
 from weave.api.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
 from weave.api.text.ids import short_id
@@ -96,7 +97,8 @@ def build_ignored_label_component(containers: AttachmentManager) -> Component:
             if ignored := find_ignored_keys({**attachment.labels, **attachment.withheld_labels}):
                 names = {fqdn.partition(".")[0] for fqdn in attachment.fqdns} - {short_id(container)}
                 name = identify_workload(container, sorted(names), attachment.labels).container_name
-                yield from (ignored_label_finding(THIS_HOST, name, key) for key in ignored)
+                for key in ignored:
+                    yield replace(ignored_label_finding(THIS_HOST, name, key), container=ContainerRef(container, name))
 
     return Component(name="ignored labels", warnings=list_findings, check=CheckInputs(findings=list_findings))
 

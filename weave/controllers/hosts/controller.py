@@ -130,6 +130,11 @@ class HostController:
         removed = self._mesh.core.removed_peers()
         return {name: host.nickname for name, host in self.directory.hosts.items() if name not in removed}
 
+    def list_unreachable_nicknames(self) -> list[str]:
+        """Return the hosts that were not removed, and whose router this host cannot reach."""
+        connected = self._presence.current.connected
+        return sorted(nickname or peer for peer, nickname in self.nicknames().items() if peer not in connected)
+
     def refresh(self) -> None:
         """Read the peer records. The nicknames change at once; the addresses and the state file follow."""
         self._update_directory()

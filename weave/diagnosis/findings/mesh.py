@@ -8,10 +8,12 @@ from weave.api import codes
 from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.presence import HostState
 from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
+from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.findings.ipam import ipam_findings
 from weave.diagnosis.status import MeshConnection, Peer, PeerLink, RangeOwner, RouterStatus
 from weave.model.connection_failures import ConnectionFailure, FailureCode
 
+MAX_LISTED = 3
 WARNING_LOSS_PERCENT = 5.0
 """The packet loss that triggers a warning. Lower loss is normal: an overloaded host drops some sleeve packets."""
 BROKEN_LOSS_PERCENT = 50.0
@@ -137,11 +139,12 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
     if are_all_peers_unreachable(status):
         hosts = unreachable_hosts(status)
         is_harmless = unused.issuperset(hosts) if hosts else _is_alone_by_design(status)
-        isolated = codes.MESH_ISOLATED.finding(other_host=next(iter(hosts), ""), port=status.control_port).qualified_if(
-            is_harmless, Qualifier.UNUSED
-        )
+        isolated = codes.MESH_ISOLATED.finding(other_host=next(iter(hosts), ""), port=status.control_port)
+        if hosts:
+            isolated = replace(isolated, cause=f"{isolated.cause} ({abbreviate_list(hosts, MAX_LISTED)})")
+        isolated = isolated.qualified_if(is_harmless, Qualifier.UNUSED)
         causes = [(connection, failure) for connection, failure in failing if failure.code != FailureCode.REVOKED]
-        yield isolated.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else isolated
+        yield isolated.with_root_cause(_connection_finding(status, *causes[0])) if causes else isolated
         return
     remote_ips = {link.peer: link.remote_ip for link in status.links if link.remote_ip is not None}
     for peer in (peer for peer in peers_excluding_removed(status) if not peer.is_reachable):
@@ -153,18 +156,16 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
         unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name).qualified_if(
             peer.display_name in unused, Qualifier.UNUSED
         )
-        yield (
-            unreachable.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else unreachable
-        )
+        yield unreachable.with_root_cause(_connection_finding(status, *causes[0])) if causes else unreachable
     for owner in _range_owners_not_in_topology(status):
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
         else:
-            yield codes.RANGE_OWNER_UNREACHABLE.finding(peer=owner.display_name, ips=owner.ip_count).qualified_if(
-                owner.display_name in unused, Qualifier.UNUSED
-            )
+            yield codes.RANGE_OWNER_UNREACHABLE.finding(
+                other_host=owner.display_name, peer=owner.display_name, ips=owner.ip_count
+            ).qualified_if(owner.display_name in unused, Qualifier.UNUSED)
     for connection, failure in failing:
-        yield _connection_finding(connection, failure, status.control_port)
+        yield _connection_finding(status, connection, failure)
 
 
 def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
@@ -222,15 +223,18 @@ def _failing_connections(status: RouterStatus) -> list[tuple[MeshConnection, Con
     ]
 
 
-def _connection_finding(connection: MeshConnection, failure: ConnectionFailure, port: int) -> Finding:
-    return FINDING_TYPE_BY_FAILURE.get(failure.code, codes.PEER_CONNECTION_FAILED).finding(
+def _connection_finding(status: RouterStatus, connection: MeshConnection, failure: ConnectionFailure) -> Finding:
+    finding = FINDING_TYPE_BY_FAILURE.get(failure.code, codes.PEER_CONNECTION_FAILED).finding(
         direction="to" if connection.is_outbound else "from",
         address=connection.address,
         host=connection.address.rpartition(":")[0] or connection.address,
-        port=port,
+        port=status.control_port,
         reason=failure.cause,
         remedy=failure.remedy,
     )
+    if failure.code == FailureCode.UNRESOLVED and unreachable_hosts(status):  # the name may be that of such a host
+        return replace(finding, remedy="check this host's uplink and name servers, and the host name", fix_command="")
+    return finding
 
 
 def _link_findings(status: RouterStatus, link: PeerLink, answering_hosts: Collection[str]) -> Iterator[Finding]:

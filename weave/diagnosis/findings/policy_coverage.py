@@ -1,13 +1,17 @@
 """Find the traffic of Docker and Podman containers that network policy cannot govern, or that it closes. No I/O."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding
 from weave.api.text.formatting import abbreviate_list
+from weave.diagnosis.status import RouterStatus
+from weave.diagnosis.trace.endpoints import TraceEndpoint, named_endpoint_at
+from weave.model.addresses import ip_address
 from weave.model.policy_labels import ALLOW_LABEL, read_policy_labels
 from weave.model.runtime_containers import RuntimeContainer
 from weave.netlink.replies import NetworkDevice
@@ -124,6 +128,23 @@ def _label_findings(
     for label, text in read_policy_labels(container.labels).items():
         if in_force.get(label) != text:
             yield codes.POLICY_LABEL_NOT_ENFORCED.finding(host, label=label, container=container.name, reason=reason)
+
+
+def denied_named_client_finding(
+    status: RouterStatus, server: TraceEndpoint, flows: Sequence[str], denial: Mapping[str, str]
+) -> Finding:
+    """Return the warning for an entry of weave-npc's response to `GET /policy/named`."""
+    client = named_endpoint_at(status, ip_address(denial["client"]))
+    finding = codes.POLICY_DENIES.finding(
+        status.nickname,
+        flow=f"{flows[0]} from {client.display_name} to {server.display_name}",
+        direction=denial["direction"],
+        error=denial["policy"],
+        request=f"{client.address} {server.address} {flows[0]}",
+    )
+    listed = abbreviate_list(flows, MAX_LISTED)
+    evidence = f"a policy label names this connection, and {server.display_name} listens only on {listed}"
+    return replace(finding, evidence=evidence).qualified(Qualifier.UNCONFIRMED)
 
 
 def closed_port_finding(host: str, container: RuntimeContainer, closed: Mapping[str, Any]) -> Finding:

@@ -1,12 +1,12 @@
 """Evaluate the backends of a site, for plain `weave check` and for `weave check HOSTNAME`. No I/O."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
-from weave.api.sites import BackendState, SiteBackendReport
+from weave.api.sites import BackendState, SiteBackendReport, SiteReport, SitesReport
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import IPAddress, ip_address
 
@@ -53,10 +53,29 @@ def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_pr
             )
 
 
+def group_backends_by_site(sites: Iterable[SiteReport]) -> dict[str, list[SiteBackendReport]]:
+    """Return the backends of each host name. A report has one row for each project that uses the host name."""
+    backends: dict[str, list[SiteBackendReport]] = {}
+    for site in sites:
+        backends.setdefault(site["Name"], []).extend(site["Backends"])
+    return backends
+
+
+def listed_site_findings(report: SitesReport) -> Iterator[Finding]:
+    """Yield the findings about the backends of all sites for `weave sites`, which already says if no proxy runs."""
+    has_proxy = any(proxy["Hosts"] for proxy in report["Proxies"])
+    for name, backends in group_backends_by_site(report["Sites"]).items():
+        for finding in backend_findings(name, backends):
+            if has_proxy or not finding.has_code(codes.SITE_WITHOUT_PROXY):
+                yield qualify_site_outage(finding, backends, ())
+
+
 def qualify_site_outage(
     outage: Finding, backends: Sequence[SiteBackendReport], drained_hosts: Collection[str]
 ) -> Finding:
     """Mark a site without a serving container as starting, or as stopped on purpose."""
+    if not outage.has_code(codes.SITE_DOWN):
+        return outage
     is_starting = any(row["State"] == BackendState.STARTING for row in backends)
     is_drained = all(row["State"] == BackendState.DRAINING or row["NickName"] in drained_hosts for row in backends)
     return outage.qualified_if(is_starting, Qualifier.STARTING).qualified_if(is_drained, Qualifier.STOPPED)

@@ -178,22 +178,15 @@ class IngressChecker:
             peer.name for peer in self.mesh.core.peers() if peer.reachable and INGRESS_PROBES_FEATURE in peer.features
         }
         clients = None if scope.is_local_only else [link for link in status.links if link.peer in able]
-        prober = PortProber(
-            status,
-            self.reader,
-            self.tracer,
-            self.paths,
-            self.calls,
-            clients,
-            HostFactsCache(),
-            is_explicit=scope != Scope(),
-        )
         caddies = {proxy.container_id for proxy in proxies if proxy.is_caddy and not scope.port}
         if scope.port:
             ports = [port for port in ports if port.frontend == scope.port][:1]
+        local = (proxy.addresses for proxy in proxies if any(scope.site in ("", site.name) for site in proxy.sites))
+        proxy_ips = list_proxy_ips(status, scope.site).union(*local)
         if scope.site:
-            local = (proxy.addresses for proxy in proxies if any(site.name == scope.site for site in proxy.sites))
-            ports = frontends.select_web_ports(ports, list_proxy_ips(status, scope.site).union(*local))
+            ports = frontends.select_web_ports(ports, proxy_ips)
+        public = ports if scope.port else frontends.select_public_ports(ports, proxy_ips)
+        prober = PortProber(status, self.reader, self.tracer, self.paths, self.calls, clients, HostFactsCache(), public)
         for port in ports:
             # Caddy opens only the ports that its sites need. The requests show whether a site needs a closed port.
             is_on_demand = bool(scope.site) or port.container_id in caddies

@@ -107,7 +107,17 @@ def list_services(status: RouterStatus) -> Sequence[ServiceReport]:
 def select_web_ports(ports: Iterable[HostPort], proxy_ips: set[IPAddress]) -> list[HostPort]:
     """Return the ports 80 and 443 of the proxies, or else all their TCP ports."""
     own = [port for port in ports if port.port.protocol == "tcp" and not proxy_ips.isdisjoint(port.backends)]
-    return [port for port in own if {port.port.port, port.port.target_port} & {HTTP_PORT, HTTPS_PORT}] or own
+    return [*filter(_is_web_port, own)] or own
+
+
+def select_public_ports(ports: Sequence[HostPort], proxy_ips: set[IPAddress]) -> list[HostPort]:
+    """Return the ports that are declared for external clients: those of proxies, of `--publish`, and 80 and 443."""
+    public = (port for port in ports if not port.container_id or port.port.port in (HTTP_PORT, HTTPS_PORT))
+    return [*select_web_ports(ports, proxy_ips), *public]
+
+
+def _is_web_port(port: HostPort) -> bool:
+    return not {HTTP_PORT, HTTPS_PORT}.isdisjoint((port.port.port, port.port.target_port))
 
 
 def list_entry_points(status: RouterStatus, proxy: LocalProxy, host_ports: Iterable[HostPort]) -> list[EntryPoint]:

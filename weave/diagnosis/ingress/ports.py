@@ -99,8 +99,8 @@ class PortProber:
     clients: Sequence[PeerLink] | None
     """The hosts that can play an external client; None to test only this host's own connections."""
     host_facts: HostFactsCache
-    is_explicit: bool = False
-    """The operator has named the port or its site, and so expects it to be open."""
+    public_ports: Sequence[HostPort]
+    """The ports that external clients must reach. A firewall before the host may close the others on purpose."""
 
     async def probe_if_open(self, port: HostPort) -> IngressProbe:
         """Probe a port, unless its container has no socket for the port."""
@@ -319,7 +319,7 @@ class PortProber:
         return self._result(port, dead.with_root_cause(cause).qualified_if(is_unused, Qualifier.UNUSED))
 
     def _filtered(self, port: HostPort, client: str) -> IngressProbe:
-        if not self.is_explicit:
+        if port not in self.public_ports:
             return self._untested(port, "a firewall before the host drops the connections of another host")
         return self._result(
             port, codes.PUBLISHED_PORT_FILTERED.finding(client=client, target=port, nickname=self.status.nickname)

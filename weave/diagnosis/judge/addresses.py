@@ -46,7 +46,12 @@ def address_findings(observed: AddressObservations) -> list[Finding]:
         for error in result.errors
         if error.has_code(codes.POLICY_DENIES) and not sender.is_on_overlay
     ]
-    return first_unintended_path_fault(result, observed.target) or denials[:1]
+    ownerless = [
+        replace(error, qualifiers=frozenset({Qualifier.UNCONFIRMED}))  # the VIP controller decides whether it lasts
+        for error in result.errors
+        if error.has_code(codes.VIP_OWNERLESS)
+    ]
+    return first_unintended_path_fault(result, observed.target) or ownerless[:1] or denials[:1]
 
 
 def untested_address_notes(external_addresses: Sequence[str], probed: Sequence[AddressObservations]) -> list[Finding]:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
+from weave.api.absence import assumes_absence, defer_fix
 from weave.api.check import LABELS, PACKETS, pluralise
 from weave.api.findings import Basis, Finding, Qualifier
 from weave.api.severity import NOTE, is_broken, severity_of
@@ -20,6 +21,9 @@ LINK = "link"
 """The category (`Subject`) of findings that report loss or latency between two hosts, but no cause."""
 TIMEOUTS = (codes.ADDRESS_TIMED_OUT, codes.HOST_CHECK_TIMED_OUT, codes.NPC_TIMED_OUT)
 """The findings that a slow host causes for many tests at once."""
+UNREACHABLE_HOSTS = (codes.MESH_ISOLATED, codes.PEER_UNREACHABLE, codes.RANGE_OWNER_UNREACHABLE)
+_HIDING_CONTAINERS = (*UNREACHABLE_HOSTS, codes.ROUTER_UNRESPONSIVE, codes.RUNTIME_UNRESPONSIVE)
+"""The findings about a host whose containers are unknown."""
 _ORDER = tuple(LABELS)
 _RANKS = {LINK: 0, "mesh": 1, "router": 1, "sleeve": 1, "firewall": 2, "route": 2, "underlay": 2}
 """The root-cause rank of each finding category for a host pair. A finding explains findings of a lower rank."""
@@ -48,17 +52,47 @@ def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
 
     A possible cause of packet loss, such as a qdisc, is dropped if no loss was traced to it.
     """
-    linked = _link_causes(_drop_link_symptoms(findings), _is_about_same_host)
+    linked = _link_causes(_drop_link_symptoms(link_unknown_hosts([*findings])), _is_about_same_host)
     kept = [finding for finding in linked if finding.subject not in _EXPLAINS or _explains_symptom(finding)]
     return sorted(_merge_identical_findings(_merge_timeouts(kept)), key=_importance)
 
 
-def _importance(finding: Finding) -> tuple[int, bool, bool, bool]:
+def link_unknown_hosts(findings: Sequence[Finding], suspects: Sequence[Finding] = ()) -> list[Finding]:
+    """Make each host whose containers are unknown the cause of the findings that assume a container's absence.
+
+    The result includes those `suspects` that are about such a host, unless `findings` already name that host.
+    """
+    named = {finding.other_host or finding.host for finding in findings if _is_about_absent_host(finding)}
+    added = [suspect for suspect in suspects if not named.issuperset(_hidden_host(suspect))]
+    findings = [*(suspect.qualified(Qualifier.UNCONFIRMED) for suspect in added), *findings]
+    hosts = {host for finding in findings for host in _hidden_host(finding)}
+    errors = [finding for finding in findings if assumes_absence(finding) and is_broken(finding)]
+    return [
+        as_cause_of(finding, errors[0]) if errors and _hidden_host(finding) else defer_fix(finding, hosts)
+        for finding in findings
+    ]
+
+
+def _hidden_host(finding: Finding) -> list[str]:
+    """Return the host whose containers are unknown because of a finding, if any."""
+    if not finding.has_code(*_HIDING_CONTAINERS):
+        return []
+    host = finding.other_host if finding.has_code(*UNREACHABLE_HOSTS) else finding.host
+    return [host] if host else []
+
+
+def _is_about_absent_host(finding: Finding) -> bool:
+    """Return whether a finding says that a host's containers are unknown, or says why."""
+    return finding.has_code(*_HIDING_CONTAINERS) or codes.PEER_UNREACHABLE.code in codes.symptoms_of(finding)
+
+
+def _importance(finding: Finding) -> tuple[int, bool, bool, bool, bool]:
     """Return the sort key of plain `weave check`. A silent router changes the exit status, unlike other warnings."""
     return (
         _ORDER.index(severity_of(finding)),
         bool(finding.explained_by),
         not finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.ROUTER_MUST_RESTART),
+        not _is_about_absent_host(finding),
         codes.basis_of(finding) is Basis.NOT_TESTED,
     )
 
@@ -125,6 +159,8 @@ def _link_causes(findings: Sequence[Finding], is_related: Callable[[Finding, Fin
 
 
 def _is_about_same_host(cause: Finding, symptom: Finding) -> bool:
+    if cause.has_code(codes.RUNTIME_UNRESPONSIVE) and assumes_absence(symptom):  # of a container on any host
+        return True
     if cause.other_host and symptom.other_host:
         return cause.other_host in (symptom.host, symptom.other_host)
     return bool(symptom.host) and symptom.host in (cause.host, cause.other_host)

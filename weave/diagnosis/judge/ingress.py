@@ -1,9 +1,11 @@
 """Combine the probes of published ports, the requests to sites, and the paths from proxies to backends. No I/O."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import Basis, Finding, Qualifier
+from weave.api.severity import BROKEN, WARNING, severity_of
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.observations import IngressProbe, SiteObservations
 from weave.diagnosis.results import CheckResult
@@ -12,20 +14,35 @@ MAX_LISTED = 3
 """The maximum number of untested ports and sites that a note names."""
 
 
-def site_findings(site: SiteObservations, paths: Sequence[CheckResult]) -> list[Finding]:
-    """Return the faults of a site's backends for plain `weave check`.
+def site_findings(site: SiteObservations, paths: Sequence[CheckResult], reported: Sequence[Finding]) -> list[Finding]:
+    """Return the faults of a site's backends for plain `weave check`, in which the hosts have `reported` others.
 
     If one proxy reaches the site, a policy that denies another proxy is intended.
     """
-    failed = [result for result in paths if result.errors]
-    if len(failed) < len(paths):
-        failed = [result for result in failed if not result.errors[0].has_code(codes.POLICY_DENIES)]
+    if not all(result.errors for result in paths):
+        paths = [result for result in paths if not (result.errors and result.errors[0].has_code(codes.POLICY_DENIES))]
     findings = list(site.findings)
-    for result in failed:
+    known = {(finding.code, finding.host) for finding in reported}
+    for result in paths:
+        findings += [warning for warning in _list_further_causes(result) if (warning.code, warning.host) not in known]
+        if not result.errors:
+            continue
         fault = codes.SITE_PROBE_FAILED.finding(result.errors[0].host, name=site.name).with_root_cause(result.errors[0])
         is_starting = any(path.trace.destination.address in site.starting_ips for path in result.path_results)
         findings.append(fault.qualified_if(is_starting, Qualifier.STARTING))
     return findings
+
+
+def _list_further_causes(result: CheckResult) -> list[Finding]:
+    """Return the root causes of a path other than its first error, as warnings. What was not tested is no fault."""
+    return [
+        replace(finding, qualifiers=frozenset({Qualifier.UNCONFIRMED}), is_safe_to_fix=False)
+        for finding in result.findings
+        if severity_of(finding) in (BROKEN, WARNING)
+        and finding not in result.errors[:1]
+        and not finding.explained_by
+        and codes.basis_of(finding) is not Basis.NOT_TESTED
+    ]
 
 
 def ingress_findings(probes: Sequence[IngressProbe], paths: Mapping[str, Sequence[CheckResult]]) -> list[Finding]:

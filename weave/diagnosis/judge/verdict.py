@@ -6,9 +6,9 @@ from dataclasses import replace
 from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.findings import Finding, Qualifier
-from weave.api.severity import is_broken
+from weave.api.severity import NOTE, is_broken, severity_of
 from weave.diagnosis.judge.addresses import address_findings, untested_address_notes
-from weave.diagnosis.judge.causes import link_path_causes, merge_host_findings, sort_by_severity
+from weave.diagnosis.judge.causes import link_path_causes, link_unknown_hosts, merge_host_findings, sort_by_severity
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.judge.host_names import name_remote_hosts
@@ -19,6 +19,9 @@ from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_wi
 from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
 from weave.diagnosis.recording import observations_to_json
 from weave.diagnosis.results import CheckResult, check_result_to_json
+
+REPEATED_BY = {codes.SITE_PROXY_MISSING.code: codes.SITE_WITHOUT_PROXY, codes.VIP_FAULT.code: codes.VIP_OWNERLESS}
+"""The findings of a router, each with the finding that repeats it for every site or address."""
 
 
 def build_report(observations: Observations, *, record: bool = False) -> CheckReport:
@@ -48,7 +51,9 @@ def judge(observations: Observations) -> CheckResult:
         override.qualified_if(bool(result.errors), Qualifier.EXPLAINS_FAILURE)
         for override in observations.name_overrides
     ]
-    findings = link_path_causes([*overrides, *explained], observations.suspects, hosts_by_loss(result.path_results))
+    warnings = [warning.qualified(Qualifier.UNCONFIRMED) for warning in observations.endpoint_warnings]
+    findings = link_unknown_hosts([*overrides, *explained, *warnings], observations.unknown_hosts)
+    findings = link_path_causes(findings, observations.suspects, hosts_by_loss(result.path_results))
     return replace(result, findings=findings)
 
 
@@ -58,11 +63,15 @@ def _judge_network(observed: NetworkObservations) -> CheckResult:
         *observed.findings,
         *(finding for address in observed.addresses for finding in address_findings(address)),
         *untested_address_notes(observed.usage.external_addresses, observed.addresses),
-        *(finding for site in observed.sites for finding in site_findings(site, site_paths[site.name])),
+        *(
+            finding
+            for site in observed.sites
+            for finding in site_findings(site, site_paths[site.name], observed.findings)
+        ),
         *ingress_findings(observed.ingress, site_paths),
     ]
-    if any(finding.has_code(codes.SITE_PROXY_MISSING) for finding in findings):  # one cause, and a symptom per site
-        findings = [finding for finding in findings if not finding.has_code(codes.SITE_WITHOUT_PROXY)]
+    repeated = [REPEATED_BY[finding.code] for finding in findings if finding.code in REPEATED_BY]
+    findings = [finding for finding in findings if not finding.has_code(*repeated)]
     findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
     return CheckResult(
         merge_host_findings(findings), observed.checked_hosts, observed.summary, observed.unresponsive_hosts
@@ -74,8 +83,11 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
     findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
     findings += ingress_findings(observed.ingress, {observed.name: results})
     findings += [finding for address in observed.addresses for finding in address_findings(address)]
+    if any(severity_of(finding) != NOTE for finding in findings):  # a site that works needs no other host
+        findings = link_unknown_hosts(findings, observed.unknown_hosts)
+    distinct = {(finding.host, finding.cause, severity_of(finding)): finding for finding in findings}
     return CheckResult(
-        sort_by_severity(dict.fromkeys(findings)),
+        sort_by_severity(distinct.values()),
         sorted({host for result in results for host in result.checked_hosts}),
         observed.summary,
         path_results=[path for result in results for path in result.path_results],

@@ -173,6 +173,11 @@ class NpcClient:
         listed = ",".join(f"{protocol}/{port}" for protocol, port in ports)
         return await self._query_with_list("closed", "closed", address=str(address), ports=listed)
 
+    async def list_denied_named_clients(self, address: IPAddress, flows: Sequence[str]) -> list[Mapping[str, str]]:
+        """Return the clients that a label names, and denies at all `flows` of a server. An older weave-npc has none."""
+        denied = (await self._query("named", address=str(address), ports=",".join(flows)) or {}).get("denied")
+        return denied if isinstance(denied, list) else []
+
     async def _query_list(self, arg: str, key: str, **query: str) -> list[Any]:
         return list((await self._query_with_list(arg, key, **query))[key])
 

@@ -222,7 +222,9 @@ def build_docker_integration(
     watcher.on_connected.subscribe(inventory.resync_health, inventory.resync_label_origins)
     watcher.on_event.subscribe(inventory.handle_event, inventory.track_label_origin)
     provisioner = NetworkProvisioner(daemon, networks)
-    failures = DockerFailures(daemon, provisioner.unusable_networks)
+    failures = DockerFailures(
+        daemon, provisioner.unusable_networks, networks.registry.docker_network_names, networks.network_reports
+    )
     runtime_inventory.failure_sources.subscribe(failures.list_findings)
     watcher.on_event.subscribe(failures.handle_event)
     driver = DockerDriver(

@@ -26,6 +26,7 @@ from weave.features.runtimes.docker.engine import (
 from weave.features.runtimes.docker.network_store import read_requested_gateways
 from weave.hooks import Hook
 from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_ip_interface, parse_network
+from weave.system.text_files import read_file
 
 TIMEOUT_S = 1.0
 """The query timeout for a daemon that may be starting. Queries normally take milliseconds."""
@@ -36,6 +37,7 @@ LOCKED_S = 0.05
 """The extra latency of an inspect request that indicates a starting container, which Docker keeps locked."""
 MAX_INSPECTED = 64
 """The maximum number of containers that are inspected to find the starting container."""
+MAX_CONFIG_BYTES = 4 << 20
 UNRESPONSIVE_INTERVAL_S = 0.5
 """The poll interval for a daemon that has stopped responding."""
 ABSENCE_INTERVAL_S = 2.0
@@ -105,6 +107,9 @@ class DockerContainerInfo:
     command: str = ""
     network_mode: str = ""
     """The name or id of the first network with which the container was created."""
+    is_restarting: bool = False
+    status: str = ""
+    """Docker's description of the state, such as `Restarting (1) 5 seconds ago`."""
 
     @property
     def compose_service_digests(self) -> ComposeServiceDigests | None:
@@ -233,9 +238,22 @@ class DockerDaemon:
 
     async def list_requested_gateways(self, network_id: str) -> Mapping[str, str]:
         """Return the subnets that the user has set, each with the user's gateway or ""; raise `EnvironmentFailure`."""
+        return read_requested_gateways(await self._find_data_root(), network_id)
+
+    async def has_exited_by_itself(self, container_id: str) -> bool:
+        """Return whether a container has exited without `docker stop` or `docker kill`; False if that is unknown.
+
+        The API does not say so, and a server may answer SIGTERM with any exit code.
+        """
+        path = await self._find_data_root() / "containers" / container_id / "config.v2.json"
+        with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
+            return json.loads(read_file(path, MAX_CONFIG_BYTES))["HasBeenManuallyStopped"] is False
+        return False
+
+    async def _find_data_root(self) -> Path:
         if not self._data_root:  # the query is slow, and `list_address_pools` has usually just sent it
             await self._read_info()
-        return read_requested_gateways(Path(f"/proc/{self.engine.daemon_pid}/root{self._data_root}"), network_id)
+        return Path(f"/proc/{self.engine.daemon_pid}/root{self._data_root}")
 
     async def _read_info(self) -> Mapping[str, Any] | None:
         info = await self.request_if_responsive("GET", "info")
@@ -331,6 +349,8 @@ def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo
         image_id=str(description.get("ImageID") or ""),
         command=str(description.get("Command") or ""),
         network_mode=str((description.get("HostConfig") or {}).get("NetworkMode") or ""),
+        is_restarting=description.get("State") == "restarting",
+        status=str(description.get("Status") or ""),
     )
 
 

@@ -1,4 +1,4 @@
-"""Report the Docker networks that no container can join, and the containers that Docker could not start.
+"""Report a Docker that does not respond, networks that no container can join, and containers that fail or crash.
 
 Docker stores the error of a failed start with the container, whatever the cause. A refused network, and a container of
 `docker run --rm`, leave nothing in Docker. So the driver's last error of each kind is kept, in memory.
@@ -8,7 +8,7 @@ Docker still names the container's first network. For the other networks, the in
 """
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -18,6 +18,8 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import THIS_HOST, ContainerRef, Finding, FindingType, Qualifier
+from weave.api.networks import NetworkReport
+from weave.api.services import ONE_OFF_LABEL
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
@@ -58,9 +60,20 @@ class Refusal(NamedTuple):
 class DockerFailures:
     """Collects the findings about Docker's failures when `weave check` runs."""
 
-    def __init__(self, daemon: DockerDaemon, unusable_networks: Mapping[str, str]) -> None:
-        """`unusable_networks` has the reason why no container can join a network, by the network's id."""
+    def __init__(
+        self,
+        daemon: DockerDaemon,
+        unusable_networks: Mapping[str, str],
+        local_networks: Callable[[], Collection[str]] = tuple,
+        all_networks: Callable[[], Sequence[NetworkReport]] = tuple,
+    ) -> None:
+        """`unusable_networks` has the reason why no container can join a network, by the network's id.
+
+        `local_networks` returns the stored names of Docker's weave networks, which outlast a reboot.
+        """
         self._daemon = daemon
+        self._local_networks = local_networks
+        self._all_networks = all_networks
         self._unusable_networks = unusable_networks
         self._refusals: dict[FindingType, Refusal] = {}
         self._incomplete_joins: dict[str, set[str]] = {}
@@ -88,12 +101,12 @@ class DockerFailures:
             self._refusals[kind] = Refusal(_as_one_line(error), network_id, trio.current_time() + RECENT_S)
 
     async def list_findings(self) -> list[Finding]:
-        """Return the findings; raise `EnvironmentFailure` if Docker runs, but does not respond."""
+        """Return the findings; raise `EnvironmentFailure` if Docker responds with an error."""
         if not self._daemon.is_serving_api():
-            return []
+            return [codes.RUNTIME_UNRESPONSIVE.finding(THIS_HOST)] if self._local_networks() else []
         networks, containers = await self._daemon.list_networks(), await self._daemon.list_containers()
         if networks is None or containers is None:
-            raise EnvironmentFailure("Docker does not respond")
+            return [codes.RUNTIME_UNRESPONSIVE.finding(THIS_HOST)]
         names = {network.network_id: network.name for network in networks}
         findings = [
             codes.DOCKER_NETWORK_UNUSABLE.finding(THIS_HOST, network=names[network_id], reason=reason)
@@ -106,21 +119,39 @@ class DockerFailures:
             if not container.is_running
             if container.network_names.intersection(names.values()) or self._list_lost_networks(container, names)
         ]
-        failed = await gather(lambda container: self._find_start_failure(container, names), stopped[:MAX_INSPECTED])
+        stopped.sort(key=lambda container: not container.is_restarting)
+        failed = await gather(lambda container: self._find_failure(container, names), stopped[:MAX_INSPECTED])
+        start_failures = [
+            finding for finding in failed if finding and not finding.has_code(codes.CONTAINER_NOT_RUNNING)
+        ]
+        is_explained = bool(findings or start_failures)  # those findings have the error of a join, and more
         findings += filter(None, failed)
         findings += [
             kind.finding(THIS_HOST, error=refusal.error, network=names.get(refusal.network_id, "a weave network"))
             for kind, refusal in self._refusals.items()
             if trio.current_time() < refusal.expires_at
             and refusal.network_id in ("", *names)
-            and not (findings and kind is codes.DOCKER_JOIN_REFUSED)  # those findings have the error, and more
+            and not (is_explained and kind is codes.DOCKER_JOIN_REFUSED)
         ]
+        findings += self._find_other_drivers(containers, names.values())
         return findings + [
             codes.CONTAINER_NETWORK_MISSING.finding(THIS_HOST, container=container.name, network=network)
             for container in containers
             if container.is_running
             for network in self._list_lost_networks(container, names)
         ]
+
+    def _find_other_drivers(
+        self, containers: Sequence[DockerContainerInfo], local_names: Collection[str]
+    ) -> Iterator[Finding]:
+        """Yield a warning for each Compose container whose network has the weave driver only on other hosts."""
+        shared = {network["Name"] for network in self._all_networks() if network["Scope"] == "global"}
+        for container in containers:
+            is_outside = container.is_running and container.network_names.isdisjoint(local_names)
+            if is_outside and compose_service_of(container.labels) and (names := container.network_names & shared):
+                yield codes.CONTAINER_OUTSIDE_WEAVE.finding(
+                    THIS_HOST, container=container.name, networks=f"the network {min(names)}"
+                ).qualified(Qualifier.UNCONFIRMED)
 
     def _list_lost_networks(self, container: DockerContainerInfo, names_by_id: Mapping[str, str]) -> list[str]:
         """Return the weave networks that a container should have, but lacks.
@@ -133,16 +164,23 @@ class DockerFailures:
         names = {name for network_id, name in names_by_id.items() if network_id in expected or name in expected}
         return sorted(names - container.network_names)
 
-    async def _find_start_failure(
-        self, container: DockerContainerInfo, names_by_id: Mapping[str, str]
-    ) -> Finding | None:
+    async def _find_failure(self, container: DockerContainerInfo, names_by_id: Mapping[str, str]) -> Finding | None:
+        """Return why a container does not run, unless it has finished or the operator has stopped it."""
+        crash = codes.CONTAINER_NOT_RUNNING.finding(THIS_HOST, container=container.name, status=container.status)
+        crash = crash.qualified(Qualifier.UNCONFIRMED)  # no client may need the container
+        if container.is_restarting:
+            return crash
         lost = self._list_lost_networks(container, names_by_id)
         networks = container.network_names.intersection(names_by_id.values()).union(lost)
         try:
             with trio.move_on_after(INSPECT_TIMEOUT_S), suppress(NoSuchObject):
                 description = await self._daemon.engine.inspect("containers", container.container_id, "json")
                 with translate_parse_errors(f"container {container.name}"):
-                    return _start_failure_finding(container, description, networks)
+                    failure = _start_failure_finding(container, description, networks)
+                    has_failed = _must_run(container, description) and description["State"].get("ExitCode")
+                if failure is None and has_failed and await self._daemon.has_exited_by_itself(container.container_id):
+                    return crash
+                return failure
         except EnvironmentFailure as exc:
             return codes.ADDRESS_NOT_TESTED.finding(THIS_HOST, target=f"the container {container.name}", error=exc)
         return None
@@ -155,8 +193,6 @@ def _start_failure_finding(
     state = description["State"]
     if not (error := str(state.get("Error") or "")) or state.get("ExitCode") in COMMAND_FAILED:
         return None
-    restart_policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
-    is_declared = restart_policy != "no" or compose_service_of(container.labels) is not None
     is_recent = time.time() - datetime.fromisoformat(description["Created"]).timestamp() < RECENT_S
     finding = codes.CONTAINER_START_FAILED.finding(
         THIS_HOST, container=container.name, networks=", ".join(sorted(weave_networks)), error=_as_one_line(error)
@@ -166,8 +202,18 @@ def _start_failure_finding(
     return (
         replace(finding, container=ContainerRef(container.container_id, container.name))
         .qualified_if(DEFERRED in error, Qualifier.STARTING)  # see `late_start`
-        .qualified_if(not (is_declared or is_recent), Qualifier.STOPPED)
+        .qualified_if(not (_is_declared(container, description) or is_recent), Qualifier.STOPPED)
     )
+
+
+def _is_declared(container: DockerContainerInfo, description: Mapping[str, Any]) -> bool:
+    """Return whether a restart policy or a Compose file declares a container."""
+    restart_policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
+    return restart_policy != "no" or compose_service_of(container.labels) is not None
+
+
+def _must_run(container: DockerContainerInfo, description: Mapping[str, Any]) -> bool:
+    return _is_declared(container, description) and container.labels.get(ONE_OFF_LABEL) != "True"
 
 
 def _as_one_line(error: str) -> str:

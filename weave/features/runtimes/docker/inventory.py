@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
-from weave.api.sites import SITE_LABEL, is_traefik_enabled
+from weave.api.sites import PROVIDER_URL, SITE_LABEL, is_traefik_enabled
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.defaults import MAX_PORT
@@ -159,6 +159,7 @@ def _parse_details(
         lacks_web_ports=not any(map(_is_web_port, entry.get("Ports") or ())),
         health=Health.UNHEALTHY if is_restarting else health,
         is_restarting=is_restarting,
+        polls_provider=PROVIDER_URL in str(entry.get("Command")),
         addresses=tuple(
             ip_address(network[key])
             for network in ((entry.get("NetworkSettings") or {}).get("Networks") or {}).values()

@@ -14,13 +14,14 @@ from math import inf
 import trio
 
 from weave.api import codes
+from weave.api.absence import assumes_absence, defer_fix
 from weave.api.check import finding_to_json
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import THIS_HOST, Finding
+from weave.api.findings import THIS_HOST, Finding, Qualifier
 from weave.api.services import ServiceReport
 from weave.api.site_proxies import LocalProxy
-from weave.api.sites import PROVIDER_URL, ProxyReport, ProxyType, SiteFindingReport, SitesReport
+from weave.api.sites import PROVIDER_URL, BackendState, ProxyReport, ProxyType, SitesReport
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.names import NameRegistrar
@@ -76,6 +77,7 @@ class SiteController:
         datapath: Datapath,
         name_registrar: NameRegistrar,
         attachments: Callable[[], Sequence[ContainerAttachment]],
+        unreachable_hosts: Callable[[], Sequence[str]],
         expects_peers: bool,
     ) -> None:
         self._container_ranges = router_settings.container_ranges
@@ -86,6 +88,7 @@ class SiteController:
         self._datapath = datapath
         self._name_registrar = name_registrar
         self._attachments = attachments
+        self._unreachable_hosts = unreachable_hosts
         self._expects_peers = expects_peers
         self._replica = replica
         self._list_services = list_services
@@ -367,28 +370,34 @@ class SiteController:
 
     # --- status --------------------------------------------------------------------------------------------------
 
-    def report(self) -> SitesReport:
-        """Return the sites, the settings and the findings of all hosts."""
+    def report(self, label_findings: Sequence[tuple[list[str], Finding]] = ()) -> SitesReport:
+        """Return the sites, the settings and the findings of all hosts, and those about this host's unused labels."""
         view = self.view()
         nicknames = self._mesh.core.nicknames()
-        findings: list[SiteFindingReport] = [
-            {"Sites": [], "Finding": finding_to_json(finding)} for finding in self._list_proxy_findings()
-        ]
+        findings: list[tuple[list[str], Finding]] = [([], finding) for finding in self._list_proxy_findings()]
         for problem in view.sites.problems:
             finding = replace(problem.finding, host=nicknames.get(problem.member.peer) or problem.member.peer)
-            names = sorted(problem.host_names) or [problem.member.container.name]
-            findings.append({"Sites": names, "Finding": finding_to_json(finding)})
+            findings.append((sorted(problem.host_names) or [problem.member.container.name], finding))
+        findings += label_findings
+        unserved, unreachable = self._find_unserved_names(), self._unreachable_hosts()
+        states = {row["State"] for site in view.sites.rows for row in site["Backends"]}
+        if unserved or BackendState.UNREACHABLE in states or any(assumes_absence(finding) for _, finding in findings):
+            causes = (codes.PEER_UNREACHABLE.finding(other_host=host, peer=host) for host in unreachable)
+            findings[:0] = [([], cause.qualified(Qualifier.UNCONFIRMED)) for cause in causes]
         return {
             "Sites": view.sites.rows,
             "Proxies": [self._describe_proxy(*proxy) for proxy in view.settings.proxies.items()],
             "Allowed": sorted(view.settings.allowed),
             "Shared": {name: list(projects) for name, projects in view.settings.shares.items()},
-            "Stopped": [*self._find_unserved_names()],
+            "Stopped": [*unserved],
             "Domains": [
                 {"Name": name, "LAN": [*map(str, lan)], "Upstreams": [*map(str, view.settings.upstreams.get(name, ()))]}
                 for name, lan in view.settings.domains.items()
             ],
-            "Findings": findings,
+            "Findings": [
+                {"Sites": names, "Finding": finding_to_json(defer_fix(finding, unreachable))}
+                for names, finding in findings
+            ],
         }
 
     def _describe_proxy(self, workload: str, proxy_type: ProxyType) -> ProxyReport:

@@ -1,11 +1,18 @@
 """Register sites with the router. The site controller starts once the network has a setting of `weave sites`."""
 
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
-from weave.api.sites import ProxyType
-from weave.controllers.component import Component, Stage
+import trio
+
+from weave.api.check import finding_to_json
+from weave.api.findings import Finding
+from weave.api.sites import NO_SITES, ProxyType, SitesReport
+from weave.controllers.component import CheckInputs, Component, Stage
 from weave.controllers.lazy import OnDemandFeature
 from weave.controllers.router_core import RouterCore
+from weave.errors import EnvironmentFailure
 from weave.features.traffic.services.controller import ServiceController
 from weave.features.traffic.sites import routes
 from weave.features.traffic.sites.controller import SiteController
@@ -13,7 +20,11 @@ from weave.features.traffic.sites.former_backends import FormerBackendController
 from weave.features.traffic.sites.publisher import ContainerPublisher
 from weave.features.traffic.sites.replica import SiteReplica
 from weave.features.traffic.sites.traefik.labels import load_schema
+from weave.features.traffic.sites.unused_labels import LabelFinding, unused_label_findings
 from weave.features.traffic.vip.feature import VipFeature
+
+RUNTIME_TIMEOUT_S = 2.0
+"""A slow runtime must not block `weave sites`. `weave check` reports a runtime that does not respond."""
 
 
 def build(core: RouterCore, services: ServiceController, vips: VipFeature) -> Component:
@@ -27,13 +38,37 @@ def build(core: RouterCore, services: ServiceController, vips: VipFeature) -> Co
     def load() -> None:
         sites.load()
 
+    async def read_unused_labels() -> list[LabelFinding]:
+        return await _read_unused_labels(core, sites.loaded)
+
+    async def inspect_containers() -> list[Finding]:
+        return [finding for _, finding in await read_unused_labels()]
+
+    async def report() -> SitesReport:
+        unused = await read_unused_labels()
+        if replica.settings.all_keys():
+            return (await sites.start()).report(unused)
+        return {**NO_SITES, "Findings": [{"Sites": names, "Finding": finding_to_json(row)} for names, row in unused]}
+
     replica.on_settings_changed.subscribe(load)
     return Component(
         name="sites",
         stage=Stage.AFTER_LINKS,
         parts=(replica.component, former_backends.component, sites.component),
-        api_operations=routes.api_operations(sites.start, lambda: bool(replica.settings.all_keys())),
+        api_operations=routes.api_operations(sites.start, report),
+        check=CheckInputs(inspect_containers=inspect_containers),
     )
+
+
+async def _read_unused_labels(core: RouterCore, controller: SiteController | None) -> list[LabelFinding]:
+    """Read the labels of this host's containers. The controller exists once the network has a setting."""
+    with trio.move_on_after(RUNTIME_TIMEOUT_S), suppress(EnvironmentFailure):
+        running = await core.runtime_inventory.list_details()
+        attached = {attachment.container for attachment in core.containers.attachments()}
+        proxy_types = () if controller is None else controller.settings().proxies.values()
+        unused = unused_label_findings(running, attached, proxy_types)
+        return [(names, replace(finding, host=core.settings.nickname)) for names, finding in unused]
+    return []
 
 
 def _build_controller(
@@ -67,6 +102,7 @@ def _build_controller(
         datapath=core.datapath,
         name_registrar=core.name_registrar,
         attachments=core.containers.attachments,
+        unreachable_hosts=core.hosts.list_unreachable_nicknames,
         expects_peers=core.expects_peers,
     )
     core.runtime_inventory.on_changed.subscribe(controller.runtime_containers_changed)

@@ -74,6 +74,8 @@ class SiteContainer:
     """The container is a proxy that is known to publish neither port 80 nor port 443 on its own host."""
     is_restarting: bool = False
     """The container has exited, and waits for its restart policy. Its `state` is unhealthy."""
+    has_ignored_labels: bool = False
+    """The container has `weave.site`, and Traefik labels without `traefik.enable`, which are not gossiped."""
 
     @property
     def workload(self) -> str:
@@ -96,6 +98,7 @@ _CONTAINER = Record(
     is_outdated=Key("o", BOOL, omits_default=True),
     lacks_web_ports=Key("c", BOOL, omits_default=True),
     is_restarting=Key("r", BOOL, omits_default=True),
+    has_ignored_labels=Key("i", BOOL, omits_default=True),
 )
 _SETTING = versioned("a", list_of(TEXT, MAX_ARGUMENTS))
 _SUBNETS = versioned("a", list_of(TEXT.convert(lambda subnet: str(parse_network(subnet)), str), MAX_ARGUMENTS))

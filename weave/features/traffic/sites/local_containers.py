@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from weave.api.services import ONE_OFF_LABEL
-from weave.api.sites import ENABLE_LABEL, SITE_LABEL, BackendState, is_traefik_enabled
+from weave.api.sites import ENABLE_LABEL, SITE_LABEL, BackendState, has_ignored_traefik_labels, is_traefik_enabled
 from weave.api.workloads import identify_workload
 from weave.features.traffic.sites.gossip import MAX_ADDRESSES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME, SiteContainer
 from weave.features.traffic.sites.state import SiteSettings
@@ -69,6 +69,7 @@ def _build_entry(details: ContainerDetails, addresses: tuple[tuple[IPInterface, 
         lowest_port=min(details.exposed_ports, default=0),
         labels=() if has_too_many else labels,
         has_too_many_labels=has_too_many,
+        has_ignored_labels=has_ignored_traefik_labels(details.labels),
     )
 
 

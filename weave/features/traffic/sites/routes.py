@@ -4,11 +4,12 @@ from collections.abc import Awaitable, Callable
 
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation, OperationTable
 from weave.api.server.replies import DONE, ApiReply
-from weave.api.sites import NO_SITES, ProxyType
+from weave.api.sites import ProxyType, SitesReport
 from weave.features.traffic.sites.controller import SiteController
 from weave.features.traffic.sites.gossip import SettingKind
 
 Start = Callable[[], Awaitable[SiteController]]
+Report = Callable[[], Awaitable[SitesReport]]
 
 _WORKLOAD = ArgumentSpec("name", ArgumentType.TEXT, "PROJECT/SERVICE, or a container.", "edge/traefik", required=True)
 _TYPE = ArgumentSpec("type", ArgumentType.TEXT, "traefik (default), caddy or caddy-http.", "traefik")
@@ -20,7 +21,7 @@ _UNDO = ArgumentSpec("undo", ArgumentType.FLAG, "Send requests to the container 
 _PROJECT = ArgumentSpec("name", ArgumentType.TEXT, "The project.", "photos", required=True)
 _HOST_NAME = ArgumentSpec("name", ArgumentType.TEXT, "The host name.", "app.example.com", required=True)
 _PROJECTS = ArgumentSpec("projects", ArgumentType.TEXTS, "The projects.", ("app", "login"), required=True)
-_status_api = OperationTable[Start, Callable[[], bool]]("sites", timeout_s=WAIT_DEADLINE_S)
+_status_api = OperationTable[Report]("sites", timeout_s=WAIT_DEADLINE_S)
 _api = OperationTable[Start]("sites", timeout_s=WAIT_DEADLINE_S)
 
 
@@ -29,11 +30,8 @@ def _name(call: ApiCall) -> str:
 
 
 @_status_api.route("GET", "/sites", "List the sites", "the sites and settings")
-async def _list_sites(start: Start, is_used: Callable[[], bool], _call: ApiCall) -> ApiReply:
-    if not is_used():
-        return ApiReply(json_value=NO_SITES)
-    controller = await start()
-    return ApiReply(json_value=controller.report())
+async def _list_sites(report: Report, _call: ApiCall) -> ApiReply:
+    return ApiReply(json_value=await report())
 
 
 @_api.route("PUT", "/sites/proxy", "Add a proxy", "the proxy", _WORKLOAD, _TYPE)
@@ -105,6 +103,6 @@ async def _release(start: Start, call: ApiCall) -> ApiReply:
     return ApiReply(json_value=await controller.release(_name(call)))
 
 
-def api_operations(start: Start, is_used: Callable[[], bool]) -> tuple[Operation, ...]:
-    """Return the API operations of this feature. `start` loads it, and `is_used` says whether it has a setting."""
-    return (*_status_api.bind(start, is_used), *_api.bind(start))
+def api_operations(start: Start, report: Report) -> tuple[Operation, ...]:
+    """Return the API operations of this feature. `start` loads it; `report` does so only if it has a setting."""
+    return (*_status_api.bind(report), *_api.bind(start))

@@ -4,6 +4,7 @@ A project also keeps the names that it has given up. So only a project with a st
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
@@ -28,8 +29,10 @@ def unserved_name_notes(unserved: Mapping[str, str]) -> Iterator[Finding]:
     """Yield one note for all names."""
     if unserved:
         projects = abbreviate_list(sorted(set(unserved.values())), MAX_LISTED)
-        reason = f"no running container has the site (to forget it, run `weave sites release PROJECT` for {projects})"
-        yield codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list([*unserved], MAX_LISTED))
+        note = codes.INGRESS_NOT_TESTED.finding(
+            reason="no running container has the site", targets=abbreviate_list([*unserved], MAX_LISTED)
+        )
+        yield replace(note, remedy=f"to forget a site, run `weave sites release PROJECT` for {projects}")
 
 
 def stopped_site_warnings(unserved: Mapping[str, str], stopped: Sequence[RuntimeContainer]) -> Iterator[Finding]:

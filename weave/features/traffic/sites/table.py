@@ -12,7 +12,7 @@ container with its own definition is down: that object may be a middleware witho
 `definitions` decides among the containers of one project. The later passes only narrow or remove routers.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Any
@@ -51,6 +51,7 @@ from weave.features.traffic.sites.traefik.rules import (
     match_unrouted_paths,
     may_match_host_name,
 )
+from weave.features.traffic.sites.unused_labels import find_unused_logins, unused_login_finding
 from weave.features.traffic.sites.versions import Availability, Exclusion
 from weave.model.networks import NetworkMap
 
@@ -127,7 +128,19 @@ def build_table(
     builder.restrict_site_labels(oldest_first)
     builder.check_references(private_names)
     builder.close_disabled_routes(rejected_routers)
+    builder.table.problems += _list_unused_labels(oldest_first, builder.table.proxies)
     return builder.table
+
+
+def _list_unused_labels(members: Sequence[Member], proxies: Container[Member]) -> Iterator[Problem]:
+    """Yield the labels of sites that have no effect. A proxy may define a middleware for its entry points."""
+    for member in members:
+        if member.container.has_ignored_labels and not member.error:
+            yield Problem.of(codes.SITE_LABELS_NOT_ENABLED, member, _host_names_of(member))
+    for member, login in find_unused_logins(members):
+        if member not in proxies:
+            names = _host_names_of(member)
+            yield Problem(member, names, unused_login_finding(member, login, names))
 
 
 def _list_rejected_routers(admitted: Mapping[Member, Sequence[ProxyObject]]) -> list[DisabledRouter]:
@@ -492,7 +505,8 @@ class _TableBuilder:
             self._report_site(codes.SITE_LABEL_SUPPRESSED, site, other=routers[0].member.container.name)
         may_have_login = plan.running or plan.stopped or any(router.has_middlewares for router in routers)
         if may_have_login and proxy_types - {ProxyType.TRAEFIK}:
-            self._report_site(codes.SITE_MIDDLEWARES_IGNORED, site)
+            middlewares = "its Traefik routers and middlewares, such as a login"
+            self._report_site(codes.SITE_MIDDLEWARES_IGNORED, site, proxy="Caddy", middlewares=middlewares)
 
     def _report_unreserved_router(
         self, site: Definition, routers: Sequence[PrecedingRouter], catch_alls: Iterable[Definition]

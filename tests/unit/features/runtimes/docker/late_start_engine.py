@@ -1,5 +1,6 @@
 """A fake Docker engine with containers that have failed to start."""
 
+import os
 from typing import Any
 
 from weave.errors import EnvironmentFailure
@@ -17,6 +18,8 @@ class Engine:
             "NetworkSettings": {"Networks": {network: {}}},
         }
         self.started = 0
+        self.daemon_pid = os.getpid()
+        self.data_root = "/nonexistent"
 
     async def inspect(self, *_segments: str) -> dict[str, Any]:
         return self.container
@@ -24,6 +27,8 @@ class Engine:
     async def call(self, method: str, *segments: str, **_options: object) -> object:
         if segments == ("networks",):
             return [{"Id": "n1", "Name": "mesh", "Driver": "weave"}]
+        if segments == ("info",):
+            return {"DockerRootDir": self.data_root}
         if method == "POST":
             assert segments == ("containers", "c1", "start")
             self.started += 1

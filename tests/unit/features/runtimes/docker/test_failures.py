@@ -1,6 +1,8 @@
 """`weave check` reports Docker's failed starts, and the networks that the driver has refused."""
 
+import json
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -42,6 +44,46 @@ async def test_a_recent_failed_start_is_an_error() -> None:
 )
 async def test_other_stopped_containers_are_not_reported(changes: dict[str, Any]) -> None:
     assert await DockerFailures(docker("always", **changes), {}).list_findings() == []
+
+
+async def test_a_restart_loop_is_a_warning() -> None:
+    findings = await DockerFailures(docker(State="restarting", Status="Restarting (1) 3 s ago"), {}).list_findings()
+    assert_replayed("container-not-running", WARNING, findings)
+
+
+@pytest.mark.parametrize(
+    ("policy", "exit_code", "was_stopped", "is_reported"),
+    [
+        ("on-failure", 1, False, True),
+        ("on-failure", 1, True, False),
+        ("on-failure", 0, False, False),
+        ("no", 1, False, False),
+    ],
+)
+async def test_only_a_crash_of_a_declared_container_is_a_warning(
+    policy: str, exit_code: int, was_stopped: bool, is_reported: bool, tmp_path: Path
+) -> None:
+    daemon: Any = docker(policy, State={"ExitCode": exit_code}, Status=f"Exited ({exit_code}) 3 s ago")
+    daemon.engine.data_root = str(tmp_path)
+    (tmp_path / "containers/c1").mkdir(parents=True)
+    (tmp_path / "containers/c1/config.v2.json").write_text(json.dumps({"HasBeenManuallyStopped": was_stopped}))
+    findings = await DockerFailures(daemon, {}).list_findings()
+    assert [finding.code for finding in findings] == ["container-not-running"] * is_reported
+
+
+async def test_a_stopped_docker_is_a_warning_only_if_it_has_weave_networks() -> None:
+    daemon = DockerDaemon(docker().engine, lambda: False)
+    assert await DockerFailures(daemon, {}).list_findings() == []
+    assert_replayed("runtime-unresponsive", WARNING, await DockerFailures(daemon, {}, lambda: ["mesh"]).list_findings())
+
+
+@pytest.mark.parametrize(("scope", "count"), [("global", 1), ("host", 0)])
+async def test_a_project_that_lacks_the_driver_on_one_host_is_a_warning(scope: str, count: int) -> None:
+    labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
+    networks: Any = [{"Name": "shop_default", "Scope": scope}]
+    daemon = docker(network="shop_default", State="running", Labels=labels)
+    findings = await DockerFailures(daemon, {}, tuple, lambda: networks).list_findings()
+    assert [finding.code for finding in findings] == ["container-outside-weave"] * count
 
 
 async def test_an_unusable_network_is_an_error_while_it_exists() -> None:

@@ -60,6 +60,7 @@ class Host:
             "Backends": [{"Address": "10.32.0.1"}],
             "Outside": [{"Address": "192.0.2.50"}],
         }
+        self.unreachable_hosts: list[str] = []
         self.sites = SiteController(
             SimpleNamespace(socket=runtime_directory / "weave.sock", container_ranges=()),
             replica,
@@ -81,6 +82,7 @@ class Host:
             datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list),
             name_registrar=SimpleNamespace(record_store=self.records, is_enabled=True),
             attachments=self._list_attachments,
+            unreachable_hosts=lambda: self.unreachable_hosts,
             expects_peers=False,
         )
 
@@ -277,6 +279,20 @@ async def test_a_login_without_effect_closes_the_site(
     await host.start(2, "shop1", SITE | router | labels)
     assert bool(host.servers()) is is_served
     assert ("would bypass the middlewares" not in str(host.sites.report()["Findings"])) is is_served
+
+
+async def test_an_unreachable_host_may_run_the_missing_proxy(host: Host, autojump_clock) -> None:
+    await host.sites.add_proxy("edge/far", "traefik")
+    assert "weave sites proxy rm edge/far" in str(host.sites.report()["Findings"])
+    host.unreachable_hosts = ["vps"]
+    findings = [row["Finding"] for row in host.sites.report()["Findings"]]
+    assert (findings[0]["Code"], findings[0]["Other"]) == ("peer-unreachable", "vps")
+    assert "proxy rm" not in str(findings)
+
+
+async def test_all_hosts_learn_of_ignored_traefik_labels(host: Host, autojump_clock) -> None:
+    await host.start(2, "shop1", SITE | {"traefik.http.routers.a.tls": "true"})
+    assert "site-labels-not-enabled" in [row["Finding"]["Code"] for row in host.sites.report()["Findings"]]
 
 
 async def test_a_site_without_a_container_stays_known(host: Host, autojump_clock) -> None:
