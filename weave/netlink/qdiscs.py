@@ -29,7 +29,7 @@ TC_H_CLSACT = 0xFFFFFFF1
 TCMSG = Struct("=B3xiIII")
 """Family, device, handle, parent, info."""
 WEAVE_FILTER_HANDLE = int.from_bytes(b"weav")
-"""Tells weave's filters from those of other programs, in every version of weave."""
+"""Distinguishes weave's filters from those of other programs, in every version of weave."""
 _FILTER_PRIORITY = 0xFE57
 """Runs after other programs' filters, including those for which the kernel chooses the priority."""
 _ALL_PROTOCOLS = int.from_bytes(b"\0\3", sys.byteorder)

@@ -13,6 +13,8 @@ from tests.unit.features.flows.cache.ports import PORTS, WEB
 from tests.unit.threads import run_without_thread
 from weave.api.text.status import format_flow_cache_state
 from weave.features.flows.cache import controller
+from weave.features.flows.cache.cache import FlowCacheManager
+from weave.features.flows.cache.clsact import ClsactUnsupported
 from weave.features.flows.cache.controller import FlowCacheController
 from weave.features.flows.cache.kernel import BYTECODE
 from weave.system.reconciler import running_reconcilers
@@ -47,8 +49,28 @@ def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
     assert cache.take_byte_counts() == {}
 
 
+class ManagerWithoutClassifier:
+    def __init__(self, udp_port: int) -> None:
+        pass
+
+    async def reconcile(self, *_: object) -> None:
+        raise ClsactUnsupported("cls_bpf")
+
+    def close(self) -> None:
+        pass
+
+
+@pytest.mark.parametrize(
+    ("manager", "reason"),
+    [(FlowCacheManager, "cannot load the eBPF programs"), (ManagerWithoutClassifier, "needs the module cls_bpf")],
+)
 async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_turns_the_cache_off(
-    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: trio.abc.Clock, tmp_path: Path
+    monkeypatch: pytest.MonkeyPatch,
+    nursery: trio.Nursery,
+    autojump_clock: trio.abc.Clock,
+    tmp_path: Path,
+    manager: type,
+    reason: str,
 ) -> None:
     def count(packets: int) -> None:
         (tmp_path / "dev").write_text(
@@ -56,6 +78,7 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
         )
 
     refuse(monkeypatch, errno.ENOMEM)
+    monkeypatch.setattr("weave.features.flows.cache.cache.FlowCacheManager", manager)
     monkeypatch.setattr(trio.to_thread, "run_sync", run_without_thread)
     monkeypatch.setattr(controller, "reason_unsupported", str)
     monkeypatch.setattr(controller, "DEVICE_COUNTERS", tmp_path / "dev")
@@ -66,7 +89,7 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
     assert cache.report()["Enabled"]
     count(1000)
     await trio.sleep(10)
-    assert "cannot load the eBPF programs" in cache.report()["Reason"]
+    assert reason in cache.report()["Reason"]
     assert [reconciler.error for reconciler in running_reconcilers()] == [None]
 
 
