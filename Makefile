@@ -219,7 +219,7 @@ test-bytecode: setup  ## rebuild the eBPF programs, and compare them with the sh
 test-tunnels: setup  ## WireGuard and ESP between two hosts, on a stock kernel (needs root)
 	@$(STOCK) $(PY) -m tests.vm.tunnels
 
-test-wan: proxies  ## the README's example and the recipes for a VPS, over WireGuard and NAT, on a stock kernel (needs root and micromamba)
+test-wan: proxies  ## the recipes for a VPS, over WireGuard and NAT, on a stock kernel (needs root and micromamba)
 	@scripts/programs.sh docker-28
 	@$(STOCK) $(PY) -m pytest tests/lab/wan $(SCENARIOS)
 

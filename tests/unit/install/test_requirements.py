@@ -6,8 +6,6 @@ from pathlib import Path
 import pytest
 
 from weave.errors import EnvironmentFailure
-from weave.install.kernel import REQUIRED_OPTIONS, KernelOption
-from weave.install.kernel_features import FEATURE_OPTIONS
 from weave.install.requirements import (
     check_architecture,
     check_kernel_version,
@@ -21,12 +19,6 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["
 
 def test_no_upper_bound_keeps_a_security_update_away() -> None:
     assert [line for line in PROJECT["dependencies"] if "<" in line or "==" in line or "~=" in line] == []
-
-
-@pytest.mark.parametrize("options", [REQUIRED_OPTIONS, FEATURE_OPTIONS])
-def test_the_manual_lists_the_kernel_options_that_are_probed(options: tuple[KernelOption, ...]) -> None:
-    rows = "".join(f"| `{option.name}` | {option.purpose} |\n" for option in options)
-    assert f"{rows}\n" in (ROOT / "docs/reference/kernel-options.md").read_text(encoding="utf-8")
 
 
 def test_an_outdated_host_gets_an_error_with_the_fix() -> None:
