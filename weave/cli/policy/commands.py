@@ -25,8 +25,14 @@ from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import resolve_own_name, resolve_remote_cluster_ip, resolve_service_backend
 from weave.cli.policy.controller import npc_option, query_npc
 from weave.cli.policy.listing import get_policies, list_policies, remove_policies
-from weave.cli.policy.manifests import load_snapshot_from_files, preview_change_from_snapshot, warn
-from weave.cli.policy.network_set import fetch_set_of_host_without_npc, warn_of_wiped_hosts
+from weave.cli.policy.manifests import (
+    manifests_to_snapshot,
+    parse_manifest_file,
+    preview_change_from_snapshot,
+    read_manifest_bytes,
+    warn,
+)
+from weave.cli.policy.network_set import fetch_set_of_host_without_npc, refuse_oversized_files, warn_of_wiped_hosts
 from weave.cli.policy.options import npc_socket_path, origin_option, with_cluster_snapshot
 from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
@@ -257,9 +263,9 @@ def diff(
     replace: bool,
     origin: str | None,
     cluster: "ClusterSnapshot",
+    kernel: bool,
     namespace: str,
     as_json: bool,
-    **_: object,
 ) -> None:
     """Show which connections would open and which would close if the policies in FILEs were applied.
 
@@ -268,7 +274,10 @@ def diff(
     from weave.npc.explain import allowed_requests, reachability
     from weave.npc.policy.model import PolicyOrigin
 
-    change = load_snapshot_from_files(files, namespace)
+    data = read_manifest_bytes(files)
+    if kernel and origin != "host":
+        refuse_oversized_files(data.values(), is_preview=True)
+    change = manifests_to_snapshot({path: parse_manifest_file(path, text, namespace) for path, text in data.items()})
     if not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
     before, after = preview_change_from_snapshot(

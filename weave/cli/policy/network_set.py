@@ -131,14 +131,14 @@ class SetChange:
     """The files of this host that define nothing but these objects. They would keep restricting the traffic."""
 
 
-def refuse_oversized_files(files: Iterable[bytes]) -> None:
+def refuse_oversized_files(files: Iterable[bytes], *, is_preview: bool = False) -> None:
     """Raise `LocalError` if files have far too many policies for the set. Parsing takes 100 times their size."""
     count = sum(bool(match[1]) for data in files for match in _POLICY_KIND.finditer(data))
     if count > MAX_DEFINITIONS and fetch_policy_set_if_supported() is not None:
-        raise LocalError(
-            f"nothing was applied: the files have {count} policies, but the limit is {MAX_OBJECTS} objects; "
-            "combine policies, or apply them on one host with --policy-dir"
-        )
+        reason = f"the files have {count} policies, but the limit is {MAX_OBJECTS} objects; combine policies"
+        if is_preview:
+            raise LocalError(f"{reason}, or compare them as this host's files with --origin host")
+        raise LocalError(f"nothing was applied: {reason}, or apply them on one host with --policy-dir")
 
 
 def plan_set_change(

@@ -127,6 +127,14 @@ def test_incomplete_or_oversized_input_is_refused(
     assert not router.policy_changes.begun
 
 
+@pytest.mark.parametrize(("options", "message"), [([], "the files have 9000"), (["--origin=host"], "cannot read")])
+def test_diff_does_not_parse_files_that_the_set_cannot_take(
+    router: FakeControl, run: Run, tmp_path: Path, options: list[str], message: str
+) -> None:
+    (path := tmp_path / "large.yaml").write_text("]\n" + f"{SHUT}---" * 9000)
+    assert message in run("policy", "diff", str(path), *options).stderr
+
+
 def test_a_local_policy_has_a_name_of_its_own(router: FakeControl, run: Run) -> None:
     router.policy_set.local_policies = {NAME: '{"earlier": 1}'}
     assert "local:shop/shut" in run("policy", "ls").stdout
