@@ -64,6 +64,11 @@ REPLICA = StoredTable(TABLE, TEXT_KEY, _REPLICA.pack, _REPLICA.unpack, InvalidRo
 LOCAL_POLICIES = StoredTable(TABLE, TEXT_KEY, encode_local_policies, _decode_local_policies, InvalidRow.FAIL)
 
 
+def _differs_in_set(first: Replica, second: Replica) -> bool:
+    """Return whether two replicas need different rows of `REPLICA`, which are costly to encode."""
+    return (first.policies, first.is_complete) != (second.policies, second.is_complete)
+
+
 class ReplicaStorage:
     """Reads and writes the replica."""
 
@@ -101,9 +106,11 @@ class ReplicaStorage:
         if replica != self._stored:
             has_local = replica.local != LocalPolicies()
             local = LOCAL_POLICIES.put(_LOCAL_KEY, replica.local) if has_local else LOCAL_POLICIES.delete(_LOCAL_KEY)
-            await self._store.commit([REPLICA.put(_KEY, replica), local])
+            shared = [REPLICA.put(_KEY, replica)] if _differs_in_set(replica, self._stored) else []
+            await self._store.commit([*shared, local])
             self._stored = replica
         if replica != self._copied:
             self._local_copies.write(_LOCAL_KEY.encode(), replica.local)
-            self._copies.write(_KEY.encode(), replica)
+            if self._copied is None or _differs_in_set(replica, self._copied):
+                self._copies.write(_KEY.encode(), replica)
             self._copied = replica
