@@ -398,7 +398,7 @@ async def test_a_policy_file_that_another_host_lacks(tmp_path: Path) -> None:
     host, mesh = HostWithPolicyFile(tmp_path), MeshWithPeers(remote)
     await host.ensure_running()
     mesh.send.subscribe(answer)
-    client = PolicyHostsClient(mesh, host.replica, host.supervisor, host, dict, tuple)
+    client = PolicyHostsClient(mesh, PeerName(""), host.replica, host.supervisor, host, dict, tuple)
     assert_replayed("policy-file-missing", WARNING, await client.component.check.query_findings())
 
 

@@ -25,6 +25,7 @@ from weave.features.policy.policy_set import gossip, local_policies
 from weave.features.policy.policy_set.gossip import CHUNKS, FEATURE, Chunk, ReplicaSummary
 from weave.features.policy.policy_set.state import Author, PolicySet, apply_change, increment_version, merge
 from weave.features.policy.policy_set.storage import Replica, ReplicaStorage, encode_local_policies
+from weave.features.policy.policy_set.summaries import SummaryExchange
 from weave.features.policy.policy_set.sync import (
     JoinState,
     Summaries,
@@ -44,8 +45,6 @@ from weave.wire import WireError
 
 log = logging.getLogger("weave.policy")
 
-ADVERTISE_DELAY_S = 1.0
-"""The delay of a new summary. All hosts republish their peer records, which must not slow down the change itself."""
 JOIN_TIMEOUT_S = 8.0
 """How long an attachment waits for the set, before it is refused."""
 JOIN_POLL_S = 0.05
@@ -70,6 +69,8 @@ class PolicySetController:
         is_kubernetes_node: bool,
     ) -> None:
         self.on_changed = Hook[[]]()
+        self.on_edited = Hook[[]]()
+        """Called after a change that was made on this host, before the set is gossiped."""
         self.on_enforcement_changed = Hook[[]]()
         self.enforced_version = 0
         """The version whose rules `weave-npc` has loaded."""
@@ -93,14 +94,12 @@ class PolicySetController:
         self._invalid_set_count = 0
         self._highest_advertised_version = 0
         self.is_wiped = False
-        self._advertised = self._summary
+        self.summaries = SummaryExchange(mesh, local_peer, lambda: self._summary)
         self._has_refused_container = False
         self._storage_lock = trio.Lock()
         self._gossiper = Reconciler("policy-gossip", self._exchange_sets, impact="the policy set is not gossiped")
         self._persister = Reconciler("policy-store", self.save, impact="the policy set is not stored")
-        self._advertiser = Reconciler(
-            "policy-summary", self._advertise, impact="the policy set is not advertised", debounce_s=ADVERTISE_DELAY_S
-        )
+        self._advertiser = self.summaries.advertiser
         mesh.on_policy_status_changed.subscribe(self._gossiper.trigger)
 
     @property
@@ -113,6 +112,7 @@ class PolicySetController:
             stage=Stage.BEFORE_CONTAINERS,
             parts=(Component(name="stored policy set", stage=Stage.BEFORE_MESH, restore_state=self._load),),
             tasks=(self._gossiper.run, self._persister.run, self._advertiser.run, self._follow_initial_sync),
+            on_reset=self.summaries.leave,
             gossip_handlers={CHUNKS.channel: self._table.receive},
             on_peers_changed=lambda _reachable: self._gossiper.trigger(),
             warnings=self._warnings,
@@ -170,7 +170,7 @@ class PolicySetController:
             self.on_enforcement_changed()
 
     def record_enforced_version(self, version: int) -> None:
-        """Advertise the enforcement at once, or the other hosts would hold connections if this router stopped now."""
+        """Confirm the enforcement at once, or the other hosts would hold connections if this router stopped now."""
         self.enforced_version = version
         self._advertiser.trigger_at(trio.current_time())
         self.on_enforcement_changed()
@@ -214,6 +214,8 @@ class PolicySetController:
             with trio.CancelScope(shield=True):  # a stored change would take effect at the next start
                 await self._storage.save(changed_replica())
                 self._accept(changed_replica())
+                self.summaries.stop_waiting()
+                self.on_edited()
 
     async def save(self) -> None:
         """Store the replica; raise `CannotStore` if the disk does not accept it."""
@@ -239,8 +241,7 @@ class PolicySetController:
     async def _load(self) -> None:
         stored = await self._storage.load()
         self._replica = replace(stored, is_complete=stored.is_complete or not self._expects_peers)
-        self._advertised = self._summary
-        self._mesh.core.add_features({FEATURE: self._advertised.encode()})
+        self.summaries.start()
 
     async def _follow_initial_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -265,7 +266,8 @@ class PolicySetController:
         return [peer for peer in self._mesh.core.peers() if peer.reachable and peer.uid and not peer.is_self]
 
     def _peer_summaries(self) -> Summaries:
-        return {peer.name: gossip.decode_summary(peer.features.get(FEATURE)) for peer in self._reachable_peers()}
+        summaries = self.summaries.by_peer()
+        return {peer.name: summaries.get(peer.name) for peer in self._reachable_peers()}
 
     def _on_chunks_changed(self, _indexes: Sequence[int]) -> None:
         self._gossiper.trigger()
@@ -280,7 +282,9 @@ class PolicySetController:
             self._gossiper.trigger_at(next_tick(trio.current_time()))  # the address space has no event
         if self.local.is_joining and has_nothing_to_adopt(self.policies.digest, self._peer_summaries()):
             self._set_local(replace(self.local, is_joining=False))
-        if self.shared_policies.version:
+        if (deadline := self.summaries.list_deadline()) is not None and not self._published_digest:
+            self._gossiper.trigger_at(deadline)  # the other hosts withhold their summaries too, so none lacks the set
+        elif self.shared_policies.version:
             self._publish_or_withdraw()
 
     def _merge_peer_set(self, peer: PeerName) -> None:
@@ -360,11 +364,6 @@ class PolicySetController:
         for index in sorted({*chunks, *self._chunks.published_by(self._local_peer)}):
             self._table.publish(index, chunks.get(index))
         self._published_digest = digest
-
-    async def _advertise(self) -> None:
-        if self._summary != self._advertised:
-            self._mesh.set_feature(FEATURE, self._summary.encode())
-            self._advertised = self._summary
 
     def _count_rejections(self) -> Counter[str]:
         return +Counter({"malformed policy set": self._invalid_set_count + self._table.invalid_entry_count})

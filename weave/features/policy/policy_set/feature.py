@@ -44,7 +44,9 @@ def build(core: RouterCore, npc_has_policies: Callable[[], bool]) -> Feature[Pol
         attachments=core.containers.attachments,
         npc_has_policies=npc_has_policies,
     )
-    hosts = PolicyHostsClient(core.mesh, replica, supervisor, process, members, core.containers.attachments)
+    hosts = PolicyHostsClient(
+        core.mesh, core.local_peer, replica, supervisor, process, members, core.containers.attachments
+    )
     hold = PolicyHoldController(
         core.mesh,
         replica,

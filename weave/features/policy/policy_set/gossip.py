@@ -2,21 +2,25 @@
 
 set       zlib of [[[writer, serial]...], [[name, writer, host, serial, version, time, manifest or nil]...]]
 channel   key: the index of a chunk, 2 bytes; value: [digest of the set, number of chunks, chunk of the set]
-feature   [version, digest, is complete, is wiped, is enforced], in the peer record; false on a Kubernetes node
+summary   [version, digest, is complete, is wiped, is enforced, ID], in the peer record; false on a Kubernetes node
+list      [version, digest, [ID of a summary...]], in the peer record of the host that has collected the confirmations
 """
 
 import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from weave.api.policy_set import MAX_MANIFEST_BYTES
 from weave.controllers.lww import ChannelCodec
 from weave.features.policy.policy_set.state import DIGEST_BYTES, Author, Edit, PolicySet, rank_edit
 from weave.mesh import channels
+from weave.mesh.routing.topology import POLICY_STATUS_KEYS
 from weave.schema import COUNT, TEXT, binary, integer, list_of, nullable, row, row_of, text
 from weave.wire import Plain, WireError, expect_bytes, expect_int, pack, unpack
 
-FEATURE = "policy"
+FEATURE, CONFIRMATIONS_FEATURE = POLICY_STATUS_KEYS
+MAX_CONFIRMATIONS = 1024
+"""The limit on a list of confirmations, which takes 9 KiB of a peer record."""
 CHUNK_BYTES = 30 * 1024
 """The size of a chunk, which must fit into one gossip entry."""
 MAX_CHUNKS = 32
@@ -128,10 +132,12 @@ class ReplicaSummary:
     """The host has policies, but does not enforce them since `weave-npc --wipe`."""
     is_enforced: bool | None = None
     """The kernel has the rules of this version; None from an older router."""
+    summary_id: int | None = field(default=None, compare=False)
+    """Identifies one advertisement of one router process; None from a router that ignores lists of confirmations."""
 
     def encode(self) -> Plain:
         """Return the value of the feature in the peer record."""
-        return [self.version, self.digest, self.is_complete, self.is_wiped, self.is_enforced]
+        return [self.version, self.digest, self.is_complete, self.is_wiped, self.is_enforced, self.summary_id]
 
 
 def decode_summary(feature: object) -> ReplicaSummary | None:
@@ -139,6 +145,29 @@ def decode_summary(feature: object) -> ReplicaSummary | None:
     match feature:
         case [int(version), bytes(digest), bool(is_complete), *rest]:
             is_enforced = rest[1] if len(rest) > 1 and isinstance(rest[1], bool) else None
-            return ReplicaSummary(version, digest, is_complete, is_wiped=rest[:1] == [True], is_enforced=is_enforced)
+            summary_id = rest[2] if len(rest) > 2 and isinstance(rest[2], int) else None
+            return ReplicaSummary(version, digest, is_complete, rest[:1] == [True], is_enforced, summary_id)
+        case _:
+            return None
+
+
+@dataclass(frozen=True, slots=True)
+class Confirmations:
+    """The hosts that enforce one set, each named by the ID of its last advertised summary."""
+
+    version: int
+    digest: bytes
+    ids: frozenset[int]
+
+    def encode(self) -> Plain:
+        """Return the value of the feature in the peer record, or of a host's response."""
+        return [self.version, self.digest, sorted(self.ids)]
+
+
+def decode_confirmations(value: object) -> Confirmations | None:
+    """Decode a list of confirmations; None if it is absent or invalid, which confirms nothing."""
+    match value:
+        case [int(version), bytes(digest), [*ids], *_] if len(ids) <= MAX_CONFIRMATIONS:
+            return Confirmations(version, digest, frozenset(number for number in ids if isinstance(number, int)))
         case _:
             return None

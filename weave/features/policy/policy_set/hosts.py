@@ -2,12 +2,13 @@
 
 request    {"version": n, "writer": w, "serial": s}    wait until a set with these changes is stored and enforced
 response   {"error": text, "local": text}              no error if the set is enforced; the names of the local policies
+           {..., "confirmed": list}                    this host's entry for the list of confirmations (`summaries`)
 request    {"subjects": [[address, direction]...]}
 response   {"open": [index...]}                        the subjects that are local containers without any policy
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import trio
 
@@ -21,8 +22,9 @@ from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import MAX_QUEUED, Body, RpcChannel, call_all_hosts
 from weave.errors import WeaveError
 from weave.features.policy.policy_set.controller import MAX_LISTED, PolicySetController, is_too_old
-from weave.features.policy.policy_set.gossip import FEATURE, decode_summary
+from weave.features.policy.policy_set.gossip import FEATURE, Confirmations, decode_confirmations, decode_summary
 from weave.features.policy.policy_set.npc_process import QUERY_TIMEOUT_S, NpcProcess
+from weave.features.policy.policy_set.summaries import COLLECT_TIMEOUT_S
 from weave.features.policy.policy_set.supervisor import NpcSupervisor
 from weave.hooks import AsyncHook
 from weave.mesh.service import MeshService
@@ -37,12 +39,21 @@ MAX_SUBJECTS = 1000
 MAX_ERROR_CHARACTERS = 1000
 
 
+class _Response(NamedTuple):
+    """A host's response to a request for the enforcement of a set."""
+
+    error: str
+    local_policies: str
+    confirmed: Confirmations | None
+
+
 class PolicyHostsClient:
     """Sends this host's requests about policy to the other hosts, and answers their requests."""
 
     def __init__(
         self,
         mesh: MeshService,
+        local_peer: PeerName,
         policy_set: PolicySetController,
         supervisor: NpcSupervisor,
         process: NpcProcess,
@@ -53,6 +64,7 @@ class PolicyHostsClient:
         self.before_reporting = AsyncHook[[]]()
         """Awaited before this host reports the enforcement of a change."""
         self._mesh = mesh
+        self._local_peer = local_peer
         self._policy_set = policy_set
         self._supervisor = supervisor
         self._process = process
@@ -60,14 +72,16 @@ class PolicyHostsClient:
         self._list_attachments = attachments
         self._rpc = RpcChannel(mesh, KIND, self._handle_request, MAX_QUEUED)
         self._set_changes = GenerationCounter(0)
+        self._local_edits = GenerationCounter(0)
         policy_set.on_changed.subscribe(self._set_changes.increment)
+        policy_set.on_edited.subscribe(self._local_edits.increment)
 
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
         return Component(
             name="policy requests",
-            tasks=(self._rpc.run,),
+            tasks=(self._rpc.run, self._collect_after_edits),
             message_handlers={KIND: self._rpc.receive_message},
             check=CheckInputs(query_findings=self._find_open_containers),
             rejected_message_counts=self._rpc.dropped_message_counts.copy,
@@ -76,34 +90,54 @@ class PolicyHostsClient:
     async def report_enforcement(self) -> EnforcementReport:
         """Wait until all reachable hosts enforce this host's replica, or have failed to; return each host's state."""
         self._policy_set.require_enabled()
+        version = self._policy_set.policies.version
+        peers = {peer.name: peer for peer in self._mesh.core.peers() if peer.uid}
+        asked = [name for name, peer in peers.items() if _has_reachable_replica(peer)]
+        responses = await self._collect_confirmations(asked, RESPONSE_TIMEOUT_S)
+        await self.before_reporting()
+        members = {**self._list_members(), **{name: peers[name].nickname for name in peers if peers[name].reachable}}
+        hosts = [_describe_host(nickname, peers.get(name), responses.get(name)) for name, nickname in members.items()]
+        return {"Version": version, "Hosts": sorted(hosts, key=lambda host: host["Name"])}
+
+    async def _collect_after_edits(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Ask for the confirmations of each local edit at once, so that the request arrives before the set."""
+        task_status.started()
+        generation = 0
+        while True:
+            generation = await self._local_edits.wait_for_change(generation)
+            hosts = self._mesh.core.reachable_peers().intersection(self._policy_set.summaries.list_hosts_to_collect())
+            await self._collect_confirmations(sorted(hosts - {self._local_peer}), COLLECT_TIMEOUT_S)
+
+    async def _collect_confirmations(self, hosts: Iterable[PeerName], timeout_s: float) -> dict[str, _Response]:
+        """Wait until the hosts enforce this host's replica, gossip their confirmations, and return their responses."""
         policies = self._policy_set.policies
         request = {"version": policies.version, "writer": 0, "serial": 0}
         if newest := max((edits[0] for edits in policies.edits.values()), key=lambda edit: edit.version, default=None):
             request |= {"writer": newest.author.writer, "serial": newest.serial}
-        peers = {peer.name: peer for peer in self._mesh.core.peers() if peer.uid}
-        local: dict[PeerName, str] = {}
 
-        async def ask(peer: PeerName, _name: str) -> str:
-            response = await (self._handle_request(request) if peers[peer].is_self else self._rpc.call(peer, request))
-            local[peer] = expect_str(response.get("local", ""), "local policies", max_len=MAX_ERROR_CHARACTERS)
-            return expect_str(response.get("error"), "an error", max_len=MAX_ERROR_CHARACTERS)
+        async def ask(peer: PeerName, _name: str) -> _Response:
+            body = await (self._handle_request(request) if peer == self._local_peer else self._rpc.call(peer, request))
+            return _Response(
+                error=expect_str(body.get("error"), "an error", max_len=MAX_ERROR_CHARACTERS),
+                local_policies=expect_str(body.get("local", ""), "local policies", max_len=MAX_ERROR_CHARACTERS),
+                confirmed=decode_confirmations(body.get("confirmed")),
+            )
 
-        asked: dict[str, PeerName] = {name: name for name, peer in peers.items() if _has_reachable_replica(peer)}
-        errors, _ = await call_all_hosts(asked, ask, RESPONSE_TIMEOUT_S)
-        await self.before_reporting()
-        members = {**self._list_members(), **{name: peers[name].nickname for name in peers if peers[name].reachable}}
-        hosts = [
-            _describe_host(nickname, peers.get(name), errors.get(name), local.get(name, ""))
-            for name, nickname in members.items()
-        ]
-        return {"Version": policies.version, "Hosts": sorted(hosts, key=lambda host: host["Name"])}
+        responses, _ = await call_all_hosts({peer: peer for peer in hosts}, ask, timeout_s)
+        confirmed = [response.confirmed for response in responses.values() if response.confirmed is not None]
+        self._policy_set.summaries.publish_list(policies.version, policies.digest, confirmed)
+        return responses
 
     async def _handle_request(self, request: Body) -> Mapping[str, Plain]:
         if "subjects" in request:
             return {"open": await self._select_open_subjects(request["subjects"])}
         version, writer, serial = (expect_int(request.get(key), key) for key in ("version", "writer", "serial"))
+        if version > self._policy_set.policies.version:
+            self._policy_set.summaries.expect_list(version)
         error = await self._wait_until_enforced(version, writer, serial)
+        confirmed = self._policy_set.summaries.confirm()
         return {
+            **({} if confirmed is None else {"confirmed": confirmed.encode()}),
             "error": " ".join(error.split())[:MAX_ERROR_CHARACTERS],
             "local": self._policy_set.describe_local_policies()[:MAX_ERROR_CHARACTERS],
         }
@@ -171,12 +205,10 @@ def _has_reachable_replica(peer: PeerView) -> bool:
     return peer.reachable and decode_summary(peer.features.get(FEATURE)) is not None
 
 
-def _describe_host(
-    nickname: str, peer: PeerView | None, error: str | None, local_policies: str
-) -> HostEnforcementReport:
-    """Return a host's state. `error` is its response; None if the host was not asked, or did not respond."""
-    if error is not None:
-        state = EnforcementState.FAILED if error else EnforcementState.ENFORCED
+def _describe_host(nickname: str, peer: PeerView | None, response: _Response | None) -> HostEnforcementReport:
+    """Return a host's state. `response` is None if the host was not asked, or did not respond."""
+    if response is not None:
+        state = EnforcementState.FAILED if response.error else EnforcementState.ENFORCED
     elif peer is None or not peer.reachable or _has_reachable_replica(peer):
         state = EnforcementState.UNREACHABLE
     else:
@@ -185,6 +217,6 @@ def _describe_host(
         "Name": nickname,
         "Local": peer is not None and peer.is_self,
         "State": state,
-        "Reason": error or "",
-        "LocalPolicies": local_policies,
+        "Reason": "" if response is None else response.error,
+        "LocalPolicies": "" if response is None else response.local_policies,
     }

@@ -1,12 +1,12 @@
-"""Decide which host gossips its policy set, and when a new replica is complete. No I/O.
+"""Decide which host gossips its policy set, what a list confirms, and when a new replica is complete. No I/O.
 
 Each host advertises a summary of its replica. The gossip channel is empty while all summaries are equal.
 """
 
-from collections.abc import Mapping, Set
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import dataclass, replace
 
-from weave.features.policy.policy_set.gossip import ReplicaSummary
+from weave.features.policy.policy_set.gossip import Confirmations, ReplicaSummary
 from weave.model.names import PeerName
 
 Summaries = Mapping[PeerName, ReplicaSummary | None]
@@ -24,6 +24,22 @@ def should_publish(local_peer: PeerName, local: ReplicaSummary, peers: Summaries
         return False
     candidates = publishers or {local_peer, *(peer for peer in replicas if replicas[peer].digest == local.digest)}
     return local_peer == min(candidates)
+
+
+def can_be_listed(summary: ReplicaSummary) -> bool:
+    """Return whether a list of confirmations may supersede this summary, or stand for it.
+
+    Version 0 is excluded, because a joining host would conclude that the network has never had a policy.
+    """
+    return summary.version > 0 and summary.is_complete and not summary.is_wiped
+
+
+def apply_confirmations(summary: ReplicaSummary, lists: Iterable[Confirmations]) -> ReplicaSummary:
+    """Return a host's summary after its newest listed confirmation."""
+    for listed in lists:
+        if summary.summary_id in listed.ids and listed.version > summary.version:
+            summary = replace(summary, version=listed.version, digest=listed.digest, is_enforced=True)
+    return summary
 
 
 def has_nothing_to_adopt(local_digest: bytes, peers: Summaries) -> bool:

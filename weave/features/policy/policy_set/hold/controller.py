@@ -5,6 +5,7 @@ install the hold while the other host is still away. Containers that they do not
 manager programs them. The local `weave-npc` evaluates the selectors.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -21,7 +22,6 @@ from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.synced import POLL_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.policy.policy_set.controller import MAX_LISTED, PolicySetController
-from weave.features.policy.policy_set.gossip import FEATURE, decode_summary
 from weave.features.policy.policy_set.hold import state
 from weave.features.policy.policy_set.hold.ruleset import RENEW_S, hold_table
 from weave.features.policy.policy_set.hold.state import HeldAddress, Lag, PeerStatus
@@ -40,6 +40,7 @@ from weave.ticks import next_tick
 
 ENDPOINTS_TIMEOUT_S = 2.0
 """How long the link to a returning host waits for its endpoints. The bridge floods frames to unknown endpoints."""
+MAX_EARLIER_SETS = 4
 _IMPACT = "connections to a host that has missed a policy change are not held"
 
 
@@ -69,6 +70,8 @@ class PolicyHoldController:
         self._lags: dict[PeerName, Lag] = {}
         self._policies = PolicySet()
         """The set that `_lags` refers to."""
+        self._earlier_sets: deque[PolicySet] = deque(maxlen=MAX_EARLIER_SETS)
+        """The sets that lagging hosts may still confirm."""
         self._set_changed_at = trio.current_time()
         self._held_since: dict[PeerName, float] = {}
         self._selections: dict[PeerName, tuple[object, set[HeldAddress]]] = {}
@@ -130,8 +133,9 @@ class PolicyHoldController:
     def _read_peer_statuses(self) -> dict[PeerName, PeerStatus]:
         is_synced = self._initial_sync.is_finished()  # until then, this router has not reached all hosts
         statuses = dict.fromkeys(self._list_members(), PeerStatus(None, is_unreachable=is_synced))
+        summaries = self._policy_set.summaries.by_peer()
         for peer in self._mesh.core.peers():
-            summary = decode_summary(peer.features.get(FEATURE))
+            summary = summaries.get(peer.name)
             if peer.is_self or (peer.uid and not state.can_confirm(summary)):
                 statuses.pop(peer.name, None)
             elif peer.reachable or peer.name in statuses:
@@ -142,9 +146,13 @@ class PolicyHoldController:
         previous, self._policies = self._policies, self._policy_set.shared_policies
         if previous.version != self._policies.version:
             self._set_changed_at = trio.current_time()
+            self._earlier_sets.append(previous)
         is_overdue = trio.current_time() >= self._set_changed_at + ENFORCE_TIMEOUT_S
         peers = {} if self._policies.is_empty else self._read_peer_statuses()
-        self._lags = state.update_lags(self._lags, peers, previous, self._policies, is_overdue=is_overdue)
+        lags = state.update_lags(self._lags, peers, previous, self._policies, is_overdue=is_overdue)
+        self._lags = state.advance_baselines(lags, peers, self._earlier_sets)
+        if not self._lags:
+            self._earlier_sets.clear()
 
     async def _reconcile(self) -> None:
         self._update_lags()

@@ -1,12 +1,12 @@
 """Track which hosts have missed a change of the policy set, and which of their IPs are held. No I/O.
 
     in sync ──the set changes──► lagging ──unreachable, or the change does not arrive──► has missed the change
-       ▲────────────────────────────┴──────────advertises that it enforces the set────────────────┘
+       ▲────────────────────────────┴──────────confirms that it enforces the set──────────────────┘
 
 Every edit makes all hosts lag for a moment, which holds nothing.
 """
 
-from collections.abc import Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -77,6 +77,22 @@ def _start_lag(summary: ReplicaSummary | None, previous: PolicySet, current: Pol
             PolicySet(), has_missed_change=True
         )  # it has joined with containers, or was restored from a snapshot
     return None if previous.version == current.version else Lag(previous)
+
+
+def advance_baselines(
+    lags: Mapping[PeerName, Lag], peers: Mapping[PeerName, PeerStatus], earlier_sets: Iterable[PolicySet]
+) -> dict[PeerName, Lag]:
+    """Apply the confirmations that have arrived after the next change.
+
+    Otherwise a host that enforces a change, but misses its rollback, would seem to have missed nothing.
+    """
+    sets_by_digest = {policies.digest: policies for policies in earlier_sets}
+    advanced = dict(lags)
+    for peer, lag in lags.items():
+        summary = peers[peer].summary
+        if summary is not None and summary.is_enforced and summary.version > lag.baseline.version:
+            advanced[peer] = replace(lag, baseline=sets_by_digest.get(summary.digest, lag.baseline))
+    return advanced
 
 
 def list_missed_objects(baseline: PolicySet, current: PolicySet) -> dict[str, str]:
