@@ -142,9 +142,9 @@ def render_findings() -> Iterator[str]:
     """Yield the paragraphs of the page of findings. Each code is a heading, so that it has an anchor."""
     yield "# Findings"
     yield (
-        "`weave check` prints a code with each finding. Match on the code in scripts and alerts, because messages may "
-        "change. Each entry has the default [severity](#severity-rules), the meaning and the fix. Words in capitals "
-        "stand for values."
+        "Each finding of `weave check` has a code, which `weave help CODE` also explains. Match on the code in scripts "
+        "and alerts, because messages may change. Each entry has the default [severity](#severity-rules), the "
+        "meaning and the fix. Words in capitals stand for values."
     )
     problems = {code for code in codes.finding_types_by_code() if default_severity(code) != OK}
     for module, heading in FINDING_SUBJECTS.items():
