@@ -129,6 +129,7 @@ def to_compact_flows_report(flows_report: FlowsReport, overview: OverviewRendere
                 row["Verdict"] == "denied",
                 row["Policy"],
                 row["Host"],
+                row.get("Probe", False),
             )
             for row in flows_report["Flows"]
         ],

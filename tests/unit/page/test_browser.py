@@ -162,6 +162,31 @@ def test_the_map_shows_long_names_in_full_with_their_hosts(page):
         assert page.run(COLLISIONS) == []
 
 
+def test_a_small_map_grows_and_the_details_panel_hides_no_box(page):
+    with showing(page, denied()):
+        page.go(view="map", q="mail")
+        assert page.run("document.querySelector('.node').getBoundingClientRect().width") > 200
+        assert page.run("map.clientHeight > innerHeight / 2")
+        page.go(view="map", select="workload:db")
+        assert page.run("map.scrollWidth <= map.clientWidth")
+        assert page.run(COLLISIONS) == []
+
+
+def test_a_denied_probe_is_only_a_marked_row_among_the_connections(page):
+    net = Network(1)
+    web, db = net.add("web", 1), net.add("db", 1)
+    net.connect(web, db, 80)
+    with showing(page, net):
+        [allowed] = net.flows.reply["Flows"]
+        probe = {**allowed, "Port": 5432, "Verdict": "denied", "Policy": "x/db (ingress)", "Probe": True}
+        net.flows.reply["Flows"] = [allowed, probe]
+        page.go(view="connections")
+        page.shows("Probe of weave check, denied by x/db (ingress)")
+        for view in ("connections", "map", ""):
+            page.go(view=view)
+            assert page.texts("#view .badge.bad, .edge.denied") == []
+
+
 def test_on_a_phone_the_map_is_as_wide_as_the_screen(page):
     with showing(page, denied()):
         page.screen(390, 844)
@@ -182,7 +207,8 @@ def test_a_container_with_two_interfaces_counts_once_and_a_down_host_shows_since
         assert page.texts(".tile b")[1] == "1"
         assert page.texts(".host.bad .hint")[0].startswith("Router is not reachable since ")
         page.go(view="containers")
-        assert [row[4].count(",") for row in page.cells()] == [1]
+        assert [row[3].count(",") for row in page.cells()] == [1]
+        assert page.texts("th") == ["Container", "Workload", "Network", "Address", "Host"], "no empty Project column"
 
 
 def test_an_update_moves_no_box(page):

@@ -237,7 +237,7 @@ async def test_pairs_name_the_workloads_of_removed_containers(tmp_path):
     del net.the_report["Endpoints"][0]
     async with running_page(tmp_path / "s", control=net):
         pairs = (await first_events(tmp_path / "s", "/events?pairs"))["pairs"]
-    assert pairs["Pairs"] == [["10.32.0.1", "10.32.0.2", "tcp", 5432, 12, 50_000, 1, False, "", "h1"]]
+    assert pairs["Pairs"] == [["10.32.0.1", "10.32.0.2", "tcp", 5432, 12, 50_000, 1, False, "", "h1", False]]
     assert pairs["Ends"]["10.32.0.1"]["Workload"] == "job"
 
 

@@ -1,7 +1,7 @@
 // The details panel: the facts, connections and policies of the selection, or of the connections between two ends.
 
 import { h } from "./dom.js";
-import { byName, number, plural, size } from "./format.js";
+import { byName, number, plural, portList, size } from "./format.js";
 import {
   belongsTo,
   connections,
@@ -184,7 +184,7 @@ function serviceFacts(service) {
       ["State", badge(...serviceState(service))],
       ["Service IP", service.Addresses.join(", ")],
       ["External IP", service.ExternalIPs.join(", ")],
-      ["Ports", service.Ports.join(", ")],
+      ["Ports", portList(service.Ports)],
       ["Selector", service.Of],
     ]),
     listSection("Backends", service.Backends, ({ Address, NickName, State, Reason }) => [

@@ -59,3 +59,8 @@ export function compare(a, b) {
 export function byName(items, name) {
   return [...items].sort((a, b) => compare(sortKey(name(a)), sortKey(name(b))));
 }
+
+/** List the ports of a service with the protocol first, as in tcp/80:8080. @param {string[]} ports */
+export function portList(ports) {
+  return ports.map((port) => port.split("/").reverse().join("/")).join(", ");
+}

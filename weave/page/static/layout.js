@@ -14,8 +14,10 @@ const [MIN_WIDTH, MAX_WIDTH] = [146, 420];
 const [MIN_COLUMN_GAP, MAX_COLUMN_GAP] = [34, 130];
 const MARGIN = 28;
 const U_TURN = 20;
-/** A map that is too wide shrinks, but only while its text stays legible. A wider map scrolls. */
-const MIN_ZOOM = 0.72;
+/** A small map grows. A map that is too wide shrinks, but only while its text stays legible; a wider map scrolls. */
+const [MIN_ZOOM, MAX_ZOOM] = [0.6, 1.5];
+/** A map is small if it needs less than this share of the available width. */
+const SMALL_SHARE = 0.8;
 const SWEEPS = 12;
 
 /** @param {MapNode} node */
@@ -173,8 +175,25 @@ export function arrange(graph, available, widthOf) {
       ),
     );
   const lefts = spreadColumns(steepness, widths, available);
-  const zoom = Math.max(MIN_ZOOM, Math.min(1, (available - 1) / ((lefts.at(-1) ?? 0) + (widths.at(-1) ?? 0) + MARGIN)));
-  return { lefts, widths, zoom, slots, isStacked: false };
+  const layout = { lefts, widths, slots, isStacked: false };
+  return { ...layout, arrangedSize: extentOf(layout) };
+}
+
+/**
+ * Return the zoom that fits a map into a frame, and the margins that centre it there. Both follow from the arranged
+ * size, so that an update moves no box. Only a small map is fitted again, when it gains a column.
+ * @param {Layout} layout @param {Size} frame
+ */
+export function fit(layout, frame) {
+  if (!layout.arrangedSize) return { zoom: 1, left: 0, top: 0 };
+  const { width: arrangedWidth, height } = layout.arrangedSize;
+  const isSmall = arrangedWidth < SMALL_SHARE * frame.width;
+  const width = isSmall ? Math.max(arrangedWidth, extentOf(layout).width) : arrangedWidth;
+  const zoomForHeight = Math.max(1, frame.height / height); // a tall map scrolls with the page
+  const zoom = Math.max(MIN_ZOOM, Math.min(MAX_ZOOM, zoomForHeight, (frame.width - 1) / width));
+  const margin = (/** @type {number} */ space, /** @type {number} */ size) =>
+    Math.max(0, Math.floor((space / zoom - size) / 2));
+  return { zoom, left: margin(frame.width, width), top: margin(frame.height, height) };
 }
 
 /**

@@ -45,8 +45,8 @@ function draw() {
     byId("tabs"),
     VIEWS.map((each) => h("a", { href: viewHref(each.name), "aria-current": each === view && "page" }, each.title)),
   );
+  panel.hidden = !(report && param("select")); // first, because the map fits the remaining width
   render(byId("view"), report && h("div", { key: view.name }, view.draw(report)));
-  panel.hidden = !(report && param("select"));
   render(panel, report && !panel.hidden && detailsPanel(report));
   moveFocus(panel.hidden ? "" : `${param("select")} ${param("to")}`);
 }

@@ -3,13 +3,15 @@
 import { byId, h } from "./dom.js";
 import { byName, plural, size } from "./format.js";
 import { buildGraph } from "./graph.js";
-import { arrange, boxOf, extend, extentOf, pathsOf } from "./layout.js";
+import { arrange, boxOf, extend, extentOf, fit, pathsOf } from "./layout.js";
 import { data, nameOf, parseKey } from "./model.js";
 import { href, navigate, param, redraw, unfolded } from "./route.js";
 import { arcOf, MIN_COLUMNS_WIDTH, stack } from "./stack.js";
 import { deniedToggle, flowGaps, hint, link, prose, section } from "./widgets.js";
 
 const MAX_IDLE = 60;
+/** The height of the page's header and the toolbar above the map, and of one row of idle workloads below it. */
+const SURROUNDING_HEIGHT = 290;
 const INTERNAL = "Within the workload";
 /** The fonts, the padding and the button of a box are those of page.css. */
 const [TITLE_FONT, NOTE_FONT] = ["600 13px system-ui, sans-serif", "11.5px system-ui, sans-serif"];
@@ -143,11 +145,14 @@ function drawing(graph, placed) {
   const position = (/** @type {MapNode} */ { key }) => boxOf(placed, key).column * 1e6 + boxOf(placed, key).top;
   const nodes = [...graph.nodes.values()].sort((a, b) => position(a) - position(b));
   const boxes = nodes.map((node) => box(node, graph, placed, near.size > 0 && !near.has(node.key)));
+  // The details panel takes its width from the view.
+  const frame = { width: byId("view").clientWidth - 2, height: innerHeight - SURROUNDING_HEIGHT };
+  const { zoom, left, top } = fit(placed, frame);
   const canvas = h(
     "div",
     {
       class: "canvas",
-      style: `width:${width}px;height:${height}px;zoom:${placed.zoom}`,
+      style: `width:${width}px;height:${height}px;zoom:${zoom};margin:${top}px 0 ${top}px ${left}px`,
     },
     h("svg", { width, height, "aria-hidden": "true" }, edges),
     h("ul", {}, boxes),

@@ -53,12 +53,18 @@ function index(report) {
   }
 }
 
-/** Return the connections of the last 5 minutes. */
+/** Return the connections of the last 5 minutes, without the probes of `weave check`. */
 export function connections() {
+  return connectionsAndProbes().filter((row) => !row.isProbe);
+}
+
+/** Return the connections of the last 5 minutes, and the probes of `weave check` that policy has denied. */
+export function connectionsAndProbes() {
   if (joined) return joined;
   joined = [];
   for (const pair of data.flows?.Pairs ?? []) {
-    const [clientIP, serverIP, protocol, portNumber, count, bytes, secondsAgo, denied, policy, recordedBy] = pair;
+    const [clientIP, serverIP, protocol, portNumber, count, bytes, secondsAgo, denied, policy, recordedBy, isProbe] =
+      pair;
     const from = endOf(clientIP, true);
     const to = endOf(serverIP, false);
     const port = portNumber ? `${protocol}/${portNumber}` : protocol;
@@ -78,6 +84,7 @@ export function connections() {
         denied,
         policy,
         recordedBy,
+        isProbe,
       });
   }
   return joined;
@@ -106,7 +113,7 @@ export function nameOf(key) {
   if (kind !== "container") return name;
   const end = data.addresses.get(name) ?? data.containers.find((each) => each.key === key);
   if (end) return end.name;
-  const removed = connections().find(({ from, to }) => from.key === key || to.key === key);
+  const removed = connectionsAndProbes().find(({ from, to }) => from.key === key || to.key === key);
   return removed ? (removed.from.key === key ? removed.from : removed.to).name : name;
 }
 
@@ -137,9 +144,9 @@ export function textOf(end) {
 }
 
 /** Return the connections that match the search. @param {boolean} onlyDenied */
-export function searchedConnections(onlyDenied) {
+export function searchedConnections(onlyDenied, all = connections()) {
   const test = searchTest();
-  const rows = onlyDenied ? connections().filter((row) => row.denied) : connections();
+  const rows = onlyDenied ? all.filter((row) => row.denied && !row.isProbe) : all;
   if (!test) return rows;
   return rows.filter(({ from, to, port, denied, policy }) =>
     test(`${textOf(from)} ${textOf(to)} ${port} ${denied ? "denied" : "allowed"} ${policy.toLowerCase()}`),

@@ -28,7 +28,7 @@ export function stack(graph, available, before) {
     slots.set(key, { column: 0, top, height });
     top += height + GAP;
   }
-  return { lefts: [GUTTER], widths: [available - GUTTER - GAP], zoom: 1, slots, isStacked: true };
+  return { lefts: [GUTTER], widths: [available - GUTTER - GAP], slots, isStacked: true };
 }
 
 /** Return the SVG paths of an edge's arc and arrowhead. @param {Layout} layout @param {Graph} graph @param {MapEdge} edge */

@@ -12,12 +12,13 @@ let held = { order: "", positions: new Map() };
 /**
  * Return the main table of a view. The URL holds its sort order and page.
  * @template Row
- * @param {string} noun @param {Column<Row>[]} columns @param {Row[]} rows @param {(row: Row) => string} keyOf
+ * @param {string} noun @param {Column<Row>[]} allColumns @param {Row[]} rows @param {(row: Row) => string} keyOf
  * @param {Content} tools
  */
-export function pagedTable(noun, columns, rows, keyOf, tools = null) {
+export function pagedTable(noun, allColumns, rows, keyOf, tools = null) {
+  const columns = withoutEmpty(allColumns, rows);
   const title = param("sort").replace(/^-/, "");
-  const column = columns.find((each) => each.title === title) ?? /** @type {Column<Row>} */ (columns[0]);
+  const column = columns.find((each) => each.title === title) ?? /** @type {Column<Row>} */ (allColumns[0]);
   const isDescending = param("sort").startsWith("-");
   const pages = Math.ceil(rows.length / PAGE_ROWS);
   const page = Math.max(1, Math.min(pages, Number.parseInt(param("page"), 10) || 1));
@@ -34,6 +35,11 @@ export function pagedTable(noun, columns, rows, keyOf, tools = null) {
     h("div", { class: "toolbar" }, hint(count), tools, pages > 1 && pager(page, pages)),
     rows.length > 0 && tableOf(`${noun}s`, columns.map(header), columns, shown, keyOf),
   ];
+}
+
+/** Return the columns in which a row has content. @template Row @param {Column<Row>[]} columns @param {Row[]} rows */
+function withoutEmpty(columns, rows) {
+  return columns.filter(({ value, cell = value }) => rows.some((row) => (cell(row) ?? "") !== ""));
 }
 
 /** @template Row @param {Row[]} rows @param {Column<Row>} column @param {boolean} isDescending @param {(row: Row) => string} keyOf */
@@ -72,9 +78,10 @@ function pager(page, pages) {
 /**
  * Return a short table that is neither sortable nor paged.
  * @template Row
- * @param {string} name @param {Column<Row>[]} columns @param {Row[]} rows @param {(row: Row) => string} keyOf
+ * @param {string} name @param {Column<Row>[]} allColumns @param {Row[]} rows @param {(row: Row) => string} keyOf
  */
-export function plainTable(name, columns, rows, keyOf) {
+export function plainTable(name, allColumns, rows, keyOf) {
+  const columns = withoutEmpty(allColumns, rows);
   const headers = columns.map(({ title, numeric }) => h("th", { scope: "col", class: numeric && "numeric" }, title));
   return tableOf(name, headers, columns, rows, keyOf);
 }

@@ -1,8 +1,8 @@
 // The table views: containers, services, sites, connections and DNS names.
 
 import { h } from "./dom.js";
-import { age, number, size } from "./format.js";
-import { data, isOnDownHost, searchedConnections, serviceState, textOf } from "./model.js";
+import { age, number, portList, size } from "./format.js";
+import { connectionsAndProbes, data, isOnDownHost, searchedConnections, serviceState, textOf } from "./model.js";
 import { href, param, searched } from "./route.js";
 import { pagedTable, plainTable } from "./table.js";
 import { badge, deniedToggle, flowGaps, hint, link, prose, section } from "./widgets.js";
@@ -47,7 +47,7 @@ export function servicesView(report) {
     { title: "Backends", value: (row) => row.Up, cell: (row) => badge(...serviceState(row)) },
     { title: "Service IP", value: (row) => row.Addresses.join(", ") },
     { title: "External IP", value: (row) => row.ExternalIPs.join(", ") },
-    { title: "Ports", value: (row) => row.Ports.join(", ") },
+    { title: "Ports", value: (row) => portList(row.Ports) },
     { title: "Selector", value: (row) => row.Of },
   ];
   /** @type {Column<Vip>[]} */
@@ -61,7 +61,7 @@ export function servicesView(report) {
     },
   ];
   const services = searched(report.Services, (row) =>
-    [row.Name, row.Of, row.Addresses, row.ExternalIPs, row.Ports].join(" "),
+    [row.Name, row.Of, row.Addresses, row.ExternalIPs, row.Ports, portList(row.Ports)].join(" "),
   );
   const vips = searched(report.Outside, (row) => `${row.Address} ${row.For} ${row.Holder}`);
   return [
@@ -116,6 +116,11 @@ export function verdict({ denied, policy }) {
   return denied ? [badge("bad", "Denied"), policy && ` by ${policy}`] : "Allowed";
 }
 
+/** @param {Connection} row */
+function probeVerdict({ policy }) {
+  return [badge("quiet", "Probe"), prose(" of `weave check`, denied"), policy && ` by ${policy}`];
+}
+
 export function connectionsView() {
   const details = (/** @type {Connection} */ { from, to }) =>
     h(
@@ -130,8 +135,8 @@ export function connectionsView() {
     { title: "Port", value: (row) => row.port },
     {
       title: "Verdict",
-      value: (row) => (row.denied ? 0 : 1),
-      cell: (row) => h("span", {}, verdict(row), " · ", details(row)),
+      value: (row) => (row.denied ? Number(row.isProbe) : 2),
+      cell: (row) => h("span", {}, row.isProbe ? probeVerdict(row) : [verdict(row), " · ", details(row)]),
     },
     {
       title: "Connections",
@@ -154,12 +159,13 @@ export function connectionsView() {
     { title: "Allowed", numeric: true, value: (row) => number(row.Allowed) },
     { title: "Denied", numeric: true, value: (row) => number(row.Refused) },
   ];
-  const keyOf = (/** @type {Connection} */ { clientIP, serverIP, port, recordedBy, policy }) =>
-    `${clientIP} ${serverIP} ${port} ${recordedBy} ${policy}`;
+  const keyOf = (/** @type {Connection} */ { clientIP, serverIP, port, recordedBy, policy, isProbe }) =>
+    `${clientIP} ${serverIP} ${port} ${recordedBy} ${policy} ${isProbe}`;
+  const rows = searchedConnections(Boolean(param("denied")), connectionsAndProbes());
   const requests = searched(data.flows?.Requests ?? [], (row) => `${row.Policy} ${row.Host}`);
   return [
     flowGaps(),
-    pagedTable("recent connection", columns, searchedConnections(Boolean(param("denied"))), keyOf, deniedToggle()),
+    pagedTable("recent connection", columns, rows, keyOf, deniedToggle()),
     requests.length > 0 &&
       shortSection("HTTP requests by policy", requestColumns, requests, (row) => `${row.Policy} ${row.Host}`),
   ];

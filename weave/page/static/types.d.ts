@@ -103,6 +103,7 @@ type Pair = [
   denied: boolean,
   policy: string,
   recordedBy: string,
+  isProbe: boolean,
 ];
 
 interface RequestCount {
@@ -180,6 +181,8 @@ interface Connection {
   denied: boolean;
   policy: string;
   recordedBy: string;
+  /** Whether the denied packets were probes of `weave check`. */
+  isProbe: boolean;
 }
 
 /** The connections between two ends or groups that have the same port and verdict. */
@@ -234,11 +237,17 @@ interface Neighbour {
   offset: number;
 }
 
+interface Size {
+  width: number;
+  height: number;
+}
+
 interface Layout {
   /** The left edge and the width of each column, in pixels. */
   lefts: number[];
   widths: number[];
-  zoom: number;
+  /** The size of a map of columns before any update. */
+  arrangedSize?: Size;
   /** Whether the boxes form one column, as on a phone. */
   isStacked: boolean;
   slots: Map<string, Slot>;
