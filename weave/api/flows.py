@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from math import inf
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from weave.api.text.formatting import SECONDS
 from weave.errors import LocalError
@@ -60,6 +60,10 @@ class FlowReport(TypedDict):
     """The policies that denied the flow, and the direction."""
     Host: str
     """Nickname of the host that recorded the flow."""
+    Probe: NotRequired[bool]
+    """Present and true if the denied packets were probes of `weave check`."""
+    ProbeID: NotRequired[int]
+    """Only between routers: the id of a denied packet that claims to be a probe."""
 
 
 class HttpRequestCountReport(TypedDict):

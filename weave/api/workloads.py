@@ -170,6 +170,7 @@ def group_flows_by_workload(report: FlowsReport, workloads: Mapping[str, str]) -
             flow["Port"],
             flow["Verdict"],
             flow["Policy"],
+            flow.get("Probe"),
         )
         groups.setdefault(key, []).append(flow)
     return {**report, "Flows": [_merge_flow_group(flows, workloads) for flows in groups.values()]}

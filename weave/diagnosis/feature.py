@@ -54,6 +54,7 @@ def build(
             core.component_registry,
             core.runtime_inventory,
             lambda: core.foreign_interfaces.interfaces,
+            flows.probe_log,
         )
 
     diagnosis = LazyFeature("`weave check`", build_service, core.component_registry)

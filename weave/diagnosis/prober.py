@@ -62,6 +62,7 @@ from weave.diagnosis.trace.endpoints import (
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import TracedFlow
 from weave.errors import EnvironmentFailure
+from weave.features.flows.probes import Probe, ProbeLog
 from weave.model.addresses import IPAddress, ip_network, is_address
 from weave.model.labels import pod_key_of
 from weave.netlink.conntrack import NatEntry
@@ -108,7 +109,9 @@ class ContainerProber:
         reader: KernelStateReader,
         captures: CaptureServer,
         components: ComponentRegistry,
+        probe_log: ProbeLog,
     ) -> None:
+        self._probe_log = probe_log
         self._components = components
         self._remote_captures = CaptureClient(peers, calls, captures)
         self._reader = reader
@@ -335,7 +338,14 @@ class ContainerProber:
             with ExitStack() as stack:
                 for attempt in attempts:
                     stack.enter_context(attempt.socket)
-                outcomes = await send_probes(attempts, min(mtu, MAX_PING_PADDING), ping, detects_proxy=False)
+                outcomes = await send_probes(
+                    attempts,
+                    min(mtu, MAX_PING_PADDING),
+                    ping,
+                    self._probe_log,
+                    is_from_host=src.is_host,
+                    detects_proxy=False,
+                )
             if any(outcome.status == ANSWERED for outcome in outcomes):
                 return []
         return [codes.FRAGMENTS_LOST.finding(pair=f"{src.display_name} and {dst.display_name}", mtu=mtu)]
@@ -471,12 +481,15 @@ class ContainerProber:
             attempts[0].destination,
             tuple(attempt.source_port_or_echo_id for attempt in attempts),
         )
+        is_from_host = src.is_host or src.overlay_endpoint is None
         with ExitStack() as stack:
             for attempt in attempts:
                 stack.enter_context(attempt.socket)
             counter = stack.enter_context(closing(ProbePacketCounter(probe, hop_devices)))
             capture, mtu = await self._remote_captures.start(watched, probe, flow.port) if watched else (None, 0)
-            outcomes = await send_probes(attempts, padding, flow, detects_proxy=detects_proxy)
+            outcomes = await send_probes(
+                attempts, padding, flow, self._probe_log, is_from_host=is_from_host, detects_proxy=detects_proxy
+            )
             here = omit_idle_tunnel_hops(counter.counts_per_hop(src.host))
         # The load balancer drops a backend's reset, so that the client retries at another backend.
         is_refused = {*counter.probe_outcomes.values()} == {REFUSED} and not any(outcome.status for outcome in outcomes)
@@ -589,7 +602,13 @@ def _egress_ip_owner(status: RouterStatus, src: TraceEndpoint) -> TraceEndpoint 
 
 
 async def send_probes(
-    attempts: Sequence[ConnectivityProbe], padding: int, flow: TracedFlow, *, detects_proxy: bool
+    attempts: Sequence[ConnectivityProbe],
+    padding: int,
+    flow: TracedFlow,
+    probe_log: ProbeLog,
+    *,
+    is_from_host: bool,
+    detects_proxy: bool,
 ) -> list[ProbeOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired.
 
@@ -597,12 +616,17 @@ async def send_probes(
     """
 
     async def send(attempt: ConnectivityProbe) -> ProbeOutcome:
+        destination = "" if is_from_host else str(attempt.destination)
+        logged = Probe(flow.probe_protocol, attempt.source_port_or_echo_id, destination, flow.port)
+        probe_log.add(logged, trio.current_time())
         with trio.move_on_after(
             LONG_TIMEOUT_S if flow.uses_long_timeout and flow.protocol == "tcp" else TIMEOUT_S
         ) as scope:
             outcome = await attempt.send(padding)
         if scope.cancelled_caught:
             return ProbeOutcome(five_tuple=attempt.five_tuple())
+        if outcome.status == ANSWERED:
+            probe_log.discard(logged)
         if detects_proxy and attempt is attempts[0] and outcome.mss and outcome.five_tuple:
             is_intercepted = await trio.to_thread.run_sync(traffic.has_accepted_connection, outcome.five_tuple)
             outcome = replace(outcome, is_intercepted=is_intercepted)

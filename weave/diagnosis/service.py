@@ -58,6 +58,7 @@ from weave.diagnosis.trace.policy import NpcClient
 from weave.diagnosis.trace.published import PublishedPortTracer, observe_without_probes
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import LocalError
+from weave.features.flows.probes import ProbeLog
 from weave.mesh.service import MeshService
 from weave.model.addresses import split_destination
 from weave.model.foreign_interfaces import ForeignInterface
@@ -87,8 +88,10 @@ class DiagnosisService:
         components: ComponentRegistry,
         inventory: RuntimeInventory,
         foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
+        probe_log: ProbeLog,
     ) -> None:
         self._secondary_interfaces = secondary_interfaces
+        self._probe_log = probe_log
         self._cached_status = status = CachedResult(lambda: parse_status(report()))
         reader = KernelStateReader(settings, datapath, containers, status, foreign_interfaces)
         self._npc_client = policy = NpcClient(
@@ -100,7 +103,7 @@ class DiagnosisService:
         calls = RpcChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
         self._startup_checker = StartupChecker(calls, status, inventory, containers.attached_at_by_mac)
         self._capture_server = CaptureServer(linked, reader, status, tunnels)
-        prober = ContainerProber(linked, calls, reader, self._capture_server, components)
+        prober = ContainerProber(linked, calls, reader, self._capture_server, components, probe_log)
         self._name_checker = names = NameChecker(reader, policy, calls)
         self._path_checker = paths = PathChecker(self.tracer, prober, reader, calls, status, components, names)
         self._lan_checker = LanPathChecker(mesh, calls, paths, prober, self.tracer, status)
@@ -158,6 +161,7 @@ class DiagnosisService:
             inventory=inventory,
             foreign_interfaces=foreign_interfaces,
             is_gateway=is_gateway,
+            probe_log=probe_log,
         )
         self.support_bundles = BundleCollector(settings, calls, report)
         self._finding_counts = Counter[tuple[str, str]]()
@@ -303,7 +307,7 @@ class DiagnosisService:
             "uplink": lambda body: handle_gateway_request(self._cached_status(), body),
             "snat": lambda body: handle_gateway_request(self._cached_status(), body),
             "ingress": self._ingress_checker.handle_request,
-            "connect": lambda body: handle_connect_request(self._cached_status(), body),
+            "connect": lambda body: handle_connect_request(self._cached_status(), self._probe_log, body),
             "bundle": self.support_bundles.serve_chunk,
             "watch": self._capture_server.handle_capture_request,
             "count": self._capture_server.handle_capture_request,

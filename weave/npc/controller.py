@@ -506,6 +506,7 @@ class PolicyController:
                 report.destination_port,
                 "" if reason is None else reason.policy_names,
                 None if reason is None else reason.direction,
+                probe_id=report.probe_id,
             ),
             report.source_port,
             trio.current_time(),

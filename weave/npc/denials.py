@@ -11,6 +11,8 @@ from weave.npc.policy.model import Direction
 KEPT_S = 3600.0
 MAX_DENIALS = 2000
 """Only the latest denials are kept, because untrusted clients choose the addresses and ports."""
+MAX_PROBES = 1000
+"""Each probe of `weave check` has its own entry. A separate limit keeps probes from evicting other denials."""
 MAX_REQUESTS = 200
 MAX_REQUEST_CHARACTERS = 80
 
@@ -27,6 +29,8 @@ class DeniedAttempt(NamedTuple):
     direction: Direction | None
     http_method_and_path: str = ""
     """The method and path, if HTTP rules denied a request."""
+    probe_id: int = 0
+    """Not 0 if the packet claims to be a probe of `weave check`. `weave.features.flows.probes` verifies the claim."""
 
 
 class DenialReport(TypedDict):
@@ -41,6 +45,7 @@ class DenialReport(TypedDict):
     connections: int
     seconds_ago: float
     request: NotRequired[str]
+    probe_id: NotRequired[int]
 
 
 @dataclass(slots=True)
@@ -58,9 +63,13 @@ class DenialLog:
         """The counts, with the most recent denial last."""
         self._entry_count_by_http_request: Counter[str] = Counter()
         """The number of denial entries for each HTTP request (method and path)."""
+        self._stats_by_probe: OrderedDict[DeniedAttempt, _DenialStats] = OrderedDict()
 
     def add(self, attempt: DeniedAttempt, source_port: int, now: float) -> None:
         """Count a denied packet or request; retransmissions from the same source port count once."""
+        if attempt.probe_id:
+            self._add_probe(attempt, now)
+            return
         self._expire_denials(now)
         if attempt.http_method_and_path:
             attempt = attempt._replace(
@@ -76,6 +85,12 @@ class DenialLog:
         self._stats_by_attempt.move_to_end(attempt)
         if len(self._stats_by_attempt) > MAX_DENIALS:
             self._evict_oldest()
+
+    def _add_probe(self, attempt: DeniedAttempt, now: float) -> None:
+        self._stats_by_probe[attempt] = _DenialStats(connection_count=1, last_seen_at=now)
+        self._stats_by_probe.move_to_end(attempt)
+        if len(self._stats_by_probe) > MAX_PROBES:
+            self._stats_by_probe.popitem(last=False)
 
     def _truncate_or_group_request(self, request: str) -> str:
         """Return the truncated text under which a denied HTTP request is recorded.
@@ -101,8 +116,8 @@ class DenialLog:
         self._expire_denials(now)
         return [
             _build_report(attempt, count, now)
-            for attempt, count in self._stats_by_attempt.items()
-            if now - count.last_seen_at <= since_s
+            for attempt, count in (*self._stats_by_attempt.items(), *self._stats_by_probe.items())
+            if now - count.last_seen_at <= min(since_s, KEPT_S)
         ]
 
 
@@ -119,4 +134,6 @@ def _build_report(attempt: DeniedAttempt, count: _DenialStats, now: float) -> De
     }
     if attempt.http_method_and_path:
         report["request"] = attempt.http_method_and_path
+    if attempt.probe_id:
+        report["probe_id"] = attempt.probe_id
     return report

@@ -92,6 +92,21 @@ def test_a_denied_connection_is_among_the_flows_with_its_policy(running: Control
     assert (flow["Verdict"], flow["Policy"]) == ("denied", "default/shut (ingress)")
 
 
+@pytest.mark.exhaustive
+def test_only_the_probes_of_the_check_are_marked_among_the_denied_flows(running: Controllers) -> None:
+    running.set(SHUT)
+    world = running.world
+    disguised = (
+        "import socket; client = socket.socket(); client.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, 199);"
+        "client.settimeout(0.2); client.connect_ex(('web', 83))"
+    )
+    world.lab.execute("shop", sys.executable, "-c", disguised)
+    world.lab.execute("h1", "weave", "check", "shop", "web", "tcp/83")
+    flows = json.loads(world.weave("h1", "flows", "--denied", "--port", "83", "--json"))["Flows"]
+    assert [flow["Connections"] for flow in flows if not flow.get("Probe")] == [1]
+    assert [flow["To"]["Name"] for flow in flows if flow.get("Probe")] == ["web"]
+
+
 def test_diff_is_against_what_is_enforced(running: Controllers, tmp_path: Path) -> None:
     running.set(SHUT)
     found = pods(running)

@@ -45,6 +45,7 @@ from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, 
 from weave.diagnosis.kubernetes import api_reader
 from weave.diagnosis.results import HopPacketCounts
 from weave.diagnosis.service import DiagnosisService
+from weave.features.flows.probes import ProbeLog
 from weave.features.traffic.services import findings as services
 from weave.model.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.model.networks import NetworkMap
@@ -519,6 +520,7 @@ class _Router:
             "components": ComponentRegistry([read("component")]),
             "inventory": inventory_of(*read("runtime_containers")),
             "foreign_interfaces": partial(read, "foreign_interfaces"),
+            "probe_log": ProbeLog(),
         }
         self.diagnosis = DiagnosisService(_parse_options(read("options"), read("is_in_pod")), **dependencies)
 

@@ -214,7 +214,7 @@ def test_the_result_for_an_external_client_names_the_host_that_sent_the_probes()
 def test_a_host_that_cannot_flush_the_mac_of_a_vip_sends_no_lan_probes() -> None:
     status = parse_status(report())
     vip = TraceEndpoint("shop", ip_address("192.0.2.50"), None)
-    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock())
+    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock(), Mock())
     with (
         patch("weave.diagnosis.gather.kernel.find_route", return_value=RouteLookup("eth0", source=vip.address + 1)),
         patch("subprocess.run", side_effect=subprocess.TimeoutExpired("ip", 1)),
@@ -228,7 +228,7 @@ def test_only_a_host_on_the_lan_of_the_owner_probes_a_vip(is_same_lan: bool) -> 
     status, vip = parse_status(report()), TraceEndpoint("shop", ip_address("192.168.1.50"), None)
     [remote] = [endpoint for endpoint in status.endpoints if not endpoint.is_local]
     owner = TraceEndpoint("h2", remote.addresses[0].ip, replace(remote, container_id="weave:expose"))
-    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock())
+    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock(), Mock())
     with (
         patch("weave.diagnosis.gather.kernel.find_route", return_value=RouteLookup("eth0", source=vip.address + 1)),
         patch("weave.diagnosis.gather.kernel.is_on_lan", return_value=is_same_lan),
@@ -243,7 +243,7 @@ def test_a_host_that_advertises_a_vip_by_bgp_sends_no_lan_probes() -> None:
     session: Any = {"Routes": ["10.32.0.0/13", "192.0.2.50/32"]}
     status = parse_status({**report(), "BGP": [session]})
     vip = TraceEndpoint("shop", ip_address("192.0.2.50"), None)
-    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock())
+    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock(), Mock())
     with patch("weave.diagnosis.gather.kernel.find_route", side_effect=AssertionError("ECMP returns probes")):
         assert trio.run(prober.probe_from_lan, status, vip, vip, TracedFlow()) is None
 

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address
 
-from weave.npc.denials import KEPT_S, MAX_DENIALS, MAX_REQUESTS, DenialLog, DeniedAttempt
+from weave.npc.denials import KEPT_S, MAX_DENIALS, MAX_PROBES, MAX_REQUESTS, DenialLog, DeniedAttempt
 from weave.npc.policy.model import Direction
 
 WEB, DB = ip_address("10.32.0.1"), ip_address("10.32.0.2")
@@ -57,3 +57,14 @@ def test_distinct_requests_are_bounded() -> None:
     assert rows[-1]["connections"] == 5
     denials.add(attempt()._replace(http_method_and_path="GET /later"), 1, KEPT_S + 2)
     assert [row["request"] for row in denials.recent_denials(KEPT_S + 2, 60)] == ["GET /later"]
+
+
+def test_probes_are_listed_one_by_one_and_evict_no_other_denial() -> None:
+    denials = DenialLog()
+    denials.add(attempt(), 4000, 1)
+    for port in range(1, 2 * MAX_DENIALS):
+        denials.add(attempt()._replace(probe_id=port), port, 2)
+    real, *probes = denials.recent_denials(3, 60)
+    assert (real["connections"], "probe_id" in real) == (1, False)
+    assert len({probe["probe_id"] for probe in probes}) == MAX_PROBES
+    assert denials.recent_denials(3 + KEPT_S, 2 * KEPT_S) == []

@@ -18,6 +18,7 @@ def render_flows(report: FlowsReport) -> str:
 
 def _format_flow_row(flow: FlowReport) -> tuple[str, ...]:
     port = format_port(flow["Protocol"], flow["Port"])
+    verdict = f"denied by {flow['Policy']}" if flow["Policy"] else flow["Verdict"]
     return (
         flow["From"]["Name"],
         flow["To"]["Name"],
@@ -25,5 +26,5 @@ def _format_flow_row(flow: FlowReport) -> tuple[str, ...]:
         str(flow["Connections"]),
         "-" if flow["Bytes"] is None else format_size(flow["Bytes"]),
         format_age(flow["SecondsAgo"]),
-        f"denied by {flow['Policy']}" if flow["Policy"] else flow["Verdict"],
+        f"{verdict}; probe of weave check" if flow.get("Probe") else verdict,
     )

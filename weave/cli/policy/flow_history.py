@@ -80,6 +80,7 @@ def _flow_dedup_key(flow: "FlowReport") -> tuple[object, ...]:
         flow["Verdict"],
         flow["Policy"],
         flow["Host"],
+        flow.get("Probe"),
     )
 
 

@@ -36,7 +36,7 @@ def unique_peer_display_names(nicknames: Mapping[str, str]) -> dict[str, str]:
 
 def policy_denial_findings(flows: Sequence[FlowReport]) -> Iterator[Finding]:
     """Yield a note if network policy has denied connections."""
-    denied = [flow for flow in flows if flow["Verdict"] == "denied"]
+    denied = [flow for flow in flows if flow["Verdict"] == "denied" and not flow.get("Probe")]
     if not denied:
         return
     pairs = {(flow["From"]["Address"], flow["To"]["Address"]) for flow in denied}

@@ -34,6 +34,7 @@ from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import WeaveError
+from weave.features.flows.probes import ProbeLog
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress, ip_address, is_address, join_host_port, parse_address
@@ -77,6 +78,7 @@ class IngressChecker:
     inventory: RuntimeInventory
     foreign_interfaces: Callable[[], Sequence[ForeignInterface]]
     is_gateway: Callable[[], bool]
+    probe_log: ProbeLog
 
     async def probe_all_hosts(self, site: str = "") -> list[IngressProbe]:
         """Probe all ports and sites, or one site with the ports of its proxies."""
@@ -186,7 +188,9 @@ class IngressChecker:
         if scope.site:
             ports = frontends.select_web_ports(ports, proxy_ips)
         public = ports if scope.port else frontends.select_public_ports(ports, proxy_ips)
-        prober = PortProber(status, self.reader, self.tracer, self.paths, self.calls, clients, HostFactsCache(), public)
+        prober = PortProber(
+            status, self.reader, self.tracer, self.paths, self.calls, clients, HostFactsCache(), self.probe_log, public
+        )
         for port in ports:
             # Caddy opens only the ports that its sites need. The requests show whether a site needs a closed port.
             is_on_demand = bool(scope.site) or port.container_id in caddies

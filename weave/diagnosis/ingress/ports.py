@@ -48,6 +48,7 @@ from weave.diagnosis.trace.messages import decode_address
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import EnvironmentFailure
+from weave.features.flows.probes import ProbeLog
 from weave.model.addresses import IPAddress, join_host_port
 from weave.model.names import PeerName
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
@@ -99,6 +100,7 @@ class PortProber:
     clients: Sequence[PeerLink] | None
     """The hosts that can play an external client; None to test only this host's own connections."""
     host_facts: HostFactsCache
+    probe_log: ProbeLog
     public_ports: Sequence[HostPort]
     """The ports that external clients must reach. A firewall before the host may close the others on purpose."""
 
@@ -112,7 +114,7 @@ class PortProber:
         """Connect to a port from this host, and then from another host."""
         if port.port.is_range:
             return self._untested(port, "a server may open the ports of a range on demand")
-        send = partial(_send_from_host, port.port.protocol, port.address, port.port.port)
+        send = partial(_send_from_host, self.probe_log, port.port.protocol, port.address, port.port.port)
         [first] = await send([0])
         translated = find_dnat_target([first.five_tuple])
         target = translated[0] if translated else port.targets[0]
@@ -120,7 +122,7 @@ class PortProber:
             return redirect
         is_proxied = translated is None and first.status == ANSWERED and bool(port.interfaces)
         if is_proxied:  # docker-proxy accepts every connection, so repeat its connection to the container
-            send = partial(_send_from_host, port.port.protocol, target, port.port.target_port)
+            send = partial(_send_from_host, self.probe_log, port.port.protocol, target, port.port.target_port)
             [first] = await send([0])
         if port.port.protocol == "udp" and not first.status:
             return self._untested(port, "a UDP server need not answer the probe")
@@ -332,19 +334,20 @@ class PortProber:
         return IngressProbe(self.status.nickname, str(port), fault=fault)
 
 
-async def handle_connect_request(status: RouterStatus, request: Body) -> Mapping[str, Plain]:
+async def handle_connect_request(status: RouterStatus, probe_log: ProbeLog, request: Body) -> Mapping[str, Plain]:
     """Connect to a port of another host for that host's router."""
     address, port = decode_address(request.get("t")), expect_int(request.get("n"), "a port", 1, MAX_PORT)
     rows = expect_list(request.get("m"), "source ports", max_len=COUNTED_PROBES)
     source_ports = [expect_int(row, "a port", high=MAX_PORT) for row in rows]
     if any(link.remote_ip == address for link in status.links):
         with suppress(OSError):  # the caller reports the port as not tested
-            return {"s": [outcome.status for outcome in await _send_from_host("tcp", address, port, source_ports)]}
+            outcomes = await _send_from_host(probe_log, "tcp", address, port, source_ports)
+            return {"s": [outcome.status for outcome in outcomes]}
     return {}
 
 
 async def _send_from_host(
-    protocol: str, address: IPAddress, port: int, source_ports: Sequence[int]
+    probe_log: ProbeLog, protocol: str, address: IPAddress, port: int, source_ports: Sequence[int]
 ) -> list[ProbeOutcome]:
     with ExitStack() as stack:
         probes = []
@@ -352,4 +355,4 @@ async def _send_from_host(
             probes.append(open_probe_at_port(protocol, address, port, source_port))
             stack.enter_context(probes[-1].socket)
         flow = TracedFlow(protocol, port, uses_long_timeout=len(probes) > 1)
-        return await send_probes(probes, 0, flow, detects_proxy=False)
+        return await send_probes(probes, 0, flow, probe_log, is_from_host=True, detects_proxy=False)

@@ -125,7 +125,7 @@ def _parse_denied_flow(
     client, server = map(endpoint_names.endpoint_at, addresses)
     direction = f" ({row['direction']})" if row["direction"] else ""
     request = f": {row['request']}" if row.get("request") else ""
-    return {
+    flow: FlowReport = {
         "From": client,
         "To": server,
         "Protocol": str(row["protocol"]),
@@ -137,6 +137,9 @@ def _parse_denied_flow(
         "Policy": f"{row['policy']}{direction}{request}",
         "Host": host,
     }
+    if "probe_id" in row:
+        flow["ProbeID"] = int(row["probe_id"])
+    return flow
 
 
 def flow_snapshot_path(control_socket: Path) -> Path:

@@ -10,7 +10,15 @@ from weave.controllers.component import Component
 from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
 from weave.features.flows.aggregation import resolve_services
 from weave.features.flows.collector import FlowCollector
-from weave.features.flows.messages import KIND, QUERY, decode_flows, decode_http_request_counts, encode_flows
+from weave.features.flows.messages import (
+    KIND,
+    QUERY,
+    decode_flows,
+    decode_http_request_counts,
+    decode_probes,
+    encode_flows,
+)
+from weave.features.flows.probes import AgedProbe, ProbeLog, mark_probes
 from weave.features.traffic.services.definitions.compatibility import HAS_SERVICES
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
@@ -42,6 +50,7 @@ class FlowController:
     ) -> None:
         """Create the controller. `collector` is None if flow counting is disabled on this host."""
         self.rpc = RpcChannel(mesh, KIND, self._handle_flow_query)
+        self.probe_log = ProbeLog()
         self._mesh = mesh
         self._nickname = nickname
         self._collector = collector
@@ -92,16 +101,21 @@ class FlowController:
                 ):
                     missing[host] = LACKS_SERVICES
 
+        probes: list[AgedProbe] = []
+
         async def query_peer(
             peer: PeerName, host: str
         ) -> tuple[list[FlowReport], int, str, list[HttpRequestCountReport]]:
             answer = await self.rpc.call(peer, QUERY.to_map(query))
+            probes.extend(decode_probes(answer))
             return *decode_flows(answer, host), decode_http_request_counts(answer, host)
 
         answers, unanswered = await call_all_hosts(counting, query_peer, RPC_TIMEOUT_S)
         missing |= unanswered | {host: reason for host, (_, _, reason, _) in answers.items() if reason}
+        flows += (flow for host_flows, *_ in answers.values() for flow in host_flows)
+        probes += self.probe_log.list_recent(trio.current_time(), query.since_s)
         return merge_flows(
-            [*flows, *(flow for host_flows, *_ in answers.values() for flow in host_flows)],
+            mark_probes(flows, probes, self._resolve_services),
             missing,
             sum(more for _, more, *_ in answers.values()),
             [*requests, *(row for *_, host_requests in answers.values() for row in host_requests)],
@@ -110,8 +124,9 @@ class FlowController:
     async def _handle_flow_query(self, request: Body) -> Mapping[str, Plain]:
         if self._collector is None:
             return encode_flows([], OFF)
-        flows, requests, reason = await self._collector.reports(self._resolve_services(QUERY.from_map(request)))
-        return encode_flows(flows, reason, requests)
+        query = self._resolve_services(QUERY.from_map(request))
+        flows, requests, reason = await self._collector.reports(query)
+        return encode_flows(flows, reason, requests, self.probe_log.list_recent(trio.current_time(), query.since_s))
 
     def _resolve_services(self, query: FlowQuery) -> FlowQuery:
         """Replace the service names in a flow query by the backends of those services."""

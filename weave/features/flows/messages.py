@@ -6,6 +6,9 @@
                    was denied, by which policy], ...]
               "r": HTTP requests [[policies, how many were allowed, how many refused], ...]
               "n": how many flows were left out; "w": why flows are missing, or empty
+              "i": optional: denials that claim to be probes of `weave check` [[index into "f", probe id], ...]
+              "p": optional: unanswered probes that this router has sent [[protocol, probe id, destination or empty,
+                   port, tenths of a second ago], ...]
 
 In a flow, the client and the server are indexes into the list "e". Unknown keys are skipped.
 """
@@ -14,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from weave.api.flows import FlowEndpointReport, FlowQuery, FlowReport, HttpRequestCountReport
+from weave.features.flows.probes import MAX_PROBES, AgedProbe, Probe
 from weave.schema import BOOL, COUNT, PORT, Key, Record, integer, list_of, nullable, row, text
 from weave.wire import Plain, WireError, pack
 
@@ -40,10 +44,15 @@ QUERY = Record(
 _ENDPOINTS = list_of(row(_TEXT, _TEXT, _TEXT, _TEXT), 2 * MAX_FLOWS)
 _FLOWS = list_of(row(COUNT, COUNT, _TEXT, PORT, COUNT, nullable(COUNT), COUNT, BOOL, _TEXT), MAX_FLOWS)
 _REQUEST_COUNTS = list_of(row(_TEXT, COUNT, COUNT), MAX_REQUEST_COUNTS, truncates=True)
+_PROBE_IDS = list_of(row(COUNT, PORT), MAX_FLOWS)
+_PROBES = list_of(row(_TEXT, PORT, _TEXT, PORT, COUNT), MAX_PROBES)
 
 
 def encode_flows(
-    flows: Sequence[FlowReport], reason: str, requests: Sequence[HttpRequestCountReport] = ()
+    flows: Sequence[FlowReport],
+    reason: str,
+    requests: Sequence[HttpRequestCountReport] = (),
+    probes: Sequence[AgedProbe] = (),
 ) -> Mapping[str, Plain]:
     """Encode as many of the latest flows as fit into one RPC reply."""
     busiest = sorted(requests, key=lambda count: -count["Allowed"] - count["Refused"])
@@ -65,16 +74,21 @@ def encode_flows(
             ]
             for flow in included
         ]
-        answer: Mapping[str, Plain] = {
+        answer: dict[str, Plain] = {
             "e": [list(endpoint) for endpoint in endpoints],
             "f": rows,
             "r": counts,
             "n": len(flows) - len(included),
             "w": reason[:MAX_TEXT],
         }
+        if probe_ids := tuple((index, flow["ProbeID"]) for index, flow in enumerate(included) if "ProbeID" in flow):
+            answer["i"] = _PROBE_IDS.encode(probe_ids)
+        if probes:
+            answer["p"] = _PROBES.encode(tuple((*probe, int(age_s * TENTHS)) for probe, age_s in probes))
         if len(pack(answer)) <= MAX_BYTES:
             return answer
         included = included[: len(included) * 3 // 4]
+        probes = probes if included else ()
 
 
 def _intern_endpoint(endpoint: FlowEndpointReport, endpoints: dict[tuple[str, ...], int]) -> int:
@@ -90,6 +104,14 @@ def decode_http_request_counts(body: Mapping[str, object], host: str) -> list[Ht
     ]
 
 
+def decode_probes(body: Mapping[str, object]) -> list[AgedProbe]:
+    """Decode a host's unanswered probes, which older versions omit; raise `WireError` if they are invalid."""
+    return [
+        (Probe(protocol, probe_id, destination, port), tenths / TENTHS)
+        for protocol, probe_id, destination, port, tenths in _PROBES.decode(body.get("p", []), "probes")
+    ]
+
+
 def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport], int, str]:
     """Decode a host's flows, the count of omitted flows, and any warning; raise `WireError` if invalid."""
     endpoints: list[FlowEndpointReport] = [
@@ -97,6 +119,10 @@ def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport
         for name, address, nickname, container in _ENDPOINTS.decode(body.get("e"), "endpoints")
     ]
     flows = [_build_flow(columns, endpoints, host) for columns in _FLOWS.decode(body.get("f"), "flows")]
+    for index, probe_id in _PROBE_IDS.decode(body.get("i", []), "probe ids"):
+        if index >= len(flows) or flows[index]["Verdict"] != "denied":
+            raise WireError("invalid probe id: it does not refer to a denied flow of the reply")
+        flows[index]["ProbeID"] = probe_id
     return flows, COUNT.decode(body.get("n"), "a number of flows"), _TEXT.decode(body.get("w"), "a warning")
 
 

@@ -19,6 +19,7 @@ from weave.model.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message, attribute, encode_message, read_attributes, read_error, split_datagram
 from weave.netlink.constants import NETLINK_NETFILTER, NLM_F_ACK, NLM_F_REQUEST, NLMSG_ERROR
 from weave.netlink.nftables import GENERIC
+from weave.nft.hooks import PROBE_TTLS
 from weave.nft.routing import POLICY_REPORTS
 from weave.npc.ruleset.nft_text import REPORT_BYTES
 
@@ -52,6 +53,8 @@ class DeniedPacket:
     source_port: int
     destination_port: int
     """0 if the protocol has no ports."""
+    probe_id: int = 0
+    """The source port or the echo identifier, if the packet has the TTL of a probe of `weave check`."""
 
 
 @contextmanager
@@ -133,12 +136,14 @@ def _parse_denied_packet(tag: str, packet: bytes) -> DeniedPacket | None:
     version = packet[0] >> 4 if packet else 0
     if version == 4 and len(packet) >= 20:
         start = (packet[0] & 15) * 4
+        ttl = packet[8]
         protocol = packet[9]
         source = packet[12:16]
         destination = packet[16:20]
     elif version == 6 and len(packet) >= 40:
         start = 40
         protocol = packet[6]
+        ttl = packet[7]
         source = packet[8:24]
         destination = packet[24:40]
     else:
@@ -146,6 +151,12 @@ def _parse_denied_packet(tag: str, packet: bytes) -> DeniedPacket | None:
     ports = (0, 0)
     if protocol in WITH_PORTS and len(packet) >= start + _PORTS.size:
         ports = _PORTS.unpack_from(packet, start)
+    probe_id = ports[0] if protocol in WITH_PORTS else int.from_bytes(packet[start + 4 : start + 6])
     return DeniedPacket(
-        tag, ip_address(source), ip_address(destination), TRANSPORTS.get(protocol, str(protocol)), *ports
+        tag,
+        ip_address(source),
+        ip_address(destination),
+        TRANSPORTS.get(protocol, str(protocol)),
+        *ports,
+        probe_id=probe_id if ttl in PROBE_TTLS else 0,
     )

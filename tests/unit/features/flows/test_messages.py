@@ -5,8 +5,16 @@ from copy import deepcopy
 import pytest
 
 from tests.unit.api.fake import FLOWS
-from weave.api.flows import FlowQuery, HttpRequestCountReport
-from weave.features.flows.messages import MAX_BYTES, QUERY, decode_flows, decode_http_request_counts, encode_flows
+from weave.api.flows import FlowQuery, FlowReport, HttpRequestCountReport
+from weave.features.flows.messages import (
+    MAX_BYTES,
+    QUERY,
+    decode_flows,
+    decode_http_request_counts,
+    decode_probes,
+    encode_flows,
+)
+from weave.features.flows.probes import Probe
 from weave.wire import WireError, expect_map, pack, unpack
 
 
@@ -22,6 +30,18 @@ def test_numbers_of_requests_arrive_and_older_versions_send_none() -> None:
     body = expect_map(unpack(pack(encode_flows(FLOWS, "", counts))), "an answer")
     assert decode_http_request_counts(body, "h1") == counts
     assert decode_http_request_counts({name: value for name, value in body.items() if name != "r"}, "h1") == []
+
+
+def test_probes_travel_in_keys_that_older_versions_skip_and_omit() -> None:
+    denial: FlowReport = {**FLOWS[0], "Verdict": "denied", "Host": "h1"}
+    sent = [(Probe("tcp", 40_000, "10.32.0.2", 80), 1.5), (Probe("icmp", 7, "", 0), 2.0)]
+    body = expect_map(unpack(pack(encode_flows([{**denial, "ProbeID": 40_000}], "", (), sent))), "an answer")
+    assert (decode_flows(body, "h1")[0], decode_probes(body)) == ([{**denial, "ProbeID": 40_000}], sent)
+    older = {key: value for key, value in body.items() if key not in ("i", "p")}
+    assert older == encode_flows([denial], "")
+    assert (decode_flows(older, "h1")[0], decode_probes(older)) == ([denial], [])
+    with pytest.raises(WireError):
+        decode_flows({**body, "i": [[1, 40_000]]}, "h1")
 
 
 @pytest.mark.slow

@@ -59,6 +59,12 @@ def test_nflog_message_identifies_the_connection() -> None:
     assert report == DeniedPacket("abc", ip_address("fd00::1"), ip_address("fd00::2"), "UDP", 50000, 53)
 
 
+def test_only_a_packet_with_the_ttl_of_a_probe_has_a_probe_id() -> None:
+    tcp, ping = IPV4.replace("40004006", "4000c706") + "c3500050", IPV4.replace("40004006", "4000c601") + "0800aaaa0007"
+    udp = IPV6.replace("1140", "11c7") + "c3500035"
+    assert [report_of(packet)[0].probe_id for packet in (tcp, ping, udp, IPV4 + "c3500050")] == [50000, 7, 50000, 0]
+
+
 @pytest.mark.parametrize("packet", ["", "45", IPV4[:38], "60" + "00" * 38, "ff" * 60])
 def test_a_report_of_no_packet_is_left_out(packet: str) -> None:
     assert report_of(packet) == []

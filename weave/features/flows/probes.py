@@ -1,0 +1,94 @@
+"""Recognise the probes of `weave check` among the denied flows. No I/O.
+
+Any container can send with the TTL of a probe, so that TTL proves nothing. It only makes weave-npc report the denial
+separately, with the probe id: the source port, or the identifier of an echo request. The denial counts as a probe
+only if a router confirms that it has sent that probe at that time. All others stay ordinary denials, as do the probes
+of older routers, DNS queries, and the probes that a container sends to a published port or a Kubernetes Service.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from weave.api.flows import FlowQuery, FlowReport
+from weave.api.text.hosts import EXPOSE
+
+MAX_PROBES = 500
+"""The number of probes that a router reports, in about a quarter of a mesh message."""
+MAX_LOGGED_PROBES = 4 * MAX_PROBES
+"""The log also has the probes that still wait for their reply."""
+MAX_AGE_DIFFERENCE_S = 8.0
+"""A probe is retransmitted for up to 3.5 s, and the hosts reply to a query within 3 s."""
+
+
+class Probe(NamedTuple):
+    """Identifies a probe."""
+
+    protocol: str
+    probe_id: int
+    destination: str
+    """Empty for a probe from a host, which no container can observe, and which a DNAT rule may send anywhere."""
+    port: int
+
+
+AgedProbe = tuple[Probe, float]
+"""A probe, and the seconds since it was sent."""
+
+
+class ProbeLog:
+    """The latest probes that this router has sent, and that have got no reply."""
+
+    def __init__(self) -> None:
+        self._sent_at: dict[Probe, float] = {}
+
+    def add(self, probe: Probe, now: float) -> None:
+        """Record a probe. Call this before sending it, so that its denial never appears unconfirmed."""
+        self.discard(probe)
+        self._sent_at[probe] = now
+        if len(self._sent_at) > MAX_LOGGED_PROBES:
+            self.discard(next(iter(self._sent_at)))
+
+    def discard(self, probe: Probe) -> None:
+        """Forget a probe, such as one that was answered and so not denied."""
+        self._sent_at.pop(probe, None)
+
+    def list_recent(self, now: float, since_s: float) -> list[AgedProbe]:
+        """Return the probes that may have been denied in the last `since_s` seconds."""
+        aged = [(probe, now - sent_at) for probe, sent_at in self._sent_at.items()]
+        return [(probe, age_s) for probe, age_s in aged if age_s <= since_s + MAX_AGE_DIFFERENCE_S][-MAX_PROBES:]
+
+
+def mark_probes(
+    flows: Iterable[FlowReport], probes: Sequence[AgedProbe], resolve_services: Callable[[FlowQuery], FlowQuery]
+) -> list[FlowReport]:
+    """Replace each `ProbeID` by `Probe` if a router has sent that probe. Then merge the denials that are alike."""
+    probes_by_id: dict[tuple[str, int], list[AgedProbe]] = defaultdict(list)
+    for probe, age_s in probes:
+        probes_by_id[probe.protocol, probe.probe_id].append((probe, age_s))
+    allowed = []
+    denials: dict[tuple[object, ...], FlowReport] = {}
+    for reported in sorted(flows, key=lambda flow: flow["SecondsAgo"]):
+        if reported["Verdict"] == "allowed":
+            allowed.append(reported)
+            continue
+        flow = reported.copy()
+        candidates = probes_by_id[flow["Protocol"].removesuffix("v6"), flow.pop("ProbeID", -1)]
+        if any(_is_denial_of(flow, probe, age_s, resolve_services) for probe, age_s in candidates):
+            flow["Probe"] = True
+        endpoints = (*flow["From"].values(), *flow["To"].values())
+        key = (*endpoints, flow["Protocol"], flow["Port"], flow["Policy"], flow["Host"], "Probe" in flow)
+        if (newest := denials.setdefault(key, flow)) is not flow:
+            newest["Connections"] += flow["Connections"]
+    return [*allowed, *denials.values()]
+
+
+def _is_denial_of(
+    flow: FlowReport, probe: Probe, age_s: float, resolve_services: Callable[[FlowQuery], FlowQuery]
+) -> bool:
+    if abs(flow["SecondsAgo"] - age_s) > MAX_AGE_DIFFERENCE_S:
+        return False
+    if not probe.destination:
+        return flow["From"]["ContainerID"] in ("", EXPOSE)
+    # A container can observe the probes that are sent from its namespace, and reuse their ids for other servers.
+    port = f"{probe.protocol}/{probe.port}" if probe.protocol in ("tcp", "udp") and probe.port else ""
+    return resolve_services(FlowQuery(destination=probe.destination, port=port)).matches(flow)
