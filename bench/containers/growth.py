@@ -3,24 +3,31 @@
 Each container has an interface, an address and a name. On a host with 80 and then 800 of them, one more is attached and
 detached, one more name is registered, and the router is killed and started. A restart adopts every container, so ten
 times as many may take it up to ten times as long.
+
+Then two hosts share 10 and 300 containers, which one policy selects as subjects and as peers. The bench measures the
+CPU time of both routers and both `weave-npc` processes while the first host attaches one more container.
 """
 
 import argparse
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from bench.containers.attach import attach
-from bench.framework.harness import need_root, run
+from bench.framework.harness import CannotMeasure, need_root, run
 from bench.framework.report import AT_MOST, Result, Row, Verdict
 from bench.framework.stats import ratios_to_median
+from bench.policy.policy_set import apply_policies, wait_until_enforced
+from bench.testbed.processes import precise_cpu_seconds
 from weave.api.client import Client
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import namespace
+from weave.system.procfs import read_process_file
 
 NAME = "growth"
-MEASURED = "with 800 containers on a host ÷ with 80: attach; register a name; restart"
-GOAL = "≤ 1.5; ≤ 1.5; ≤ 10"
+MEASURED = "ten times the containers: attach; register a name; restart. Thirty times: CPU of a remote weave-npc"
+GOAL = "≤ 1.5; ≤ 1.5; ≤ 10. ≤ 1.5"
 PUBLISHES_ROWS = True
 
 FACTOR = 10
@@ -31,6 +38,22 @@ PROBE = "probe"
 ATTACH, NAME_ADDED, RESTART = "attach", "name", "restart"
 ACTIONS = {ATTACH: "attach a container", NAME_ADDED: "register a DNS name", RESTART: "restart the router"}
 BOUNDS = {ATTACH: 1.5, NAME_ADDED: 1.5, RESTART: FACTOR}
+POLICY_SIZES = (10, 300)
+REMOTE_NPC, REMOTE_NPC_BOUND = "remote weave-npc", 1.5
+PROCESSES = {
+    "local router": ("h1", b"weave.router"),
+    "local weave-npc": ("h1", b"weave.npc"),
+    "remote router": ("h2", b"weave.router"),
+    REMOTE_NPC: ("h2", b"weave.npc"),
+}
+POLICY = {
+    "apiVersion": "networking.k8s.io/v1",
+    "kind": "NetworkPolicy",
+    "metadata": {"name": "all"},
+    "spec": {"podSelector": {}, "ingress": [{"from": [{"podSelector": {}}]}]},
+}
+PROPAGATION_S = 0.4
+"""The time in which all four processes handle an attach or a detach."""
 
 
 def main(argv: Sequence[str]) -> int:
@@ -44,8 +67,15 @@ def _options(parser: argparse.ArgumentParser) -> None:
 
 
 def measure(args: argparse.Namespace) -> Result:
-    """Fill a host to the usual size, and then to ten times that."""
+    """Measure one host without a policy, and then two hosts with a policy."""
     need_root()
+    results = _measure_one_host(args), _measure_with_policy(args.rounds)
+    rows = [row for result in results for row in result.rows]
+    return Result(NAME, rows, [verdict for result in results for verdict in result.verdicts], [])
+
+
+def _measure_one_host(args: argparse.Namespace) -> Result:
+    """Fill a host to the usual size, and then to ten times that."""
     sizes = args.containers, args.containers * FACTOR
     taken: dict[int, dict[str, list[float]]] = {}
     with temporary_lab("benchgrow") as lab:
@@ -99,3 +129,59 @@ def _one_more(lab: Lab, client: Client, rounds: int) -> dict[str, list[float]]:
     lab.start("h1")
     times[RESTART].append(time.perf_counter() - began)
     return times
+
+
+def _measure_with_policy(rounds: int) -> Result:
+    cpu_ms: dict[int, dict[str, list[float]]] = {}
+    with temporary_lab("benchgrow") as lab:
+        hosts = lab.up(2)
+        kernel.add_namespace(namespace(lab.name, "h1", PROBE))
+        apply_policies(lab, "h1", [POLICY])
+        wait_until_enforced(lab, hosts)
+        pids = {name: _find_pid(namespace(lab.name, host), module) for name, (host, module) in PROCESSES.items()}
+        count = 0
+        for size in POLICY_SIZES:
+            for number in range(count, size):
+                host = hosts[number % len(hosts)]
+                container = namespace(lab.name, host, f"c{number}")
+                kernel.add_namespace(container)
+                attach(lab.client(host), container)
+            count = size
+            time.sleep(SETTLE_S)
+            cpu_ms[size] = _cpu_ms_per_attach(lab, pids, rounds)
+    few, many = POLICY_SIZES
+    rows = [
+        Row.of(f"CPU time of the {name} for one attach", cpu_ms[size][name], "ms", side=f"{size} containers, policy")
+        for name in PROCESSES
+        for size in POLICY_SIZES
+    ]
+    verdict = Verdict.of(
+        REMOTE_NPC,
+        ratios_to_median(cpu_ms[many][REMOTE_NPC], cpu_ms[few][REMOTE_NPC]),
+        REMOTE_NPC_BOUND,
+        AT_MOST,
+        what=f"CPU time of weave-npc for one attach on another host with {many} containers ÷ with {few}",
+    )
+    return Result(NAME, rows, [verdict], [])
+
+
+def _find_pid(netns: str, module: bytes) -> int:
+    for pid in kernel.pids_in(netns):
+        with suppress(OSError):  # the process has exited
+            if module in read_process_file(pid, "cmdline").split(b"\0"):
+                return pid
+    raise CannotMeasure(f"{module.decode()} does not run in {netns}")
+
+
+def _cpu_ms_per_attach(lab: Lab, pids: Mapping[str, int], rounds: int) -> dict[str, list[float]]:
+    client, probe = lab.client("h1"), namespace(lab.name, "h1", PROBE)
+    cpu_ms: dict[str, list[float]] = {name: [] for name in pids}
+    for _ in range(rounds):
+        before = {name: precise_cpu_seconds(pid) for name, pid in pids.items()}
+        attach(client, probe)
+        time.sleep(PROPAGATION_S)
+        for name, pid in pids.items():
+            cpu_ms[name].append((precise_cpu_seconds(pid) - before[name]) * MILLI)
+        client.request_json("DELETE", "attachment", probe)
+        time.sleep(PROPAGATION_S)
+    return cpu_ms

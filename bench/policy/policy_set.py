@@ -7,7 +7,7 @@ import argparse
 import json
 import time
 from collections.abc import Mapping, Sequence
-from typing import cast
+from typing import Any, cast
 
 from bench.framework.harness import CannotMeasure, need_root, run
 from bench.framework.report import AT_MOST, Result, Row, Verdict
@@ -46,14 +46,14 @@ def measure(args: argparse.Namespace) -> Result:
         hosts = lab.up(args.hosts, options=["--trusted-subnets", "198.51.100.0/24"])
         for host in hosts:
             lab.run(host, f"db{host}", arguments=["--label", "app=app0"])
-        _apply(lab, hosts[0], dict.fromkeys(range(args.policies), 80))
-        probes.wait_for(lambda: _count_enforcing(lab, hosts[0]), len(hosts).__eq__, "not enforced", START_DEADLINE_S)
+        apply_policies(lab, hosts[0], [_policy(number, 80) for number in range(args.policies)])
+        wait_until_enforced(lab, hosts)
         seconds = []
         for number in range(args.changes):
             time.sleep(PAUSE_S)
             host = hosts[number * 7 % len(hosts)]
             started = time.monotonic()
-            _apply(lab, host, {0: 1000 + number})
+            apply_policies(lab, host, [_policy(0, 1000 + number)])
             if (count := _count_enforcing(lab, host)) != len(hosts):
                 raise CannotMeasure(f"only {count} of {len(hosts)} hosts enforce a change")
             seconds.append(time.monotonic() - started)
@@ -74,12 +74,17 @@ def measure(args: argparse.Namespace) -> Result:
     )
 
 
-def _apply(lab: Lab, host: str, ports: Mapping[int, int]) -> None:
-    """Write the numbered policies, each with one open port, and confirm the change."""
-    objects = {f"NetworkPolicy default/p{number}": json.dumps(_policy(number, port)) for number, port in ports.items()}
+def apply_policies(lab: Lab, host: str, policies: Sequence[Mapping[str, Any]]) -> None:
+    """Write NetworkPolicy objects of the default namespace to the set, and confirm the change."""
+    objects = {f"NetworkPolicy default/{policy['metadata']['name']}": json.dumps(policy) for policy in policies}
     request = encode_policy_change(PolicyChange({}, 60, set_objects=objects))
     response = cast(dict[str, str], lab.client(host).request_json("PUT", "policy", "change", body=request))
     lab.client(host).request_or_raise("POST", "policy", "change", response["Change"])
+
+
+def wait_until_enforced(lab: Lab, hosts: Sequence[str]) -> None:
+    """Wait until all hosts enforce the set."""
+    probes.wait_for(lambda: _count_enforcing(lab, hosts[0]), len(hosts).__eq__, "not enforced", START_DEADLINE_S)
 
 
 def _count_enforcing(lab: Lab, host: str) -> int:
@@ -87,7 +92,7 @@ def _count_enforcing(lab: Lab, host: str) -> int:
     return sum(row["State"] == EnforcementState.ENFORCED for row in report["Hosts"])
 
 
-def _policy(number: int, port: int) -> object:
+def _policy(number: int, port: int) -> dict[str, Any]:
     selector = {"matchLabels": {"app": f"app{number}"}}
     return {
         "apiVersion": "networking.k8s.io/v1",
