@@ -1,4 +1,4 @@
-"""Name a container's interface.
+"""Name a container's interface, and wait until Docker takes it from the host.
 
 A driver chooses only a prefix, and Docker appends the first free number, starting at 0. If the requested name does not
 end in 0, the driver renames the interface afterwards.
@@ -7,17 +7,23 @@ end in 0, the driver renames the interface afterwards.
 import errno
 import logging
 
+import trio
+
 from weave.api.control import DEFAULT_INTERFACE
 from weave.logs import fields
 from weave.net.containers.veth import find_link
 from weave.net.host.inspection import list_links
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
+from weave.netlink.constants import NETLINK_ROUTE, RTNLGRP_LINK
+from weave.netlink.listener import discard_notifications, listen
 
 log = logging.getLogger("weave.docker")
 
 NAME_OPTION = "com.docker.network.endpoint.ifname"
 """The endpoint option of Docker 28 behind `interface_name` in a Compose file."""
+MIN_CHECK_INTERVAL_S = 0.005
+"""Limits the wake-ups while many containers start, because each waits for the notifications of all links."""
 
 
 def choose_interface_name(requested: str, endpoint: str, number: int, *, is_running: bool) -> tuple[str, str]:
@@ -36,6 +42,15 @@ def interface_exists(name: str) -> bool:
     """Return whether the thread's network namespace has an interface with this name."""
     with Netlink() as inside:
         return find_link(inside, name) is not None
+
+
+async def wait_until_gone_from_host(name: str) -> None:
+    """Wait until the host has no interface with this name: it was moved, renamed or deleted."""
+    with listen(NETLINK_ROUTE, (RTNLGRP_LINK,)) as listener:  # before the first check, so that no change is missed
+        while interface_exists(name):
+            await trio.sleep(MIN_CHECK_INTERVAL_S)
+            await trio.lowlevel.wait_readable(listener)
+            discard_notifications(listener)
 
 
 def rename_interface(mac: str, name: str) -> None:

@@ -378,7 +378,9 @@ class DockerDriver:
         self._run_in_background(
             self._dns_controller.intercept_dns, DOCKER_PREFIX + endpoint, attachment.mac, spec.netns
         )
-        self._run_in_background(self._sandboxes.complete_start, sandbox, endpoint, _read_string(request, "NetworkID"))
+        self._run_in_background(
+            self._sandboxes.complete_start, sandbox, endpoint, temporary_ifname, _read_string(request, "NetworkID")
+        )
         self._schedule_resync()
         needs_gwbridge = options.get(PORTS) or not settings.options.masquerades
         needs_gateway = joining is not None and not (

@@ -1,6 +1,7 @@
 """Take each endpoint of a starting container through the `StartPhase`s. Docker calls its network namespace a sandbox.
 
-Docker notifies a driver of nothing after `Join`, so the later phases poll the namespace and Docker's API.
+Docker notifies a driver of nothing after `Join`, so the later phases poll the namespace and Docker's API. The polls
+begin when the kernel reports that the interface has left the host.
 
 Docker rejects an interface whose subnet overlaps a route of the container, so such routes are hidden until `LINK_UP`.
 The name must not resolve before `LINK_UP`: an interface that is down drops a client's ARP request or SYN, which the
@@ -167,9 +168,10 @@ class SandboxTracker:
             path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs
         }
 
-    async def complete_start(self, sandbox: Sandbox, endpoint: str, network_id: str) -> None:
+    async def complete_start(self, sandbox: Sandbox, endpoint: str, temporary_ifname: str, network_id: str) -> None:
         """Take an endpoint from `JOINED` to `READY`. Return early if the endpoint leaves or the container exits."""
         with trio.fail_after(START_DEADLINE_S):
+            await interface_names.wait_until_gone_from_host(temporary_ifname)
             while not await self._configure_if_up(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
                 await trio.sleep(NAMESPACE_INTERVAL_S)
         if endpoint not in sandbox.attach_specs:
