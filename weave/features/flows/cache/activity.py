@@ -13,7 +13,9 @@ POLLED_PORTS_PER_S = 50
 """The polling interval grows by a second for every so many ports, so that the cost of polling stays constant."""
 EARLY_POLL_S = 0.1
 EARLY_PERIOD_S = 5.0
-"""For this long after a container is attached, the counters are also polled every `EARLY_POLL_S`."""
+"""For this long after a container is attached, the counters are polled more often, at first every `EARLY_POLL_S`."""
+EARLY_POLL_BACKOFF = 0.2
+"""The interval of the early polls grows to this fraction of the time since the attach."""
 CNI_CHAIN_S = 5.0
 """The time that later CNI plugins get for a new port. The plugin `bandwidth` fails if the port has a clsact qdisc."""
 
@@ -68,7 +70,8 @@ class BusyPortDetector:
             self._add_busy_ports(sent, now)
         self.next_poll_at = self._next_ranking_at
         if now < self._early_polls_end_at:
-            self.next_poll_at = min(self.next_poll_at, now + EARLY_POLL_S)
+            age_s = now - (self._early_polls_end_at - EARLY_PERIOD_S)
+            self.next_poll_at = min(self.next_poll_at, now + max(EARLY_POLL_S, EARLY_POLL_BACKOFF * age_s))
 
     def _is_delayed(self, port: int, sent: int, now: float) -> bool:
         return sent < BUSY_PACKETS and now - self._first_polled_at_by_port[port] < self._receiver_delay_s

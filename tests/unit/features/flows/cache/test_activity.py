@@ -1,5 +1,7 @@
 """The selection of busy ports."""
 
+import pytest
+
 from weave.features.flows.cache.activity import (
     CNI_CHAIN_S,
     EARLY_PERIOD_S,
@@ -66,6 +68,15 @@ def test_the_early_polls_end_and_a_detach_does_not_restart_them() -> None:
     busy_ports(activity, {WEB: 0, DB: 0}, EARLY_PERIOD_S)
     activity.expect_traffic({WEB}, EARLY_PERIOD_S)
     assert activity.next_poll_at == EARLY_PERIOD_S + 1
+
+
+def test_the_early_polls_back_off() -> None:
+    activity, polls = BusyPortDetector(), [0.0]
+    while polls[-1] < EARLY_PERIOD_S:
+        busy_ports(activity, {WEB: 0}, polls[-1])
+        polls.append(activity.next_poll_at)
+    assert polls[:6] == pytest.approx([0, 0.1, 0.2, 0.3, 0.4, 0.5])
+    assert len(polls) <= 22
 
 
 def test_an_early_poll_keeps_the_limit() -> None:
