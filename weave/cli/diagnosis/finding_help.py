@@ -48,6 +48,8 @@ def describe_meaning(finding_type: FindingType) -> str:
 
 def describe_fix(finding_type: FindingType) -> str:
     """Return the remedy and the command of a finding; empty if it has neither."""
+    if _FIELD.fullmatch(finding_type.remedy):
+        return "depends on the cause; `weave check` prints it"
     return join_cause_and_fix("", _name_fields(finding_type.remedy), _name_fields(finding_type.fix_command))
 
 
