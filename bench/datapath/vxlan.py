@@ -1,12 +1,18 @@
-"""TCP between pods with and without the flow cache, compared with a manually configured bridge and VXLAN device.
+"""TCP between containers with and without the flow cache, compared with a manually configured bridge and VXLAN device.
+
+weave's hosts have the ruleset of the default installation: they run Docker, and a policy selects every container. Their
+underlay is trusted, so the VXLAN is not encrypted. The hand-made hosts have no rules.
 
 All paths take turns, with the same MTU and offloads. The underlay itself, host to host, is shown for orientation: no
 overlay can be faster. Before Linux 7.3, the cache cannot decapsulate GSO frames; one path simulates such a kernel.
 """
 
 import argparse
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+import json
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from functools import partial
 
 from bench.datapath.without_decap_flag import without_decap_flag
@@ -16,13 +22,15 @@ from bench.framework.stats import interleaved, ratios
 from bench.testbed import handmade
 from bench.testbed.iperf import CPU_TIME_HELP, Path, servers
 from bench.testbed.round_trips import echo_servers
-from weave.lab import probes
-from weave.lab.lab import Lab, temporary_lab
+from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
+from tests.programs import describe_missing
+from weave.lab import kernel, probes
+from weave.lab.lab import Lab
 from weave.lab.names import namespace
 
 NAME = "vxlan"
 MEASURED = "TCP stream and round trips: two hosts ÷ a hand-made bridge + VXLAN; one host ÷ no flow cache"
-GOAL = "≥ 1.10, 1.20 (before Linux 7.3: ≥ 1.03, 1.20; without the flow cache: ≥ 0.95, 0.90); ≥ 1.15, 1.25"
+GOAL = "≥ 1.10, 1.20 (before Linux 7.3: ≥ 1.03, 1.20); ≥ 1.15, 1.25"
 
 LAB = "benchvxlan"
 CACHED, UNCACHED, HAND, UNDERLAY = "two hosts", "two hosts, no flow cache", "two hosts, hand-made", "underlay"
@@ -36,12 +44,24 @@ GOALS = (
     ("trips", TRIPS, CACHED, HAND, 1.20),
     ("no-flag-stream", STREAM, NO_FLAG, HAND, 1.03),
     ("no-flag-trips", TRIPS, NO_FLAG, HAND, 1.20),
-    ("uncached-stream", STREAM, UNCACHED, HAND, 0.95),
-    ("uncached-trips", TRIPS, UNCACHED, HAND, 0.90),
     ("local-stream", STREAM, LOCAL, LOCAL_UNCACHED, 1.15),
     ("local-trips", TRIPS, LOCAL, LOCAL_UNCACHED, 1.25),
 )
 SETTLE_DEADLINE_S = 20.0
+NETWORK = "mesh"
+POLICY = "weave.allow=10.32.0.0/12"
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """Two hosts with a client on the first, and a server on each."""
+
+    lab: Lab
+    remote: Path
+    local: Path
+    servers: Sequence[str]
+    """The network namespaces of the servers."""
+    mtu: int
 
 
 def main(argv: Sequence[str]) -> int:
@@ -61,30 +81,27 @@ def measure(args: argparse.Namespace) -> Result:
     need_root()
     need_program("iperf3", "iperf3")
     need_program("cc", "gcc")
-    with temporary_lab(LAB) as lab, temporary_lab(f"{LAB}off") as uncached, ExitStack() as stack:
-        remote, local, mtu = _start(lab, "--flow-cache", args.congestion)
-        if not (cache := probes.report_section(lab.report("h1"), "FlowCache"))["Enabled"]:
+    if missing := describe_missing(["dockerd", "docker"]):
+        raise CannotMeasure(missing)
+    with ExitStack() as stack:
+        cached = stack.enter_context(default_installation(LAB, "--flow-cache", args.congestion))
+        if not (cache := probes.report_section(cached.lab.report("h1"), "FlowCache"))["Enabled"]:
             raise CannotMeasure(f"the flow cache is off: {cache['Reason']}")
-        remote_uncached, local_uncached, _ = _start(uncached, "--no-flow-cache", args.congestion)
+        uncached = stack.enter_context(default_installation(f"{LAB}off", "--no-flow-cache", args.congestion))
         stack.enter_context(without_decap_flag())
-        no_flag = stack.enter_context(temporary_lab(f"{LAB}old"))
-        remote_no_flag, _, _ = _start(no_flag, "--flow-cache", args.congestion)
-        a, b = handmade.build(lab.name, mtu)
+        no_flag = stack.enter_context(default_installation(f"{LAB}old", "--flow-cache", args.congestion))
+        mtu = cached.mtu
+        a, b = handmade.build(cached.lab.name, mtu)
         paths = {
-            CACHED: remote,
-            NO_FLAG: remote_no_flag,
+            CACHED: cached.remote,
+            NO_FLAG: no_flag.remote,
             HAND: Path(a.namespace, b.address, args.congestion),
-            UNCACHED: remote_uncached,
+            UNCACHED: uncached.remote,
             UNDERLAY: Path(a.host, b.underlay, args.congestion),
-            LOCAL: local,
-            LOCAL_UNCACHED: local_uncached,
+            LOCAL: cached.local,
+            LOCAL_UNCACHED: uncached.local,
         }
-        ends = [
-            b.namespace,
-            b.host,
-            namespace(no_flag.name, "h2", "p2"),
-            *(namespace(pod_lab.name, *pod) for pod_lab in (lab, uncached) for pod in (("h2", "p2"), ("h1", "p3"))),
-        ]
+        ends = [b.namespace, b.host, *cached.servers, *uncached.servers, *no_flag.servers]
         with servers(ends), echo_servers(ends, cpu_time=args.cpu_time) as trips:
             for path in paths.values():  # the cache attaches to a port within a second of its first traffic
                 path.bits_per_second(1)
@@ -111,17 +128,41 @@ def measure(args: argparse.Namespace) -> Result:
         verdicts,
         [
             f"one stream of {args.seconds} s, {args.congestion}, MTU {mtu}, {args.rounds} rounds in turns",
+            "the hosts of weave run Docker, and a policy selects every container",
             *["rates are per second of CPU time"] * args.cpu_time,
         ],
     )
 
 
-def _start(lab: Lab, option: str, congestion: str) -> tuple[Path, Path, int]:
-    """Start two hosts; return the path between them, a path within the first host, and the MTU."""
-    lab.up(2, options=(option,))
-    remote = attach_pods(lab, congestion)
-    local = Path(remote.client, lab.run("h1", "p3")[0].partition("/")[0], congestion)
-    return remote, local, wait_for_mode(lab, remote, "vxlan")
+@contextmanager
+def default_installation(name: str, option: str, congestion: str) -> Iterator[Installation]:
+    """Start two hosts with Docker, and a router with this option. Every container has a policy label."""
+    with docker_hosts(name, router_options=(option,)) as hosts:
+        lab = hosts.net.lab
+        for docker in hosts.docker.values():
+            docker.run("network", "create", "--driver=weave", "--ipam-driver=weave", NETWORK)
+        client, _ = _run_container(hosts, "h1", "client")
+        near, near_ip = _run_container(hosts, "h1", "near")
+        far, far_ip = _run_container(hosts, "h2", "far")
+        for host in hosts.docker:
+            hosts.net.until(
+                partial(hosts.net.inside, host, "nft", "list", "chains"),
+                lambda chains: "stage-ingress" in chains,
+                f"{host} enforces no policy",
+            )
+        remote, local = Path(client, far_ip, congestion), Path(client, near_ip, congestion)
+        yield Installation(lab, remote, local, (near, far), wait_for_mode(lab, remote, "vxlan"))
+
+
+def _run_container(hosts: DockerHosts, host: str, name: str) -> tuple[str, str]:
+    """Start a Docker container; return a name for its network namespace, and its IP."""
+    docker, netns = hosts.docker[host], namespace(hosts.net.lab.name, host, name)
+    docker.run(
+        "run", "--detach", f"--name={name}", f"--network={NETWORK}", f"--label={POLICY}", IMAGE, "sleep", "infinity"
+    )
+    [container] = json.loads(docker.run("inspect", name))
+    kernel.run("ip", "netns", "attach", netns, str(container["State"]["Pid"]))
+    return netns, container["NetworkSettings"]["Networks"][NETWORK]["IPAddress"]
 
 
 def _rows(what: str, rates: Mapping[str, Sequence[float]]) -> list[Row]:
@@ -154,7 +195,7 @@ def wait_for_mode(lab: Lab, path: Path, mode: str, deadline_s: float = SETTLE_DE
         raise CannotMeasure("the router does not say the MTU of its bridge")
     ping = ("ping", "-c1", "-W1", "-s", str(mtu - 28), "-Mdo", path.address)
     probes.wait_for(
-        lambda: lab.execute("p1", *ping).returncode,
+        lambda: subprocess.run(kernel.inside(path.client, *ping), capture_output=True, check=False).returncode,
         lambda status: status == 0,
         f"no ping of {mtu} bytes from {path.client} to {path.address}",
         deadline_s,
