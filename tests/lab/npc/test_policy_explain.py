@@ -104,7 +104,7 @@ def test_only_the_probes_of_the_check_are_marked_among_the_denied_flows(running:
     world.lab.execute("h1", "weave", "check", "shop", "web", "tcp/83")
     flows = json.loads(world.weave("h1", "flows", "--denied", "--port", "83", "--json"))["Flows"]
     assert [flow["Connections"] for flow in flows if not flow.get("Probe")] == [1]
-    assert [flow["To"]["Name"] for flow in flows if flow.get("Probe")] == ["web"]
+    assert {flow["To"]["Name"] for flow in flows if flow.get("Probe")} == {"web"}  # one row for each IP of web
 
 
 def test_diff_is_against_what_is_enforced(running: Controllers, tmp_path: Path) -> None:
