@@ -19,6 +19,7 @@ html_css_files = ["site.css"]
 html_show_copyright = False
 copybutton_selector = "div:not(.highlight-text) > div.highlight pre"  # commands and files, but not output
 html_copy_source = False
+html_search_scorer = "docs/site/scorer.js"
 html_show_search_summary = False  # a summary needs `fetch`, which browsers forbid for local files
 
 _LISTED_PAGE = re.compile(r"^[*|] \[([^\]]+)\]\(([^)#]+)\.md\)", re.MULTILINE)
