@@ -77,7 +77,8 @@ def stat_signature(path: Path) -> StatSignature:
 def is_open_for_writing(path: Path) -> bool:
     """Return whether a process has a regular file open for writing; False if that is unknown.
 
-    The kernel refuses a read lease on such a file. A lease on another user's file needs CAP_LEASE.
+    The kernel refuses a read lease on such a file. A lease on another user's file needs CAP_LEASE. A writer on NFS or
+    SMB is not detected.
     """
     try:
         with FileIO(path, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK | os.O_NOCTTY)) as file:

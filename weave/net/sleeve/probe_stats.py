@@ -71,7 +71,8 @@ class PathMtuSearch:
     On a relayed path, each size is reduced by the length of the relay header. Datagrams then have the same size on the
     wire on the direct and the relayed path, so the same receive buffers fit both.
 
-    The current size is verified often only while the link sends enough to fill a datagram.
+    The current size is verified often only while the link sends enough to fill a datagram. Such a link notices a
+    smaller path MTU within about 5 s.
     """
 
     __slots__ = (

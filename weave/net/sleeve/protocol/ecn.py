@@ -2,6 +2,7 @@
 
 The sender copies the frames' ECN field to the outer header. The receiver applies the outer header's *mark*, CE or
 ECT(1), to the frames. The mark of a batch is the bitwise OR of its fragments' marks, so CE wins (RFC 3168, 5.3).
+The DSCP is not copied.
 
     inner \\ mark    ECT(1)     CE
     Not-ECT         Not-ECT    drop
