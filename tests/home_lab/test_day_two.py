@@ -36,7 +36,7 @@ from tests.home_lab.traffic import (
 )
 from tests.lab.wan import acme
 from tests.lab.world import LAB
-from weave.api.severity import BROKEN, OK
+from weave.api.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
 
 pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "knotd", "redis-server", *acme.PROGRAMS)]
@@ -172,7 +172,11 @@ class TestUnderTraffic:
 
     def test_the_new_deployment_is_healthy(self, lab: HomeLab, traffic: Traffic) -> None:
         assert not [name for name in DENIED if traffic.counts()[name, PASSED]]
-        assert run_check(lab, "home1") == OK, "the healthy lab has a warning"
+        assert run_check(lab, "home1") != BROKEN
+        warnings = [row for row in lab.query("home1", "check")["Findings"] if row["State"] == WARNING]
+        # The check sees the unanswered SYNs of the clients in `DENIED`, which a real deployment does not have.
+        denied = tuple(f"a process in {client.container} " for client in DENIED.values() if client.container)
+        assert [row["Text"] for row in warnings if not row["Cause"].startswith(denied)] == []
 
     @pytest.mark.parametrize("step", STEP_CASES)
     def test_step(self, lab: HomeLab, traffic: Traffic, step: Step) -> None:
