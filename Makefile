@@ -14,6 +14,9 @@ OTHER_DIRECTORIES := tests/unit tests/sim tests/store_faults tests/fuzz tests/co
 BY_GROUP := --dist loadgroup --no-loadscope-reorder
 FAST_TESTS := tests/unit
 MARKERS := not (exhaustive or compat)
+SELECTED_LABS = $(filter $(addsuffix /%,$(LAB_DIRECTORIES)),$(shell grep '^tests/' tests/selection.txt))
+SELECTED_MARKERS := not (extended or exhaustive or compat)
+SETUP := setup
 EXHAUSTIVE_MARKERS := (exhaustive or compat) and not variant
 COVERAGE_TESTS ?= $(OTHER_DIRECTORIES) $(LAB_DIRECTORIES)
 COVERAGE_MARKERS ?= not compat
@@ -40,7 +43,7 @@ EVERYDAY_TARGETS := demo docs setup format test-core check test test-all bench r
 FORMAT_HELP = awk -F ':.*\#\# ' '/^\#\#@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z0-9-]+:.*\#\# / { printf "  %-17s %s\n", $$1, $$2 }'
 .PHONY: help help-all demo setup setup-check docs clean \
 	check test-fast test-core format lint lint-fast lint-web manifests bytecode lock bench \
-	test test-all test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs test-without-root \
+	test test-all test-extended test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs test-without-root \
 	ci nightly nightly-parts \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
 	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-kernel-bookworm test-kernel-trixie \
@@ -59,8 +62,8 @@ demo:            ## run three hosts on this machine (no root needed)
 	@scripts/setup.sh demo
 	@$(PY) -m weave demo
 
-setup:           ## create .venv and install what tests and lint need
-	@scripts/setup.sh test
+setup:           ## create .venv and install what all tests and lint need
+	@scripts/setup.sh test-all
 
 setup-check:
 	@scripts/setup.sh check
@@ -126,19 +129,24 @@ bench:           ## list the benches; run one with: .venv/bin/python -m bench NA
 
 # Lab tests wait more than they compute, so several run at a time; tests/schedule.py groups and orders them. The other
 # tests use the remaining CPU time, at a lower priority.
-test:            ## every feature: unit, properties, simulation, store faults, the real kernel (needs root, and 10 minutes)
+test:            ## the fast tests, and each feature against the real kernel (needs root, and 6 minutes)
 	@echo "test: setting up"
 	@scripts/setup.sh $(if $(IS_ROOT),test,check)
 	@$(PY) -m compileall -q -j 0 weave store  # otherwise the first processes all compile the same modules
 ifdef IS_ROOT
-	@$(PY) scripts/run_suites.py --suite labs test-labs --suite "other tests" test-background
+	@TESTS_PURPOSES=check,test $(PY) scripts/run_suites.py \
+		--suite labs test-labs SETUP= MARKERS="$(SELECTED_MARKERS)" LAB_DIRECTORIES="$(SELECTED_LABS)" \
+		--suite "other tests" test-background SETUP= MARKERS="$(SELECTED_MARKERS)"
 else
 	@echo "test: without root, the labs and the tests that need further programs are left out; to run them: sudo make test"
 	@$(PY) scripts/run_suites.py --suite tests test-without-root
 endif
 
-test-all: test   ## `make test`, then lint and the tests marked `exhaustive` or `compat` (needs root, and 35 minutes)
-	@$(MAKE) --no-print-directory --keep-going lint test-exhaustive test-exhaustive-labs
+test-all: test   ## `make test`, then lint and the tests marked `extended`, `exhaustive` or `compat` (needs root, and 35 minutes)
+	@$(MAKE) --no-print-directory --keep-going lint test-extended test-exhaustive test-exhaustive-labs
+
+test-extended: setup  ## the labs and slow tests that tests/selection.txt does not list (needs root)
+	@$(PY) scripts/run_suites.py --suite labs test-labs MARKERS=extended --suite "other tests" test-background MARKERS=extended
 
 test-exhaustive: setup  ## the unit tests and simulations marked `exhaustive`
 	@$(MAKE) --no-print-directory test-without-labs MARKERS="$(EXHAUSTIVE_MARKERS)"
@@ -148,16 +156,16 @@ test-exhaustive-labs: setup  ## the labs marked `exhaustive` or `compat` (needs 
 	@scripts/programs.sh docker-28
 	@$(MAKE) --no-print-directory test-labs MARKERS="$(EXHAUSTIVE_MARKERS)" LAB_JOBS=$(LARGE_LAB_JOBS)
 
-test-labs: setup
+test-labs: $(SETUP)
 	@$(PY) -m pytest $(LAB_DIRECTORIES) --ignore=tests/lab/wan -m "$(MARKERS)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
 
-test-background: setup
+test-background: $(SETUP)
 	@nice -n 5 $(MAKE) --no-print-directory test-without-labs
 
 test-without-root: setup-check
-	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS) and not (lab or needs)" -n 2 --dist worksteal
+	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(SELECTED_MARKERS) and not (lab or needs)" -n 2 --dist worksteal
 
-test-without-labs: setup
+test-without-labs: $(SETUP)
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS)" -n 2 --dist worksteal
 
 ci:              ## what CI runs; a test that cannot run fails (needs root and micromamba, and an hour)
@@ -225,7 +233,7 @@ test-wan: proxies  ## the recipes for a VPS, over WireGuard and NAT, on a stock 
 
 ##@ Other tests
 
-test-stock: setup  ## STOCK_TESTS, by default the labs of `make test`, on a kernel with a distribution's features (needs root)
+test-stock: setup  ## STOCK_TESTS, by default the labs of `make test test-extended`, on a kernel with a distribution's features (needs root)
 	@$(STOCK) $(PY) -m pytest $(STOCK_TESTS)
 
 # A bench exits with 0 if it has measured. Its last line ends with `met` only if all goals are met.

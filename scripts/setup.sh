@@ -1,19 +1,20 @@
 #!/usr/bin/env bash
-# Install what the project needs for one purpose: scripts/setup.sh [demo|build|check|test|bench], `test` unless told otherwise.
+# Install what the project needs for one purpose: scripts/setup.sh [demo|build|check|test|test-all|bench].
 # First the missing programs of requirements/programs.txt, then the pinned Python packages into .venv. A second run
 # takes well under a second.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-purpose=${1:-test}
+purpose=${1:-test-all}
 python="${PYTHON:-python3}"
 case "$purpose" in
     demo) purposes=(demo); pins=(requirements/runtime.txt requirements/build.txt) ;;
     build) purposes=(build); pins=(requirements/runtime.txt requirements/build.txt) ;;
     check) purposes=(check); pins=(requirements/dev.txt) ;;
     test) purposes=(check test); pins=(requirements/dev.txt) ;;
-    bench) purposes=(check test bench docker-28); pins=(requirements/dev.txt) ;;
-    *) echo "usage: $0 [demo|build|check|test|bench]" >&2; exit 2 ;;
+    test-all) purposes=(check test test-all); pins=(requirements/dev.txt) ;;
+    bench) purposes=(check test test-all bench docker-28); pins=(requirements/dev.txt) ;;
+    *) echo "usage: $0 [demo|build|check|test|test-all|bench]" >&2; exit 2 ;;
 esac
 
 # Without root the demo needs a user namespace. If the system forbids that, fail before anything is installed.

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import nightly, programs, schedule
+from tests import nightly, programs, schedule, selection
 
 HAS_FAILED = pytest.StashKey[bool]()
 FORBID_SKIPS = "TESTS_FORBID_SKIPS"
@@ -47,7 +47,9 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests that CI leaves out."""
+    """Mark the tests that `make test` leaves out, and those that CI leaves out."""
+    if selection.is_extended(item):
+        item.add_marker(pytest.mark.extended)
     if nightly.is_nightly(item):
         item.add_marker(pytest.mark.nightly)
 

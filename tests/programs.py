@@ -13,12 +13,14 @@ MACHINE_PATH = os.environ.setdefault("TESTS_MACHINE_PATH", os.environ.get("PATH"
 """The PATH before pytest restricted it. Only scripts that install their own programs get it."""
 SEARCH_PATH = f"{UNPACKED}/bin:/usr/sbin:/usr/bin:/sbin:/bin:{MACHINE_PATH}"
 """Debian's programs come first: a Docker client in /usr/local may be too new for Debian's daemon."""
+PURPOSES = frozenset(os.environ.get("TESTS_PURPOSES", "check,test,test-all").split(","))
+"""`make test` names only the purposes that it installs, so a test that needs more fails on every machine."""
 
 
 def _read_declared() -> frozenset[str]:
     lines = (PROJECT / "requirements" / "programs.txt").read_text(encoding="utf-8").splitlines()
     rows = [line.split() for line in lines if line and not line.startswith("#")]
-    return frozenset(name for row in rows if {"check", "test"} & set(row[0].split(",")) for name in row[3:])
+    return frozenset(name for row in rows if PURPOSES & set(row[0].split(",")) for name in row[3:])
 
 
 DECLARED = _read_declared()
@@ -34,7 +36,7 @@ def package_file(path: str) -> Path:
 
 def _find(name: str) -> str | None:
     if name not in DECLARED:
-        raise LookupError(f"{name} is not declared; add it to requirements/programs.txt")
+        raise LookupError(f"{name} is not declared for {sorted(PURPOSES)}; add it to requirements/programs.txt")
     if name.startswith("/"):
         return str(package_file(name)) if package_file(name).exists() else None
     return shutil.which(name, path=SEARCH_PATH)

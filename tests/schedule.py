@@ -49,7 +49,7 @@ LONGEST_FIRST = (
 
 
 def sample(cases: Sequence[object], *, every: int) -> list[object]:
-    """Return the parameters of a test, of which `make test` runs every n-th. The others are marked `exhaustive`."""
+    """Return the parameters of a test, and mark all but every n-th `exhaustive`."""
     return [
         pytest.param(case, marks=pytest.mark.exhaustive) if index % every else case for index, case in enumerate(cases)
     ]

@@ -85,7 +85,7 @@ def podman_with_cni() -> list[str]:
     """Return the command that runs the machine's Podman, or Debian 12's if the machine has Podman 5, without CNI."""
     if kernel.run("podman", "--version").split()[-1].startswith(("3.", "4.")):
         return ["podman"]
-    return release("bookworm").command("podman", directory="usr/bin")
+    return release("bookworm+cni").command("podman", directory="usr/bin")
 
 
 def documented(language: str) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests import programs
+from tests import programs, selection
 from tests.scripts import read_script
 
 LEAKING_TESTS = read_script("processes/leaking_tests")
@@ -29,11 +29,19 @@ def test_a_missing_program_names_the_command_that_installs_it(monkeypatch: pytes
     assert programs.describe_missing(["nft", "dig"]) == "not installed: dig, nft; run `make setup`"
 
 
+@pytest.mark.parametrize("line", sorted(selection.SELECTED))
+def test_the_selection_names_tests_that_exist(line: str) -> None:
+    name, _, function = line.partition("::")
+    path = programs.PROJECT / name
+    assert path.exists()
+    assert not function or f"def {function}(" in path.read_text()
+
+
 @pytest.mark.slow
 def test_a_lab_is_rebuilt_after_a_failure_and_only_then(tmp_path: Path) -> None:
     (tmp_path / "test_leaking.py").write_text(LEAKING_TESTS)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", "-o", "markers=lab"],
+        [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", "-o", "markers=lab\nextended"],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(programs.PROJECT)},
         capture_output=True,
