@@ -27,6 +27,7 @@ from weave.npc.policy.model import (
     HostPeer,
     NamespacedName,
     NetworkPolicy,
+    Operator,
     Peer,
     Pod,
     PodPeer,
@@ -34,6 +35,7 @@ from weave.npc.policy.model import (
     PolicyRule,
     PortRange,
     Protocol,
+    Requirement,
 )
 from weave.npc.policy.parts import parse_cidr_block
 from weave.npc.policy.selectors import EVERYTHING, select_by_labels, selector_matches
@@ -87,12 +89,17 @@ def list_label_policies(cluster: ClusterSnapshot) -> Iterator[tuple[NetworkPolic
             yield policy, pod, read_policy_labels(pod.labels)
 
 
-def omit_remote_label_policies(
-    policies: Iterable[NetworkPolicy], local_pods: Iterable[NamespacedName]
-) -> list[NetworkPolicy]:
-    """Return the policies that can select a local pod. A label policy selects only the pod that it is named after."""
-    local_names = {NAME_PREFIX + pod.name for pod in local_pods}
-    return [policy for policy in policies if policy.origin is not PolicyOrigin.LABEL or policy.name in local_names]
+def omit_remote_label_policies(cluster: ClusterSnapshot, local_pods: Iterable[NamespacedName]) -> list[NetworkPolicy]:
+    """Return a cluster's policies, except the label policies whose selector requires the subject of a remote pod."""
+    local_subjects = {cluster.pods[key].labels.get(SUBJECT_LABEL) for key in local_pods if key in cluster.pods}
+
+    def is_remote(policy: NetworkPolicy) -> bool:
+        match policy.pod_selector.requirements:
+            case (Requirement(key, Operator.IN, subjects),) if key == SUBJECT_LABEL:
+                return policy.origin is PolicyOrigin.LABEL and local_subjects.isdisjoint(subjects)
+        return False
+
+    return [policy for policy in cluster.policies.values() if not is_remote(policy)]
 
 
 def parse_label_policy(pod: Pod) -> NetworkPolicy:

@@ -294,7 +294,7 @@ class RulesetCompiler:
 
     def _reindex_policies(self, cluster: ClusterSnapshot, local: LocalPods) -> None:
         """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
-        policies = omit_remote_label_policies(cluster.policies.values(), local.addresses_by_pod)
+        policies = omit_remote_label_policies(cluster, local.addresses_by_pod)
         state = (cluster.cluster_policies, cluster.namespaces, cluster.host_dns, *policies)
         if (
             len(state) == len(self._policy_index_cache_key)
