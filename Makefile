@@ -15,6 +15,8 @@ BY_GROUP := --dist loadgroup --no-loadscope-reorder
 FAST_TESTS := tests/unit
 MARKERS := not (exhaustive or compat)
 SELECTED_LABS = $(filter $(addsuffix /%,$(LAB_DIRECTORIES)),$(shell grep '^tests/' tests/selection.txt))
+CORE_TESTS := $(addprefix tests/unit/,mesh ipam dns npc cni store)
+SELECTED_CORE_TESTS = $(CORE_TESTS) $(shell grep -E '^tests/(sim|store_faults)/' tests/selection.txt)
 SELECTED_MARKERS := not (extended or exhaustive or compat)
 SETUP := setup
 EXHAUSTIVE_MARKERS := (exhaustive or compat) and not variant
@@ -43,7 +45,7 @@ EVERYDAY_TARGETS := demo docs setup format test-core check test test-all bench r
 FORMAT_HELP = awk -F ':.*\#\# ' '/^\#\#@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z0-9-]+:.*\#\# / { printf "  %-17s %s\n", $$1, $$2 }'
 .PHONY: help help-all demo setup setup-check docs clean \
 	check test-fast test-core format lint lint-fast lint-web manifests bytecode lock bench \
-	test test-all test-extended test-exhaustive test-exhaustive-labs test-labs test-background test-without-labs test-without-root \
+	test test-all test-extended test-exhaustive test-exhaustive-labs test-labs test-selected test-background test-without-labs test-without-root \
 	ci nightly nightly-parts \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
 	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-kernel-bookworm test-kernel-trixie \
@@ -86,7 +88,7 @@ test-fast: setup-check
 	@$(PY) -m pytest -q $(FAST_TESTS) -m "not (lab or slow or exhaustive or needs)" -n auto --maxprocesses 4 --dist worksteal
 
 test-core: setup-check  ## the fast tests of mesh, IPAM, DNS, policy, CNI and the store (no root)
-	@$(MAKE) --no-print-directory test-fast FAST_TESTS="$(addprefix tests/unit/,mesh ipam dns npc cni store)"
+	@$(MAKE) --no-print-directory test-fast FAST_TESTS="$(CORE_TESTS)"
 
 format: setup-check  ## format the code, sort its imports, and regenerate the tables in docs/
 	@$(PY) -m ruff check --select I --fix --quiet .
@@ -127,8 +129,7 @@ bench:           ## list the benches; run one with: .venv/bin/python -m bench NA
 
 ##@ Test
 
-# Lab tests wait more than they compute, so several run at a time; tests/schedule.py groups and orders them. The other
-# tests use the remaining CPU time, at a lower priority.
+# Lab tests wait more than they compute, so several run at a time; tests/schedule.py groups and orders them.
 test:            ## the fast tests, and each feature against the real kernel (needs root, and 6 minutes)
 	@echo "test: setting up"
 	@scripts/setup.sh $(if $(IS_ROOT),test,check)
@@ -136,7 +137,8 @@ test:            ## the fast tests, and each feature against the real kernel (ne
 ifdef IS_ROOT
 	@TESTS_PURPOSES=check,test $(PY) scripts/run_suites.py \
 		--suite labs test-labs SETUP= MARKERS="$(SELECTED_MARKERS)" LAB_DIRECTORIES="$(SELECTED_LABS)" \
-		--suite "other tests" test-background SETUP= MARKERS="$(SELECTED_MARKERS)"
+		--suite core test-selected TESTS="$(SELECTED_CORE_TESTS)" \
+		--suite other test-selected TESTS="tests/unit $(addprefix --ignore=,$(CORE_TESTS))"
 else
 	@echo "test: without root, the labs and the tests that need further programs are left out; to run them: sudo make test"
 	@$(PY) scripts/run_suites.py --suite tests test-without-root
@@ -146,7 +148,7 @@ test-all: test   ## `make test`, then lint and the tests marked `extended`, `exh
 	@$(MAKE) --no-print-directory --keep-going lint test-extended test-exhaustive test-exhaustive-labs
 
 test-extended: setup  ## the labs and slow tests that tests/selection.txt does not list (needs root)
-	@$(PY) scripts/run_suites.py --suite labs test-labs MARKERS=extended --suite "other tests" test-background MARKERS=extended
+	@$(PY) scripts/run_suites.py --suite labs test-labs MARKERS=extended --suite other test-background MARKERS=extended
 
 test-exhaustive: setup  ## the unit tests and simulations marked `exhaustive`
 	@$(MAKE) --no-print-directory test-without-labs MARKERS="$(EXHAUSTIVE_MARKERS)"
@@ -159,13 +161,17 @@ test-exhaustive-labs: setup  ## the labs marked `exhaustive` or `compat` (needs 
 test-labs: $(SETUP)
 	@$(PY) -m pytest $(LAB_DIRECTORIES) --ignore=tests/lab/wan -m "$(MARKERS)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
 
-test-background: $(SETUP)
+# Each worker of xdist would collect all tests, so `make test` runs two halves in one process each.
+test-selected:
+	@$(PY) -m pytest -q $(TESTS) -m "$(SELECTED_MARKERS)"
+
+test-background: setup
 	@nice -n 5 $(MAKE) --no-print-directory test-without-labs
 
 test-without-root: setup-check
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(SELECTED_MARKERS) and not (lab or needs)" -n 2 --dist worksteal
 
-test-without-labs: $(SETUP)
+test-without-labs: setup
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS)" -n 2 --dist worksteal
 
 ci:              ## what CI runs; a test that cannot run fails (needs root and micromamba, and an hour)

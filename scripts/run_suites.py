@@ -1,6 +1,6 @@
 """Run make targets that call pytest at the same time, print their progress, and end with one summary.
 
-Each suite writes its output to build/TARGET.log. That output is printed only if the suite fails.
+Each suite writes its output to build/test-NAME.log. That output is printed only if the suite fails.
 """
 
 import argparse
@@ -47,7 +47,7 @@ def count_results(output: str) -> Counter[str]:
 
 def start(name: str, make_args: Sequence[str], stack: ExitStack) -> Suite:
     """Start a suite. The stack waits for its process, so that it can remove its labs after ctrl-c."""
-    log = LOGS / f"{make_args[0]}.log"
+    log = LOGS / f"test-{name}.log"
     with log.open("wb") as output:
         process = subprocess.Popen(["make", "--no-print-directory", *make_args], stdout=output, stderr=output)
     return Suite(name, log, stack.enter_context(process))
@@ -72,7 +72,7 @@ def main() -> int:
     started_at = time.monotonic()
     with ExitStack() as stack:
         suites = [start(name, make_args, stack) for name, *make_args in args.suite]
-        print(f"test: running; the output is in {' and '.join(str(suite.log) for suite in suites)}", flush=True)
+        print(f"test: running; the output is in {', '.join(str(suite.log) for suite in suites)}", flush=True)
         wait(suites, started_at)
     results = Counter[str]()
     for suite in suites:

@@ -18,7 +18,10 @@ GC_THRESHOLD = 20_000
 """Allocations between two garbage collections. The default of 700 makes the simulations collect all the time."""
 
 # By default Hypothesis fails an example that takes 200 ms, which any example can on a busy machine.
-settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# Each run draws the same examples, so a contributor gets the same result as CI.
+settings.register_profile(
+    "untimed", settings.default, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("untimed")
 
 
