@@ -104,6 +104,9 @@ class MeshWithPeers(FakeMesh):
     def __init__(self, *peers: PeerView) -> None:
         self._peers = peers
         self.send = Hook[[PeerName, str, bytes]]()
+        self.on_peers_changed = Hook[[]]()
+        self.on_connections_changed = Hook[[]]()
+        self.on_policy_status_changed = Hook[[]]()
 
     def peers(self) -> Sequence[PeerView]:
         return self._peers
