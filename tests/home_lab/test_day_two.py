@@ -36,6 +36,7 @@ from tests.home_lab.traffic import (
 )
 from tests.lab.wan import acme
 from tests.lab.world import LAB
+from weave.api.findings import Basis
 from weave.api.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
 
@@ -133,12 +134,13 @@ def list_violations(step: Step, downtime_s: float, counts: Counter[tuple[str, st
     ]
 
 
-def run_check(lab: HomeLab, host: str) -> str:
-    """Print the result of a plain check with its duration, and return the state of its verdict."""
+def assert_not_broken(lab: HomeLab, host: str) -> list[dict[str, str]]:
+    """Print the result of a plain check with its duration, and return its warnings."""
     started_at = time.monotonic()
     report = lab.query(host, "check")
     print(f"\nweave check on {host}: {time.monotonic() - started_at:.1f} s\n{render_check(report)}")
-    return report["Verdict"]["State"]
+    assert report["Verdict"]["State"] != BROKEN
+    return [finding for finding in report["Findings"] if finding["State"] == WARNING]
 
 
 def wait_for_responses(lab: HomeLab) -> None:
@@ -172,11 +174,12 @@ class TestUnderTraffic:
 
     def test_the_new_deployment_is_healthy(self, lab: HomeLab, traffic: Traffic) -> None:
         assert not [name for name in DENIED if traffic.counts()[name, PASSED]]
-        assert run_check(lab, "home1") != BROKEN
-        warnings = [row for row in lab.query("home1", "check")["Findings"] if row["State"] == WARNING]
-        # The check sees the unanswered SYNs of the clients in `DENIED`, which a real deployment does not have.
+        warnings = [*assert_not_broken(lab, "home1"), *assert_not_broken(lab, "office1")]
+        # The check sees the unanswered SYNs of the clients in `DENIED`, which a real deployment does not have. On a
+        # busy machine, it also warns of the tests that have timed out.
         denied = tuple(f"a process in {client.container} " for client in DENIED.values() if client.container)
-        assert [row["Text"] for row in warnings if not row["Cause"].startswith(denied)] == []
+        tested = [warning for warning in warnings if warning["Basis"] != Basis.NOT_TESTED]
+        assert [warning["Text"] for warning in tested if not warning["Cause"].startswith(denied)] == []
 
     @pytest.mark.parametrize("step", STEP_CASES)
     def test_step(self, lab: HomeLab, traffic: Traffic, step: Step) -> None:
@@ -185,7 +188,7 @@ class TestUnderTraffic:
         step.perform(operator)
         wait_until_healthy(lab, traffic)
         assert not list_violations(step, operator.downtime_s, traffic.counts() - before), traffic.describe_errors()
-        assert run_check(lab, HOSTS[STEPS.index(step) % len(HOSTS)]) != BROKEN
+        assert_not_broken(lab, HOSTS[STEPS.index(step) % len(HOSTS)])
 
 
 def test_the_uninstallation_leaves_nothing(lab: HomeLab) -> None:

@@ -234,5 +234,9 @@ async def _send_rejection(stream: trio.SocketStream, reply: bytes) -> None:
 
 def errno_to_failure(number: int) -> ConnectionFailure:
     """Return the failure for the error of a socket."""
-    code = {errno.ECONNREFUSED: FailureCode.REFUSED, errno.EHOSTUNREACH: FailureCode.NO_ROUTE}.get(number)
-    return ConnectionFailure(os.strerror(number).lower(), code or FailureCode.OTHER)
+    codes = {
+        errno.ECONNREFUSED: FailureCode.REFUSED,
+        errno.EHOSTUNREACH: FailureCode.NO_ROUTE,
+        errno.ENETUNREACH: FailureCode.NO_ROUTE,
+    }
+    return ConnectionFailure(os.strerror(number).lower(), codes.get(number, FailureCode.OTHER))

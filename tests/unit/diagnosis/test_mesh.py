@@ -1,5 +1,6 @@
 """The findings about the mesh, derived from a router's report."""
 
+import errno
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -13,6 +14,7 @@ from weave.diagnosis.findings.mesh import mesh_findings
 from weave.diagnosis.judge.causes import merge_host_findings
 from weave.diagnosis.status import parse_status
 from weave.mesh.handshake.reasons import RefusalReason
+from weave.mesh.link import errno_to_failure
 
 DROPPED = "check that the host is up and that no firewall drops TCP 6783"
 
@@ -368,6 +370,14 @@ def test_the_private_address_of_a_connected_host_at_another_site_is_no_problem()
     reported["Router"]["Connections"].append(
         {**failure("192.168.1.13:6783", "no route to host"), "Attrs": {"peer": YOU}}
     )
+    assert found(reported) == []
+
+
+@pytest.mark.parametrize("number", [errno.EHOSTUNREACH, errno.ENETUNREACH])
+def test_an_unroutable_address_of_a_connected_host_is_no_problem(number: int) -> None:
+    error, reported = errno_to_failure(number), healthy()
+    row = {"Attrs": {"peer": YOU}, "Failure": {"Code": error.code, "Cause": error.cause, "Remedy": ""}}
+    reported["Router"]["Connections"].append({**failure("[2001:db8:2::3]:6783", error.cause), **row})
     assert found(reported) == []
 
 
