@@ -62,15 +62,13 @@ def normalize(line: str) -> str:
 def has_lines(output: str, expected: list[str]) -> bool:
     """Return whether each expected line matches another line of the output.
 
-    `...` matches any text. Column widths and the values of `VARYING` do not matter.
+    Column widths and the values of `VARYING` do not matter.
     """
     lines = [normalize(line) for line in output.splitlines()]
     for expected_line in filter(None, expected):
-        pattern = " ?.* ?".join(re.escape(normalize(part)) for part in expected_line.split("..."))
-        matching = [line for line in lines if re.fullmatch(pattern, line)]
-        if not matching:
+        if normalize(expected_line) not in lines:
             return False
-        lines.remove(matching[0])
+        lines.remove(normalize(expected_line))
     return True
 
 
