@@ -17,6 +17,8 @@ from pathlib import Path
 PROGRESS_INTERVAL_S = 20
 LOGS = Path("build")
 PERCENT = re.compile(r"\[ *(\d+)%\]")
+ITEM_COUNT = re.compile(r"^\d+ workers \[(\d+) items\]", re.MULTILINE)
+OUTCOMES = re.compile(r"^[.sxXFE]+(?= +\[|$)", re.MULTILINE)
 RESULT_LINE = re.compile(r"^=* ?(\d+ \w+(?:, \d+ \w+)*) in \d", re.MULTILINE)
 SKIP_LINE = re.compile(r"^SKIPPED .*\n", re.MULTILINE)
 
@@ -34,8 +36,12 @@ class Suite:
         return self.log.read_text(encoding="utf-8", errors="replace")
 
     def describe_progress(self) -> str:
-        """Return the name and the last percentage that pytest has printed."""
-        percents = PERCENT.findall(self.read_output()) or ["0"]
+        """Return the name and the percentage of finished tests. pytest prints one only after each 72 tests."""
+        output = self.read_output()
+        if items := ITEM_COUNT.search(output):
+            finished = sum(map(len, OUTCOMES.findall(output)))
+            return f"{self.name} {min(100, 100 * finished // int(items[1]))}%"
+        percents = PERCENT.findall(output) or ["0"]
         return f"{self.name} {percents[-1]}%"
 
 

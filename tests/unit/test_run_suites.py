@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.run_suites import Suite
 from tests.programs import PROJECT
 
 MAKEFILE = """
@@ -30,3 +31,9 @@ def test_the_summary_adds_up_all_suites(tmp_path: Path, target, status, detail, 
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stdout.splitlines()[-1]) == (status, summary)
     assert detail in result.stdout
+
+
+def test_the_progress_of_few_tests_is_counted_before_pytest_prints_it(tmp_path: Path) -> None:
+    log = tmp_path / "test-labs.log"
+    log.write_text("created: 5/5 workers\n5 workers [200 items]\n\n" + "." * 72 + " [ 36%]\n..F.....")
+    assert Suite("labs", log, process=None).describe_progress() == "labs 40%"
