@@ -98,7 +98,7 @@ def test_a_restart_of_the_router_loses_nothing(net: World, revision: str) -> Non
     net.lab.start("h1")
     net.connected("h1", "h2")
     key = ("web", db[4], "tcp", PORT)
-    expect(net, "h2", {**before, key: before[key] + 5}, "--from", "web")
+    expect(net, "h2", {**before, key: before.get(key, 0) + 5}, "--from", "web")
 
 
 def test_flows_keep_the_name_of_a_removed_container(net: World) -> None:
@@ -119,7 +119,7 @@ def test_a_port_scan_affects_nothing_else(net: World) -> None:
     net.python("web", CONNECT, db[4], str(PORT), "3")
     with net.containers("h1", "late"):
         net.python("late", CONNECT, db[4], str(PORT), "1")
-        expect(net, "h1", {**before, key: before[key] + 3}, "--from", "web")
+        expect(net, "h1", {**before, key: before.get(key, 0) + 3}, "--from", "web")
         expect(net, "h2", {("late", db[4], "tcp", PORT): 1}, "--from", "late")
     assert len(counts(net, "h1", "--from", "scanner")) > 1000
 

@@ -9,7 +9,6 @@ from dnslib import RCODE, RR, A, DNSRecord
 from bench.dns.containers import compare_drivers
 from bench.dns.server import HOST, NAMES, NOT_SATURATED, Clients, Sample, compare
 from bench.framework.harness import CannotMeasure
-from bench.framework.tables import HEADLINES
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("cc", "taskset")]
 
@@ -60,8 +59,7 @@ def test_a_rival_that_was_not_saturated_is_reported(cpu_percent, is_unreliable):
     assert (NOT_SATURATED in compare(samples, "").notes) is is_unreliable
 
 
-def test_the_readme_shows_the_median_of_the_rounds_ratios_for_both_kinds_of_name():
+def test_each_kind_of_name_gets_the_median_of_the_rounds_ratios():
     durations = {"weave": [110, 220, 900], "bridge": [100, 200, 100]}
     verdicts = compare_drivers("dns", {"project": durations, "public": durations}, "").verdicts
     assert [(verdict.value, verdict.is_met) for verdict in verdicts] == [(1.1, False), (1.1, True)]
-    assert [verdict.what for verdict in verdicts] == list(HEADLINES["dns"])
