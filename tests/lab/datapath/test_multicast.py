@@ -108,13 +108,15 @@ def test_a_new_group_reaches_all_members_immediately(net: World) -> None:
 
 
 def test_a_group_with_members_on_one_host_stays_local(net: World) -> None:
-    with net.containers("h1", "c4"), member(net, "c4", GROUP) as four:
-        net.until(lambda: hosts_served(net, MAC), lambda seen: seen == ["127.0.0.1"], "copies go to other hosts")
+    """The group is new. In IGMPv2, only the last reporter sends a leave, so h2 may still be a member of `GROUP`."""
+    group, mac = "239.8.8.8", "01:00:5e:08:08:08"
+    with net.containers("h1", "c4"), member(net, "c4", group) as four:
+        net.until(lambda: hosts_served(net, mac), lambda seen: seen == ["127.0.0.1"], "copies go to other hosts")
         with probes.capture_packets(net.lab, "h2", "eth0", "udp port 6784") as wire:
-            net.python("c1", SEND, "here", GROUP)
+            net.python("c1", SEND, "here", group)
             assert next_message(four) == "here"
-        assert not [line for line in wire.lines if f"{GROUP}.5555" in line]
-    served(net, MAC)
+        assert not [line for line in wire.lines if f"{group}.5555" in line]
+    served(net, mac)
 
 
 @contextmanager
