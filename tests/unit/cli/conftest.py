@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from tests.unit.api.fake import FakeControl
 from tests.unit.api.harness import router_in_thread
 from weave.cli.app import weave
+from weave.cli.containers import runtime_files
 from weave.install import files
 
 Run = Callable[..., Result]
@@ -35,6 +36,7 @@ def socket_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path = tmp_path / "weave.sock"
     monkeypatch.setenv("WEAVE_SOCKET", str(path))
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
+    monkeypatch.setattr(runtime_files, "CONTAINERD_TASKS", tmp_path / "tasks")  # only root can read the real directory
     return path
 
 
