@@ -41,7 +41,7 @@ def render(text: str, records: Mapping[str, Record]) -> str:
 def _results(names: Sequence[str], records: Mapping[str, Record]) -> Iterator[str]:
     for name in filter(records.__contains__, names):
         record = records[name]
-        yield _table([row for row in record.rows if row.side])
+        yield from map(_table, _group_by_sides([row for row in record.rows if row.side]))
         yield _table([row for row in record.rows if not row.side])
         yield _bullets([*_provenances([name], records), *record.notes])
     if missing := [name for name in names if name not in records]:
@@ -52,6 +52,17 @@ def _summary(records: Mapping[str, Record]) -> Iterator[str]:
     rows = [row for row in records[COMPARISON].rows if row.side and not row.is_detail]
     yield _table([row for row in rows if any(words in row.what for words in HEADLINES)])
     yield f"{_provenances([COMPARISON], records)[0]}."
+
+
+def _group_by_sides(rows: Sequence[Row]) -> list[list[Row]]:
+    """Split the rows into tables. A measurement starts a new table if it has no side of the previous table."""
+    tables: list[list[Row]] = []
+    for what in dict.fromkeys(row.what for row in rows):
+        measurement = [row for row in rows if row.what == what]
+        if not tables or {row.side for row in tables[-1]}.isdisjoint(row.side for row in measurement):
+            tables.append([])
+        tables[-1] += measurement
+    return tables
 
 
 def _table(rows: Sequence[Row]) -> str:

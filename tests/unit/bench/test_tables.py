@@ -28,3 +28,13 @@ def test_sides_become_columns_and_a_bench_without_a_result_is_only_named():
         "* `bench x`: 1 run on 2026-01-01; commit: abc; 2 cores.\n* Cubic.",
         "No published result: `bench y`.",
     ]
+
+
+def test_measurements_without_a_common_side_get_separate_tables():
+    rows = [Row("time", 1.0, "s", side="a"), Row("size", 3.0, side="b")]
+    record = results.Record(results.Provenance("abc", "", "2 cores", "2026-01-01"), 1, rows, [])
+    text = tables.render("<!-- bench: x -->\n<!-- end -->", {"x": record})
+    assert text.split("\n\n")[1:3] == [
+        "| measurement | a |\n| --- | --- |\n| time | 1.0 s |",
+        "| measurement | b |\n| --- | --- |\n| size | 3.0 |",
+    ]
