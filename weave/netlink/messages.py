@@ -449,7 +449,9 @@ def set_neighbour_timers(
     return Message(nl.RTM_SETNEIGHTBL, 0, _TABLE.pack(family) + codec.string_attribute(nl.NDTA_NAME, name) + parameters)
 
 
-def _neighbour_message(kind: int, flags: int, device: int, address: bytes, mac: bytes) -> Message:
+def _neighbour_message(
+    kind: int, flags: int, device: int, address: bytes, mac: bytes, state: int = nl.NUD_PERMANENT
+) -> Message:
     size = len(address)
     family, layout = _NEIGHBOUR[size]
     return Message(
@@ -458,7 +460,7 @@ def _neighbour_message(kind: int, flags: int, device: int, address: bytes, mac: 
         layout.pack(
             family,
             device,
-            nl.NUD_PERMANENT,
+            state,
             0,
             0,
             4 + size,
@@ -477,6 +479,11 @@ def _neighbour_message(kind: int, flags: int, device: int, address: bytes, mac: 
 def set_neighbour(device: int, address: bytes, mac: bytes) -> Message:
     """Set a neighbour entry (IP address to MAC) on the bridge."""
     return _neighbour_message(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_REPLACE, device, address, mac)
+
+
+def set_stale_neighbour(device: int, address: bytes, mac: bytes) -> Message:
+    """Set a neighbour entry that the kernel verifies and expires like a learned entry."""
+    return _neighbour_message(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_REPLACE, device, address, mac, nl.NUD_STALE)
 
 
 def delete_neighbour(device: int, address: bytes, mac: bytes) -> Message:

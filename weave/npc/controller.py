@@ -38,6 +38,7 @@ from weave.npc.instance import Starter
 from weave.npc.kernel import reports
 from weave.npc.kernel.bridge_netfilter import BridgeNetfilter
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
+from weave.npc.kernel.neighbour_queues import flush_neighbour_queues
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.port_release import release_unrelated_ports
 from weave.npc.kernel.reports import DeniedPacket
@@ -50,6 +51,7 @@ from weave.npc.policy.origins import OriginMerger
 from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
+from weave.npc.ruleset.foreign_ports import select_newly_restricted
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_nflog_probe, strip_log_rules
 from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules
@@ -349,6 +351,8 @@ class PolicyController:
         foreign_bridges = (interface.bridge for _, interface in placed.local_pods.foreign_interfaces)
         await self._bridge_netfilter.require([self.options.bridge, *foreign_bridges])  # before a container is admitted
         compiled = time.perf_counter()
+        interfaces = (interface for _, interface in placed.local_pods.foreign_interfaces)
+        flush_neighbour_queues(select_newly_restricted(interfaces, self.enforcer.loaded_ruleset, rules))
         await self.enforcer.enforce(rules if self._can_log_denials else strip_log_rules(rules))
         await self.http_proxy.commit_rules(rules)
         self.reconcile_durations = ReconcileDurations(compiled - start, time.perf_counter() - compiled)

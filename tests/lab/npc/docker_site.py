@@ -99,11 +99,11 @@ class Site:
 
 
 @contextmanager
-def serving(netns: str, script: str, *arguments: str) -> Iterator[None]:
+def serving(netns: str, script: str, *arguments: str, ready: str = "ready") -> Iterator[None]:
     command = kernel.inside(netns, sys.executable, "-c", script, *arguments)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
-            assert process.stdout.readline() == "ready\n"
+            assert process.stdout.readline() == f"{ready}\n"
             yield
         finally:
             process.kill()

@@ -12,12 +12,15 @@ No test runs `weave expose`.
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
 from tests.lab.dockerd import IMAGE, VERSIONS
-from tests.lab.npc.docker_site import LAN, NAMES, POLICIES, Site, open_site, published
+from tests.lab.npc.docker_site import LAN, NAMES, POLICIES, Site, open_site, published, serving
 from tests.lab.world import LAB
+from tests.scripts import read_script
+from weave.lab.names import namespace
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "haproxy", "curl", "dig")]
 
@@ -167,6 +170,27 @@ def test_without_the_controller_only_weave_containers_stay_held(site: Site) -> N
         site.controllers.start("h1")
         assert site.status("lan", published("office")) == "200"
         site.docker.run("network", "disconnect", "backend", "db")
+
+
+def test_datagrams_that_wait_for_a_held_port_are_not_delivered(site: Site) -> None:
+    def count_rejections() -> int:
+        """Return the number of ICMP errors for datagrams to closed ports."""
+        names, values = site.docker.run("exec", "db", "busybox", "grep", "^Icmp:", "/proc/net/snmp").splitlines()
+        return int(values.split()[names.split().index("OutDestUnreachs")])
+
+    site.controllers.kill("h1")
+    site.docker.run("network", "connect", "backend", "db")
+    before, address = count_rejections(), site.address("db", "backend")
+    bridge = "br-" + site.docker.run("network", "inspect", "-f", "{{.Id}}", "backend")[:12]
+    site.net.inside("h1", "sysctl", f"net.ipv4.neigh.{bridge}.mcast_solicit=60")  # the queue outlasts the restart
+    show_neighbour = partial(site.net.inside, "h1", "ip", "neigh", "show", address)
+    host = namespace(site.net.lab.name, "h1")
+    with serving(host, read_script("udp/send_forever"), address, "7001", ready="shouting"):
+        site.net.until(show_neighbour, lambda entry: "INCOMPLETE" in entry, "the host queues no datagram")
+        site.controllers.start("h1")
+        site.net.until(show_neighbour, lambda entry: "lladdr" in entry, "the IP is not resolved")
+    assert count_rejections() == before
+    site.docker.run("network", "disconnect", "backend", "db")
 
 
 def test_without_the_router_only_weave_containers_stay_held(site: Site) -> None:

@@ -5,15 +5,16 @@ Docker's and Podman's bridges, and no other port may send from the IP of a weave
 containers have no further restriction.
 """
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
+from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.nft.foreign_ports import FOREIGN_PORTS
 from weave.nft.hooks import ADMISSION
 from weave.nft.table import IP
 from weave.npc.policy.model import NamespacedName
 from weave.npc.ruleset.blocks import format_address
-from weave.npc.ruleset.model import ADDRESS, FAMILIES, INTERFACE_ADDRESS, PolicySet, SetType
+from weave.npc.ruleset.model import ADDRESS, FAMILIES, INTERFACE_ADDRESS, PolicyRuleset, PolicySet, SetType
 
 RESTRICTED_PORTS = "restricted_ports"
 
@@ -50,6 +51,24 @@ def build_foreign_port_sets(
             INTERFACE_ADDRESS[family], frozenset(f"{port} . {address}" for address, port in port_by_address.items())
         )
     return sets
+
+
+def select_newly_restricted(
+    interfaces: Iterable[ForeignInterface], loaded: PolicyRuleset | None, new: PolicyRuleset
+) -> list[ForeignInterface]:
+    """Return the interfaces that the new ruleset restricts, and that have an IP which the loaded ruleset lacks."""
+    loaded_sets = {} if loaded is None else loaded.foreign_port_sets
+
+    def is_loaded(port: int, address: IPAddress) -> bool:
+        pairs = loaded_sets.get(f"port_addresses{address.version}")
+        return pairs is not None and f"{port} . {format_address(address)}" in pairs.elements
+
+    return [
+        interface
+        for interface in interfaces
+        if str(interface.port_ifindex) in new.foreign_port_sets[RESTRICTED_PORTS].elements
+        and not all(is_loaded(interface.port_ifindex, address) for address in interface.addresses)
+    ]
 
 
 def foreign_port_chain_lines(neighbour_discovery_types: str) -> Iterator[str]:

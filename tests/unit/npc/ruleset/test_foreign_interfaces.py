@@ -25,6 +25,7 @@ from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import Direction, Protocol
 from weave.npc.ruleset.compiler import RulesetCompiler
+from weave.npc.ruleset.foreign_ports import select_newly_restricted
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.requests import compile_http_rules
 
@@ -200,3 +201,14 @@ def test_another_host_gets_only_the_requests_of_the_clients_that_it_may_snat(wor
 def test_the_router_learns_which_containers_may_not_use_dns(egress, is_denied) -> None:
     denied = compile_rules(place(cilium(egress=egress))).dns_denied_sets["dns_denied4"].elements
     assert ("10.32.0.2" in denied) == is_denied
+
+
+def test_only_a_new_port_or_ip_of_a_selected_container_needs_its_neighbour_queue_flushed():
+    deny = cilium(ingress=[{}])
+    rules, unselected = compile_rules(place(deny)), compile_rules(place())
+    for earlier in (replace(INTERFACE, port_ifindex=6), replace(INTERFACE, addresses=())):
+        loaded = compile_rules(place(deny, interface=earlier))
+        assert select_newly_restricted([INTERFACE], loaded, rules) == [INTERFACE]
+    assert select_newly_restricted([INTERFACE], None, rules) == [INTERFACE]
+    assert select_newly_restricted([INTERFACE], rules, rules) == []
+    assert select_newly_restricted([INTERFACE], None, unselected) == []
