@@ -29,8 +29,10 @@ COMPOSE_SERVICE = "com.docker.compose.service"
 COMPOSE_PREFIX = "com.docker.compose."
 COMPOSE_IMAGE = "com.docker.compose.image"
 """Docker Compose 2 sets this label to the id of the container's image."""
-TRAEFIK_CONFIG_PREFIXES = ("traefik.http.", "traefik.tcp.", "traefik.udp.", "traefik.tls.")
-"""The labels with Traefik's dynamic configuration. They may have secrets; see `weave.model.withheld_labels`."""
+TRAEFIK_CONFIG_PREFIXES = ("traefik.http", "traefik.tcp", "traefik.udp", "traefik.tls")
+"""The labels with Traefik's dynamic configuration. They may have secrets; see `weave.model.withheld_labels`.
+
+As in Traefik, a prefix has no final dot. So `traefik.https.routers` is an invalid option, and is not ignored."""
 
 HAS_VOLUME = "weave.local/has-volume"
 """Marks a Compose container that stores data on its host. The router sets the label."""

@@ -70,6 +70,11 @@ class Ownership:
         """Return whether these are all one project, or the operator lets them share a host name."""
         return len(set(projects)) == 1 or set(projects).issubset(self._shares.get(host_name, ()))
 
+    def list_sharing_projects(self, host_name: str, project: str) -> list[str]:
+        """Return the other projects with which a project shares a host name."""
+        projects = self._shares.get(host_name, ())
+        return sorted(set(projects) - {project}) if project in projects else []
+
     def list_foreign_host_names(self, project: str) -> dict[str, list[str]]:
         """Return the host names that are closed to a project's catch-all routers, each with its other projects."""
         return {

@@ -1,7 +1,8 @@
-"""Decide which requests the label `weave.site` leaves to the Traefik routers of its project. No I/O.
+"""Decide which requests the label `weave.site` leaves to Traefik routers. No I/O.
 
 A router may have a login, and `weave.site` has none. So the label serves no path for which a router exists, on any
 entry point and whatever the priorities. The labels count, not the table: a router that weave rejects protects too.
+The routers are those of the site's project, and of the projects that share its host name. The latter reserve nothing.
 """
 
 from collections import Counter

@@ -38,7 +38,24 @@ class ProxyScope:
         return any(self._can_reach(member) or not member.container.addresses for member in definition.servers)
 
     def select_definitions(self) -> dict[ObjectName, Definition]:
-        """Return the objects for a Traefik: those in its scope, and all that they refer to."""
+        """Return the objects for a Traefik.
+
+        Entry points and files cannot follow a renamed middleware. So the proxy's own middleware also has its original
+        name, and the other project's middleware of that name becomes NAME:shared. Each router keeps its definition.
+        """
+        selected = self._select_with_references()
+        own_names = self.table.renamed_proxy_middlewares.get(self.workload)
+        if not own_names:
+            return selected
+        displaced = {name: f"{name.name}:shared" for name in own_names}
+        definitions = {}
+        for definition in selected.values():
+            renamed = definition.proxy_object.with_names(displaced)
+            definitions[renamed.name] = replace(definition, proxy_object=renamed)
+        return definitions | {name: definitions[own] for name, own in own_names.items() if own in definitions}
+
+    def _select_with_references(self) -> dict[ObjectName, Definition]:
+        """Return the objects in the proxy's scope, and all that they refer to."""
         definitions = self.table.definitions
         selected = {name: definition for name, definition in definitions.items() if self.includes(definition)}
         if len(selected) == len(definitions):

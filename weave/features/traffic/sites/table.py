@@ -95,6 +95,8 @@ class SiteTable:
     definitions: dict[ObjectName, Definition] = field(default_factory=dict)
     proxies: dict[Member, str] = field(default_factory=dict)
     """The containers of the proxies, each with its workload."""
+    renamed_proxy_middlewares: dict[str, dict[ObjectName, ObjectName]] = field(default_factory=dict)
+    """For each proxy's workload, the new names of its own middlewares whose names belong to another project."""
     problems: list[Problem] = field(default_factory=list)
     used_claims: dict[str, Member] = field(default_factory=dict)
     """The names that are in use, each with a container of the project that owns it or is about to claim it."""
@@ -123,6 +125,7 @@ def build_table(
     private_names = builder.find_private_names(admitted)
     rejected_routers = _list_rejected_routers(admitted)
     builder.define(admitted, private_names, rejected_routers)
+    builder.record_proxy_middlewares(private_names)
     builder.reject_tls_conflicts()
     builder.protect_other_projects()
     builder.restrict_site_labels(oldest_first)
@@ -161,14 +164,6 @@ def _host_names_of(member: Member) -> frozenset[str]:
 def _private_name(name: ObjectName, project: str) -> ObjectName:
     separator = ":" if name.name.startswith(SITE_PREFIX) else "."  # a dot would yield the host name of another site
     return name._replace(name=f"{name.name}{separator}{project}")
-
-
-def _rename(proxy_object: ProxyObject, private_names: Mapping[ObjectName, str]) -> ProxyObject:
-    if not private_names:
-        return proxy_object
-    name = proxy_object.name
-    renamed = replace(proxy_object, name=name._replace(name=private_names.get(name, name.name)))
-    return renamed.with_references(lambda reference: private_names.get(reference, reference.name))
 
 
 def _distinct_name(member: Member, other: Member) -> str:
@@ -323,6 +318,15 @@ class _TableBuilder:
                 fields = {"name": name, "other": other, "result": f"all other containers use that of {other}"}
                 self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), **fields)
 
+    def record_proxy_middlewares(self, private_names: Mapping[str, Mapping[ObjectName, str]]) -> None:
+        """Record the renamed middlewares of each proxy, whose entry points and files use the original names."""
+        for proxy, workload in self.table.proxies.items():
+            renamed = self.table.renamed_proxy_middlewares.setdefault(workload, {})
+            project = proxy.container.project
+            for own in proxy.objects:
+                if own.name.kind == MIDDLEWARES and own.name in private_names[project]:
+                    renamed[own.name] = _private_name(own.name, project)
+
     def _declare(
         self,
         member: Member,
@@ -334,7 +338,7 @@ class _TableBuilder:
         admitted_names = {proxy_object.name for proxy_object in admitted}
         for proxy_object in member.objects:
             name = proxy_object.name
-            renamed = _rename(proxy_object, private_names)
+            renamed = proxy_object.with_names(private_names)
             own.objects[renamed.name] = renamed
             if name not in admitted_names:
                 own.rejected.add(renamed.name)
@@ -463,7 +467,7 @@ class _TableBuilder:
         self._report(codes.SITE_RULE_NARROWED, router.author, [host_name], **fields)
 
     def restrict_site_labels(self, members: Iterable[Member]) -> None:
-        """Keep each router of `weave.site` from bypassing the Traefik routers of its project."""
+        """Keep each router of `weave.site` from bypassing the Traefik routers of its host name."""
         projects: dict[str, list[Member]] = {}
         for member in members:
             projects.setdefault(member.container.project, []).append(member)
@@ -476,18 +480,22 @@ class _TableBuilder:
         ]
         for site in self.table.routers():
             if site.proxy_object.is_from_site_label:
-                routers = self._restrict_site(site, projects[site.author.container.project])
+                routers = self._restrict_site(site, projects)
                 self._report_restrictions(site, routers)
                 self._report_unreserved_router(site, routers, catch_alls)
 
-    def _restrict_site(self, site: Definition, project: Sequence[Member]) -> list[PrecedingRouter]:
+    def _restrict_site(self, site: Definition, projects: Mapping[str, Sequence[Member]]) -> list[PrecedingRouter]:
         """Narrow or suppress a router of `weave.site`, and return the running routers that precede it."""
         [host_name] = site.proxy_object.rule.host_names
         servers = (self.table.service_of(site) or site).servers
-        routers = list(find_preceding_routers(host_name, servers, project))
-        stored = self._reservations.get((site.author.container.project, host_name), ())
-        plan = plan_reservations(host_name, routers, servers, project, stored)
+        project = site.author.container.project
+        routers = list(find_preceding_routers(host_name, servers, projects[project]))
+        stored = self._reservations.get((project, host_name), ())
+        plan = plan_reservations(host_name, routers, servers, projects[project], stored)
         self.table.reservation_plans[site.author] = plan
+        for other in self._ownership.list_sharing_projects(host_name, project):
+            valid = [member for member in projects.get(other, ()) if not member.error]  # see `close_disabled_routes`
+            routers += find_preceding_routers(host_name, {}, valid)
         unrouted = match_unrouted_paths((router.rule for router in routers), host_name)
         paths = intersect_paths([unrouted, *(reservation.unrouted_paths or False for reservation in plan.stopped)])
         site.is_suppressed = not paths

@@ -119,9 +119,16 @@ def test_a_catch_all_that_loses_requests_is_reported(
     assert codes_of(table) == ["site-rule-narrowed"] * is_reported
 
 
-def test_the_login_of_another_project_in_front_of_a_site_label_is_reported() -> None:
+def test_the_login_of_another_project_precedes_a_site_label_and_is_reported() -> None:
     table = table_of(member(1, "app", {"weave.site": "app.test"}), member(2, "login", {RULE: HOST}), shares=SHARES)
-    assert codes_of(table) == ["site-router-on-other-container"]
+    assert rules_of(table) == {"outpost": HOST}
+    assert codes_of(table) == ["site-label-suppressed", "site-router-on-other-container"]
+
+
+def test_a_site_label_serves_the_paths_that_a_sharing_project_does_not_route() -> None:
+    table = table_of(member(1, "app", {"weave.site": "app.test"}), member(2, "login", OUTPOST), shares=SHARES)
+    assert rules_of(table)["site:app.test"] == f"{HOST} && !PathPrefix(`/outpost/`)"
+    assert [plan.running for plan in table.reservation_plans.values()] == [[]]
 
 
 def test_a_middleware_moves_to_another_project_with_one_release() -> None:

@@ -56,3 +56,20 @@ def test_the_paths_of_an_unreachable_login_do_not_fall_to_the_site(rule: str) ->
     gate = member(2, "blog", {"http.routers.gate.rule": rule}, service="gate")
     http = public_config(gate, public(3, "blog", BLOG))["http"]
     assert "servers" not in http["services"][http["routers"]["gate"]["service"]]["loadbalancer"]
+
+
+def allow_list(cidr: str) -> dict[str, str]:
+    return {"http.middlewares.lan.ipallowlist.sourcerange": cidr, "http.routers.web.middlewares": "lan"}
+
+
+@pytest.mark.parametrize("is_owner_running", [True, False])
+def test_an_entry_point_gets_the_middleware_of_its_own_proxy(is_owner_running: bool) -> None:
+    owner = public(1, "notes", {**allow_list("192.168.0.0/16"), "http.routers.web.rule": "Host(`notes.test`)"})
+    proxy = public(9, "ext", {**allow_list("192.168.1.20/32"), "http.routers.web.rule": "Host(`ext.test`)"})
+    claims = {"HTTP middleware lan": "notes", "HTTP router web": "notes"}
+    table = table_of(*[owner] * is_owner_running, proxy, proxies=PROXIES, claims=claims)
+    http = json.loads(render_traefik(table, proxy.memberships, "ext/web"))["http"]
+    cidrs = {name: options["ipallowlist"]["sourcerange"] for name, options in http["middlewares"].items()}
+    assert cidrs["lan"] == cidrs[http["routers"]["web.ext"]["middlewares"][0]] == ["192.168.1.20/32"]
+    if is_owner_running:
+        assert cidrs[http["routers"]["web"]["middlewares"][0]] == ["192.168.0.0/16"]

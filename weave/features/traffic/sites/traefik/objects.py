@@ -121,6 +121,13 @@ class ProxyObject:
             options = _rename_references(options, path, self.name.protocol, rename)
         return replace(self, options=options)
 
+    def with_names(self, names: Mapping[ObjectName, str]) -> "ProxyObject":
+        """Return a copy with these new names for the object and for its references."""
+        if not names:
+            return self
+        renamed = replace(self, name=self.name._replace(name=names.get(self.name, self.name.name)))
+        return renamed.with_references(lambda reference: names.get(reference, reference.name))
+
     def privilege(self) -> str:
         """Return why the object needs the operator's permission; empty if it needs none."""
         if any("@internal" in name.name and name.name != HARMLESS_INTERNAL_SERVICE for name in self.references()):
@@ -226,12 +233,21 @@ def _derive_traefik_objects(container: SiteContainer) -> Iterator[ProxyObject]:
                     derived = _complete_service(derived, container)
                 elif kind == ROUTERS:
                     derived = _complete_router(derived, list(sections[SERVICES]), default_name)
+                elif kind == MIDDLEWARES:
+                    _reject_login_without_users(derived)
                 yield derived
 
 
 def _without_provider(reference: ObjectName) -> str:
     name, _, provider = reference.name.partition("@")
     return name if provider in ("docker", "http") else reference.name
+
+
+def _reject_login_without_users(middleware: ProxyObject) -> None:
+    """Raise `LabelError` for an empty `basicauth`. Traefik 3.7 panics, and applies no update until it is restarted."""
+    login = middleware.options.get("basicauth")
+    if login is not None and not any(login.get("users", ())) and not login.get("usersfile"):
+        raise LabelError(f"{middleware.name.label}.basicauth.users", "must list a user; check its variables")
 
 
 def _complete_service(service: ProxyObject, container: SiteContainer) -> ProxyObject:
