@@ -51,8 +51,10 @@ SITE_GATEWAY = f"""table ip gateway {{
   }}
 }}"""
 CLOUD_GATEWAY = f"""table ip gateway {{
-  chain prerouting {{ type nat hook prerouting priority -100; iifname "eth0" dnat to {VPS_PRIVATE_IP}; }}
-  chain postrouting {{ type nat hook postrouting priority 100; oifname "eth0" snat to {VPS_PUBLIC_IP}; }}
+  chain prerouting {{ type nat hook prerouting priority -100
+    iifname "eth0" fib daddr type local dnat to {VPS_PRIVATE_IP}
+  }}
+  chain postrouting {{ type nat hook postrouting priority 100; oifname "eth0" masquerade; }}
 }}"""
 
 

@@ -140,13 +140,13 @@ class PeerTunnels:
             keys.inner_address(desired.peer),
             (desired.underlay_address_pair.other, desired.claim.wireguard_port),
             limits.KEEPALIVE_S if desired.translated else 0,
+            has_failed=self._has_wireguard_failed(),
         )
 
     def link_status(self, now: float) -> SecureLink:
         """Return the status of the encrypted tunnels to this peer."""
         local = self.candidate_tunnels()
-        wireguard = self.monitors.get(KernelTunnel.WIREGUARD)
-        has_wireguard_failed = wireguard is not None and wireguard.has_failed
+        has_wireguard_failed = self._has_wireguard_failed()
         reasons: list[tuple[KernelTunnel, str]] = []
         for tunnel in KernelTunnel:
             if tunnel in self._disabled_tunnels:
@@ -276,6 +276,10 @@ class PeerTunnels:
         return [*self._translate_key_effects(self.key_exchange.close(), 0.0), ReconcileKernelTunnels()]
 
     # -- work -----------------------------------------------------------------------------------------------------
+
+    def _has_wireguard_failed(self) -> bool:
+        monitor = self.monitors.get(KernelTunnel.WIREGUARD)
+        return monitor is not None and monitor.has_failed
 
     def _installed_vteps(self) -> tuple[IPAddress, ...]:
         """Return the VTEPs of the tunnels that encrypt outbound traffic, whether or not their probes succeed."""

@@ -1,7 +1,8 @@
 """Compute the changes to a WireGuard device from its desired and its actual state. No I/O.
 
 After a handshake the kernel manages the peer's endpoint, because WireGuard's roaming is faster than gossip. The
-endpoint is set only initially, and again after the session has expired.
+endpoint is set only initially, after the session has expired, and if a tunnel has failed whose peer has another IP.
+Roaming misses that change behind NAT, which drops the packets from the peer's new IP.
 """
 
 from dataclasses import dataclass, replace
@@ -20,6 +21,8 @@ class DesiredWireGuardPeer:
     inner_address: IPAddress
     endpoint: tuple[IPAddress, int] | None
     keepalive_s: int = 0
+    has_failed: bool = False
+    """Whether the tunnel's probes have failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +70,7 @@ def _plan_peer(desired: DesiredWireGuardPeer, peer: WireGuardPeer | None, unix_t
     update = WireGuardPeer(desired.public_key, desired.preshared_key, desired.endpoint, allowed, desired.keepalive_s)
     if peer is None:
         return update
-    is_live = peer.endpoint is not None and unix_time_s - peer.last_handshake_at < HANDSHAKE_STALE_S
-    if is_live or desired.endpoint in (None, peer.endpoint):
+    if _keeps_endpoint(desired, peer, unix_time_s):
         update = replace(update, endpoint=None)
     same = (
         peer.preshared_key == update.preshared_key
@@ -77,3 +79,14 @@ def _plan_peer(desired: DesiredWireGuardPeer, peer: WireGuardPeer | None, unix_t
         and update.endpoint is None
     )
     return None if same else update
+
+
+def _keeps_endpoint(desired: DesiredWireGuardPeer, peer: WireGuardPeer, unix_time_s: float) -> bool:
+    if desired.endpoint is None or desired.endpoint == peer.endpoint:
+        return True
+    if peer.endpoint is None:
+        return False
+    # With the same IP, the kernel's endpoint is the better one: it has the port of the peer's NAT mapping.
+    if desired.has_failed and desired.endpoint[0] != peer.endpoint[0]:
+        return False
+    return unix_time_s - peer.last_handshake_at < HANDSHAKE_STALE_S

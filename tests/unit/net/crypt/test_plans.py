@@ -1,4 +1,4 @@
-"""What to change in WireGuard and in XFRM: nothing where all is as wanted, and the endpoint of a live peer never."""
+"""What to change in WireGuard and in XFRM: nothing where all is as wanted, and no endpoint of a working tunnel."""
 
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
@@ -38,6 +38,13 @@ def test_a_new_device_gets_everything() -> None:
 
 def test_a_live_peer_that_moved_is_left_where_it_is() -> None:
     assert not plan_device(WANTED, replace(DEVICE, peers=(replace(PEER, endpoint=MOVED),)), NOW_S)
+
+
+@pytest.mark.parametrize(("in_kernel", "endpoints"), [(MOVED, [ENDPOINT]), ((ENDPOINT[0], 40000), [])])
+def test_a_failed_tunnel_gets_the_peers_new_ip_but_keeps_the_port_of_a_nat_mapping(in_kernel, endpoints) -> None:
+    desired = replace(WANTED, peers=(replace(SPEC, has_failed=True),))
+    change = plan_device(desired, replace(DEVICE, peers=(replace(PEER, endpoint=in_kernel),)), NOW_S)
+    assert [peer.endpoint for peer in change.peers_to_set] == endpoints
 
 
 def test_endpoint_of_an_expired_session_is_reset() -> None:

@@ -1,0 +1,33 @@
+"""The VPS gets another public IP. The sites' NAT drops its packets, so WireGuard cannot roam to that IP."""
+
+import time
+
+import pytest
+
+from tests.lab.wan.network import HOSTS, Wan
+from tests.lab.wan.underlay import VPS_PUBLIC_IP
+from tests.lab.world import LAB
+from weave.api.report import MODE_WIREGUARD
+from weave.lab import kernel
+
+pytestmark = [*LAB, pytest.mark.compat, pytest.mark.variant, pytest.mark.needs("dockerd", "conntrack")]
+NEW_IP = "198.51.100.2"
+
+
+def move_vps(wan: Wan, old_ip: str, new_ip: str) -> None:
+    wan.change_public_ip("cloud", new_ip)
+    kernel.run(*kernel.inside(wan.netns("cloud"), "conntrack", "-F"))  # only masqueraded flows end by themselves
+    for host in HOSTS:
+        wan.succeed(host, f"sed -i 's/^{old_ip} /{new_ip} /' /etc/hosts")
+    moved_at = time.monotonic()
+    wan.until(
+        lambda: wan.link_modes("home1"), lambda modes: modes.get("vps") != MODE_WIREGUARD, "the tunnel does not fail"
+    )
+    wan.wait_for_link_modes()
+    print(f"WireGuard is back after {time.monotonic() - moved_at:.0f} s")
+
+
+@pytest.mark.timeout(600)
+def test_the_links_return_to_wireguard_before_its_session_expires(wan: Wan) -> None:
+    move_vps(wan, VPS_PUBLIC_IP, NEW_IP)
+    move_vps(wan, NEW_IP, VPS_PUBLIC_IP)
