@@ -1,6 +1,7 @@
 """The VPS gets another public IP. The sites' NAT drops its packets, so WireGuard cannot roam to that IP."""
 
-import time
+import json
+from functools import partial
 
 import pytest
 
@@ -19,15 +20,20 @@ def move_vps(wan: Wan, old_ip: str, new_ip: str) -> None:
     kernel.run(*kernel.inside(wan.netns("cloud"), "conntrack", "-F"))  # only masqueraded flows end by themselves
     for host in HOSTS:
         wan.succeed(host, f"sed -i 's/^{old_ip} /{new_ip} /' /etc/hosts")
-    moved_at = time.monotonic()
-    wan.until(
-        lambda: wan.link_modes("home1"), lambda modes: modes.get("vps") != MODE_WIREGUARD, "the tunnel does not fail"
-    )
-    wan.wait_for_link_modes()
-    print(f"WireGuard is back after {time.monotonic() - moved_at:.0f} s")
+
+
+def address_of_vps(wan: Wan, host: str) -> str:
+    links = json.loads(wan.succeed(host, "weave report"))["Links"]
+    return next((link["Address"] for link in links if link["NickName"] == "vps"), "")
 
 
 @pytest.mark.timeout(600)
 def test_the_links_return_to_wireguard_before_its_session_expires(wan: Wan) -> None:
     move_vps(wan, VPS_PUBLIC_IP, NEW_IP)
-    move_vps(wan, NEW_IP, VPS_PUBLIC_IP)
+    wan.until(lambda: wan.link_modes("home1").get("vps"), lambda mode: mode != MODE_WIREGUARD, "the tunnel is up")
+    wan.wait_for_link_modes()
+
+    move_vps(wan, NEW_IP, VPS_PUBLIC_IP)  # for the other tests of this lab
+    for host in HOSTS[1:]:
+        wan.until(partial(address_of_vps, wan, host), VPS_PUBLIC_IP.__eq__, f"{host} keeps the previous IP")
+    wan.wait_for_link_modes()
