@@ -38,7 +38,7 @@ from weave.npc.instance import Starter
 from weave.npc.kernel import reports
 from weave.npc.kernel.bridge_netfilter import BridgeNetfilter
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
-from weave.npc.kernel.neighbour_queues import flush_neighbour_queues
+from weave.npc.kernel.neighbour_queues import empty_neighbour_queues
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.port_release import release_unrelated_ports
 from weave.npc.kernel.reports import DeniedPacket
@@ -352,8 +352,8 @@ class PolicyController:
         await self._bridge_netfilter.require([self.options.bridge, *foreign_bridges])  # before a container is admitted
         compiled = time.perf_counter()
         interfaces = (interface for _, interface in placed.local_pods.foreign_interfaces)
-        flush_neighbour_queues(select_newly_restricted(interfaces, self.enforcer.loaded_ruleset, rules))
-        await self.enforcer.enforce(rules if self._can_log_denials else strip_log_rules(rules))
+        with empty_neighbour_queues(select_newly_restricted(interfaces, self.enforcer.loaded_ruleset, rules)):
+            await self.enforcer.enforce(rules if self._can_log_denials else strip_log_rules(rules))
         await self.http_proxy.commit_rules(rules)
         self.reconcile_durations = ReconcileDurations(compiled - start, time.perf_counter() - compiled)
         first = bool(self._enforcement_error)

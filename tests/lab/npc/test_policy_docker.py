@@ -188,7 +188,7 @@ def test_datagrams_that_wait_for_a_held_port_are_not_delivered(site: Site) -> No
     with serving(host, read_script("udp/send_forever"), address, "7001", ready="shouting"):
         site.net.until(show_neighbour, lambda entry: "INCOMPLETE" in entry, "the host queues no datagram")
         site.controllers.start("h1")
-        site.net.until(show_neighbour, lambda entry: "lladdr" in entry, "the IP is not resolved")
+        site.net.until(show_neighbour, lambda entry: "INCOMPLETE" not in entry, "the queue remains")
     assert count_rejections() == before
     site.docker.run("network", "disconnect", "backend", "db")
 
