@@ -169,7 +169,8 @@ def test_a_tunnel_is_masqueraded_only_while_the_container_masquerades_it_towards
     site.container.run("sh", "-ec", f"ip link add tun0 up type veth peer name far netns {site.host.path}")
     site.container.run("ip", "route", "add", site.client, "dev", "tun0")
     site.container.run("ip", "address", "add", f"{site.gateway}9", "dev", "tun0", "nodad")
-    site.host.run("sh", "-ec", f"ip link set far up; ip route add {site.weave}1 via {site.gateway}9 dev far onlink")
+    site.host.run("sh", "-ec", f"ip link set far up; ip route add {site.gateway}9 dev far")
+    site.host.run("ip", "route", "add", f"{site.weave}1", "via", f"{site.gateway}9", "dev", "far")
     site.host.run("ip", "address", "add", site.client, "dev", "far", "nodad")
     for place in (site.container, site.host):
         wait_for_ipv6_addresses(place.run)
