@@ -24,6 +24,14 @@ def foreign_address_set_name(family: int) -> str:
     return f"foreign{family}"
 
 
+def _port_address_set_name(family: int) -> str:
+    return f"port_addresses{family}"
+
+
+def _format_port_address(port: int, address: IPAddress) -> str:
+    return f"{port} . {format_address(address)}"
+
+
 def build_foreign_port_sets(
     interfaces: Sequence[tuple[NamespacedName | None, ForeignInterface]], selected: Container[NamespacedName]
 ) -> Mapping[str, PolicySet]:
@@ -41,15 +49,15 @@ def build_foreign_port_sets(
     }
     for family in FAMILIES:
         port_by_address = {
-            format_address(address): interface.port_ifindex
+            address: interface.port_ifindex
             for pod, interface in interfaces
             for address in interface.addresses
             if pod is not None and address.version == family
         }
-        sets[foreign_address_set_name(family)] = PolicySet(ADDRESS[family], frozenset(port_by_address))
-        sets[f"port_addresses{family}"] = PolicySet(
-            INTERFACE_ADDRESS[family], frozenset(f"{port} . {address}" for address, port in port_by_address.items())
-        )
+        addresses = frozenset(format_address(address) for address in port_by_address)
+        pairs = frozenset(_format_port_address(port, address) for address, port in port_by_address.items())
+        sets[foreign_address_set_name(family)] = PolicySet(ADDRESS[family], addresses)
+        sets[_port_address_set_name(family)] = PolicySet(INTERFACE_ADDRESS[family], pairs)
     return sets
 
 
@@ -60,8 +68,8 @@ def select_newly_restricted(
     loaded_sets = {} if loaded is None else loaded.foreign_port_sets
 
     def is_loaded(port: int, address: IPAddress) -> bool:
-        pairs = loaded_sets.get(f"port_addresses{address.version}")
-        return pairs is not None and f"{port} . {format_address(address)}" in pairs.elements
+        pairs = loaded_sets.get(_port_address_set_name(address.version))
+        return pairs is not None and _format_port_address(port, address) in pairs.elements
 
     return [
         interface
@@ -77,7 +85,7 @@ def foreign_port_chain_lines(neighbour_discovery_types: str) -> Iterator[str]:
         yield f"add chain {ADMISSION} {name}-foreign"
         rule = f"add rule {ADMISSION} {name}-foreign"
         for family, ip in IP.items():
-            yield f"{rule} ether type {ip} {side} . {ip} {end} @port_addresses{family} accept"
+            yield f"{rule} ether type {ip} {side} . {ip} {end} @{_port_address_set_name(family)} accept"
             if end == "saddr":
                 yield f"{rule} ether type {ip} {ip} saddr @{foreign_address_set_name(family)} counter name strays drop"
         yield f"{rule} {side} != @{RESTRICTED_PORTS} accept"
