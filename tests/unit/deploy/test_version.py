@@ -48,7 +48,8 @@ def test_a_new_version_and_repository_replace_the_old_ones_everywhere(tree, vers
     chart = yaml.safe_load((tree / "deploy/helm/weave/Chart.yaml").read_text())
     assert (chart["version"], chart["appVersion"]) == (chart_version, tag)
     assert f"image: registry.example.com:5000/weave:{tag}\n" in (tree / "deploy/kubernetes/weave.yaml").read_text()
-    outdated = re.compile(rf"{re.escape(__version__)}|weave\.local/weave(:\d|\n)".encode())
+    old_version = rf"(?<![\d.]){re.escape(__version__)}"  # not the end of an IP such as 10.43.0.0
+    outdated = re.compile(rf"{old_version}|weave\.local/weave(:\d|\n)".encode())
     assert [path.name for path, text in contents(tree).items() if outdated.search(text)] == ["common.sh"]
 
 
