@@ -60,7 +60,8 @@ READY_EACH_S = 3.0
 """Additional timeout for each router that starts concurrently. One start takes two seconds of CPU time."""
 MAX_KILL_PASSES = 3
 """A process outside a namespace, such as a test's probe loop, can start new processes in it for ever."""
-PROCESS_END_DEADLINE_S = 10.0
+PROCESS_END_DEADLINE_S = 20.0
+"""As in `weave.service`: longer than the deadline of the router's own graceful shutdown."""
 POLL_S = 0.02
 ETC_NETNS = Path("/etc/netns")
 """Commands in the namespace NAME see the files in /etc/netns/NAME/ in place of /etc (ip-netns(8))."""
