@@ -3,14 +3,11 @@
 h1: client, other          h2: web, policy controller
 """
 
-import os
 import socket
 from contextlib import ExitStack
 from functools import partial
 from itertools import product
 from pathlib import Path
-
-import pytest
 
 from tests.lab.cached_flows import Sockets
 from tests.lab.policy import Controllers, from_app, policy
@@ -21,9 +18,7 @@ HOSTS = {"client": "h1", "other": "h1", "web": "h2"}
 CONNECT_TIMEOUT_S = 5
 
 
-def test_a_policy_admits_only_its_client_to_a_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:/sbin")  # weave-npc runs modprobe to load br_netfilter
-
+def test_a_policy_admits_only_its_client_to_a_service(tmp_path: Path) -> None:
     def can_connect(name: str, vip: str) -> bool:
         client = sockets.open((HOSTS[name], name), socket.AF_INET, socket.SOCK_STREAM)
         client.settimeout(CONNECT_TIMEOUT_S)
