@@ -10,7 +10,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.controllers.networks.dns_intercept import bind_standby_nfqueues, open_dns_nfqueue, serve_queries
+from weave.controllers.networks.dns_intercept import (
+    bind_standby_nfqueues,
+    open_dns_nfqueue,
+    redirect_to_standby,
+    serve_queries,
+)
 from weave.controllers.networks.dns_queues import DnsQueueServer
 from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
@@ -24,6 +29,7 @@ from weave.model.names import PeerName
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import set_link_up
+from weave.nft.routing import STANDBY_QUEUE
 
 from .hosts import DEADLINE_S, LAB
 
@@ -132,6 +138,35 @@ def test_the_standby_answers_until_it_is_released(container: int, tmp_path: Path
 
     trio.run(main)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_query_that_is_queued_during_the_handover_is_answered(container: int) -> None:
+    async def main() -> None:
+        resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
+        with resolver, client, ExitStack() as stack, trio.fail_after(DEADLINE_S):
+            (standby_queue,) = await bind_standby_nfqueues([container], stack)
+            await redirect_to_standby(container, RESOLVER)
+            await client.send(b"ours")
+            stack.enter_context(await open_dns_nfqueue(container, RESOLVER, is_handover=True))
+            async with trio.open_nursery() as standby:
+                standby.start_soon(serve_queries, standby_queue, {b"ours": b"weave"}.get, STANDBY_QUEUE)
+                assert await client.recv(512) == b"weave"
+                standby.cancel_scope.cancel()
+
+    trio.run(main)
+
+
+def test_the_handover_unblocks_the_resolver_if_the_policy_has_changed(container: int) -> None:
+    async def main() -> None:
+        resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
+        with resolver, client, trio.fail_after(DEADLINE_S):
+            (await open_dns_nfqueue(container, RESOLVER, is_blocked=True)).close()
+            await client.send(b"blocked")
+            (await open_dns_nfqueue(container, RESOLVER, is_handover=True)).close()
+            await client.send(b"admitted")
+            assert await resolver.recv(512) == b"admitted"
+
+    trio.run(main)
 
 
 @pytest.mark.parametrize(("family", "server"), [(socket.AF_INET, "192.0.2.53"), (socket.AF_INET6, "2001:db8::53")])

@@ -20,6 +20,7 @@ from weave.controllers.networks.dns_ruleset import (
     extract_query,
     is_from_loopback_to_remote_ip,
     resolver_block_transaction,
+    resolver_unblock_transaction,
 )
 from weave.dns.limits import QUEUE_BURST, QUEUE_DATAGRAM_BYTES
 from weave.dns.message import BadQuery, NotAQuery, parse_query
@@ -80,8 +81,13 @@ async def block_resolver(namespace: int, resolver: IPAddress, *, is_blocked: boo
 
 
 def _load_resolver_block(resolver: IPAddress, *, is_blocked: bool) -> None:
+    transaction = resolver_block_transaction if is_blocked else resolver_unblock_transaction
     with Netlink(NETLINK_NETFILTER) as rules:
-        rules.transact(resolver_block_transaction(resolver, is_blocked=is_blocked), "filter a container's DNS queries")
+        try:
+            rules.transact(transaction(resolver), "filter a container's DNS queries")
+        except NetlinkFailure as exc:
+            if is_blocked or exc.code != errno.ENOENT:
+                raise
 
 
 async def bind_standby_nfqueues(namespaces: Sequence[int], stack: ExitStack) -> list[socket.socket]:

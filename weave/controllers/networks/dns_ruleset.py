@@ -90,20 +90,23 @@ def dns_intercept_transaction(
     )
 
 
-def resolver_block_transaction(resolver: IPAddress, *, is_blocked: bool) -> Sequence[Message]:
-    """Return the nftables transaction that adds or deletes the chain that drops all packets to Docker's resolver."""
-    version = resolver.version
+def resolver_block_transaction(resolver: IPAddress) -> Sequence[Message]:
+    """Return the nftables transaction that adds the chain that drops all packets to Docker's resolver."""
     verdict = nested(NFTA_DATA_VERDICT, attribute(NFTA_VERDICT_CODE, _BE32.pack(_NF_DROP)))
     drop = [
-        *_address_match_expressions(resolver, _DESTINATION_AT[version]),
+        *_address_match_expressions(resolver, _DESTINATION_AT[resolver.version]),
         _pack_expression("immediate", attribute(1, _BE32.pack(0)), nested(2, verdict)),
     ]
-    if is_blocked:
-        return wrap_in_batch(_chain_messages(version, BLOCK_CHAIN, [drop]))
-    chain = _table_header(version) + string_attribute(NFTA_CHAIN_NAME, BLOCK_CHAIN)
-    return wrap_in_batch(
-        [*_chain_messages(version, BLOCK_CHAIN, []), Message(_nft_message_type(_NFT_MSG_DELCHAIN), 0, chain)]
-    )
+    return wrap_in_batch(_chain_messages(resolver.version, BLOCK_CHAIN, [drop]))
+
+
+def resolver_unblock_transaction(resolver: IPAddress) -> Sequence[Message]:
+    """Return the nftables transaction that deletes that chain. The transaction fails with ENOENT if there is none.
+
+    It must not create the chain first: the removal of any hook drops the packets in all NFQUEUEs of the namespace.
+    """
+    chain = _table_header(resolver.version) + string_attribute(NFTA_CHAIN_NAME, BLOCK_CHAIN)
+    return wrap_in_batch([Message(_nft_message_type(_NFT_MSG_DELCHAIN), 0, chain)])
 
 
 def _table_header(version: int) -> bytes:
