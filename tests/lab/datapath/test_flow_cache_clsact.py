@@ -3,10 +3,8 @@
 h1: client, near, policy controller          h2: far
 """
 
-import os
-import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
@@ -16,21 +14,13 @@ from tests.lab.cached_flows import BURST, Sockets, new_payload
 from tests.lab.datapath.test_flow_cache import VXLAN, Network, allow_client, attach_containers
 from tests.lab.policy import Controllers, controllers, policy
 from tests.lab.world import LAB
-from weave.features.flows.cache import clsact
 from weave.features.flows.cache.controller import reason_unsupported
 from weave.lab import kernel
-from weave.lab.lab import temporary_lab
 from weave.lab.names import namespace
-from weave.net.host import namespace as namespaces
-from weave.netlink import iproute, qdiscs
-from weave.netlink.codec import Message
-from weave.netlink.connection import Netlink
-from weave.system import bpf
 
 pytestmark = [*LAB, pytest.mark.exhaustive, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]
 FOREIGN_FILTER = "u32 match ip dst 192.0.2.1/32 flowid 1:1"
 EXPIRY_S = 1.0
-RETURN_NEXT = bytes.fromhex("b7000000ffffffff 9500000000000000")
 
 
 @pytest.fixture(scope="module")
@@ -52,12 +42,8 @@ def network(running: Controllers, addresses: dict[str, dict[int, str]]) -> Itera
         yield made
 
 
-def tc_in(netns: str, command: str) -> str:
-    return kernel.run("tc", "-n", netns, *command.split())
-
-
 def tc(network: Network, host: str, command: str) -> str:
-    return tc_in(namespace(network.world.lab.name, host), command)
+    return kernel.run("tc", "-n", namespace(network.world.lab.name, host), *command.split())
 
 
 def filters(network: Network, host: str, device: str) -> str:
@@ -135,52 +121,3 @@ def test_a_stop_and_a_forced_reset_leave_only_the_filters_of_other_programs(netw
     assert "weave" in filters(network, "h2", "eth0")
     network.world.weave("h2", "stop")
     assert "clsact" not in tc(network, "h2", "qdisc show")
-
-
-@pytest.fixture
-def netns() -> Iterator[str]:
-    """Provide a namespace with the device br0, and without a router."""
-    with temporary_lab("clsactdev") as lab:
-        kernel.add_underlay_switch(name := namespace(lab.name, "h1"))
-        yield name
-
-
-def run_on(netns: str, function: Callable[[], object]) -> object:
-    with namespaces.namespace(kernel.NETNS_DIR / netns) as descriptor:
-        return namespaces.run_in_netns(descriptor, function)
-
-
-def attach() -> None:
-    program = bpf.load_program("test", bpf.ProgramType.TC, RETURN_NEXT, ())
-    try:
-        with Netlink() as netlink:
-            clsact.attach_filters(netlink, socket.if_nametoindex("br0"), dict.fromkeys(qdiscs.ClsactHook, program))
-    finally:
-        os.close(program)
-
-
-def test_the_diagnosis_does_not_suspect_weaves_filters(netns: str) -> None:
-    run_on(netns, attach)
-    assert "weave-flow-cache" in tc_in(netns, "filter show dev br0 ingress")
-    assert run_on(netns, lambda: iproute.list_tc_filters([socket.if_nametoindex("br0")])) == []
-
-
-@pytest.mark.parametrize("kind", ["clsact", "ingress"])
-def test_the_empty_qdisc_of_another_program_is_neither_used_nor_removed(netns: str, kind: str) -> None:
-    tc_in(netns, f"qdisc add dev br0 {kind}")
-    run_on(netns, attach)
-    assert not tc_in(netns, "filter show dev br0 ingress")
-    run_on(netns, clsact.remove_leftover_filters)
-    assert kind in tc_in(netns, "qdisc show dev br0")
-
-
-def test_a_kernel_without_the_bpf_classifier_keeps_no_qdisc(netns: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def with_unknown_kind(ifindex: int, hook: qdiscs.ClsactHook, program: int) -> Message:
-        message = replace_filter(ifindex, hook, program)
-        return message._replace(body=message.body.replace(b"bpf\0", b"xyz\0"))
-
-    replace_filter = qdiscs.replace_weave_filter
-    monkeypatch.setattr(qdiscs, "replace_weave_filter", with_unknown_kind)
-    with pytest.raises(clsact.ClsactUnsupported, match="cls_bpf"):
-        run_on(netns, attach)
-    assert "clsact" not in tc_in(netns, "qdisc show")

@@ -10,6 +10,7 @@ from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
 from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNameResolver
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
 from weave.model.addresses import IPAddress
+from weave.model.labels import POD_NAME, POD_NAMESPACE
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 
 NAMES = {WEB: ["web.weave.local."]}
@@ -122,6 +123,27 @@ def test_only_changed_endpoints_are_processed_in_batches(monkeypatch: pytest.Mon
     publish(made, [*crowd[1:], endpoint("b" * 64, DB)])
     assert set(asked) == {DB}
     assert made.endpoint_at(ip_address(DB))["Name"] == "db"
+
+
+def test_a_pod_is_named_by_its_namespace_and_name(ends: EndpointNameResolver) -> None:
+    publish(ends, [{**endpoint("a" * 64, WEB), "Labels": {POD_NAMESPACE: "shop", POD_NAME: "web-0"}}])
+    assert ends.endpoint_at(ip_address(WEB))["Name"] == "shop/web-0"
+
+
+def test_the_oldest_names_of_removed_containers_are_forgotten(
+    ends: EndpointNameResolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weave.features.flows.endpoints.MAX_REMOVED", 1)
+    database = endpoint("b" * 64, DB)
+    for endpoints in ([endpoint("a" * 64, WEB), database], [database], []):
+        publish(ends, endpoints)
+    assert [ends.endpoint_at(ip_address(address))["Name"] for address in (WEB, DB)] == [WEB, "b" * 12]
+
+
+def test_an_active_flow_loses_its_counts_that_are_older_than_an_hour(store: FlowStore) -> None:
+    for now, total in ((0, 5), (3000, 6), (3700, 7)):
+        store.add_counter_deltas({"opened4": {key(WEB, DB): total}}, now)
+    assert seen(store, now=3700, since_s=7200) == [("web", "b" * 12, 2, 0)]
 
 
 @pytest.mark.slow

@@ -74,3 +74,8 @@ def test_a_malformed_query_is_refused(body: dict[str, object]) -> None:
 def test_an_answer_that_makes_no_sense_is_refused(change: dict[str, object]) -> None:
     with pytest.raises(WireError):
         decode_flows({**encode_flows(FLOWS, ""), **change}, "h1")
+
+
+def test_a_flow_with_an_unlisted_endpoint_is_refused() -> None:
+    with pytest.raises(WireError, match="endpoint missing"):
+        decode_flows({**encode_flows(FLOWS, ""), "e": []}, "h1")
