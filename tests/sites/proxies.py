@@ -5,6 +5,7 @@ import os
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from subprocess import CompletedProcess
 from typing import Any
 
 from tests.lab.busybox import find_libraries
@@ -83,10 +84,15 @@ def read_traefik_api(runtime: Runtime, name: str) -> dict[str, Any]:
     )
 
 
+def run_curl(net: World, server: str, host_name: str, path: str, *options: str) -> CompletedProcess[str]:
+    """Request a path of a site from a proxy, as the laptop does."""
+    curl = ("curl", "-sS", "--noproxy", "*", "-H", f"Host: {host_name}", *options, f"http://{server}{path}")
+    return net.lab.execute(SWITCH, *curl)
+
+
 def request(net: World, server: str, host_name: str, timeout_s: int = 10, path: str = "/") -> str:
     """Return the body of a site, as the laptop gets it from a proxy; empty if there is no response."""
-    curl = ("curl", "-s", f"-m{timeout_s}", "--noproxy", "*", "-H", f"Host: {host_name}", f"http://{server}{path}")
-    return net.lab.execute(SWITCH, *curl).stdout.strip()
+    return run_curl(net, server, host_name, path, f"-m{timeout_s}").stdout.strip()
 
 
 def expect_within(net: World, goal_s: float, subject: str, poll: Callable[[], str], expected: str) -> None:

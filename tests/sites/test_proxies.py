@@ -46,6 +46,8 @@ OUTDATED = "site-proxy-outdated"
 """Caddy may have this finding for a moment on a busy machine."""
 PHOTOS_LABELS = {"weave.site": f"{PHOTOS} 80"}
 PHOTOS_PROJECT = Path(__file__).with_name("photos.yaml")
+CONNECTION_CLOSED = (7, 52, 55, 56)
+"""curl's exit statuses for a FIN or an RST before the response."""
 
 
 def start_proxies(hosts: DockerHosts, pool: ThreadPoolExecutor) -> None:
@@ -122,6 +124,19 @@ def ensure_photos(lab: DockerHosts, host: str, name: str) -> None:
         expect(lab, server, PHOTOS, name)
 
 
+def request_photos(lab: DockerHosts, server: str) -> str:
+    """Return the name of the replica that responds, or the server and curl's error.
+
+    A reloading Caddy closes the connections whose request it has not read yet, also without weave. Only such a request
+    is repeated, and only once. A 502, a timeout and each failure of a Traefik count.
+    """
+    send = partial(proxies.run_curl, lab.net, server, PHOTOS, "/", "--fail", "-m10")
+    result = send()
+    if server == CADDY and result.returncode in CONNECTION_CLOSED:
+        result = send()
+    return f"{server}: {result.stderr.strip()}" if result.returncode else result.stdout.strip()
+
+
 @contextmanager
 def continuous_requests(lab: DockerHosts, *servers: str) -> Iterator[list[str]]:
     """Request the site from each server in turn while the block runs; yield the list of the responses."""
@@ -130,7 +145,7 @@ def continuous_requests(lab: DockerHosts, *servers: str) -> Iterator[list[str]]:
 
     def repeat() -> None:
         while not is_done.wait(0.05):
-            responses.extend(request(lab.net, server, PHOTOS) for server in servers)
+            responses.extend(request_photos(lab, server) for server in servers)
 
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(repeat)
@@ -410,7 +425,7 @@ def test_bad_labels_and_other_projects_do_not_disturb_a_site(lab: DockerHosts) -
     try:
         expect(lab, EXTERNAL_IP, "other.test", "any")
         wait_for_state(lab, "far", "isolated")
-        assert {request(lab.net, server, PHOTOS) for server in (EXTERNAL_IP, CADDY) * 4} == {"photos1"}
+        assert {request_photos(lab, server) for server in (EXTERNAL_IP, CADDY) * 4} == {"photos1"}
         codes = list_finding_codes(lab) - {OUTDATED}
         assert codes == {"site-label-invalid", "site-name-taken", "site-no-shared-network", "site-rule-narrowed"}
         done = lab.net.lab.execute("h2", "weave", "check", "typo.test")
