@@ -2,7 +2,7 @@ apiVersion: v2
 name: weave
 description: The weave pod network, with DNS, network policy and load balancers
 type: application
-version: 3.0.0-rc3
-appVersion: 3.0.0rc3
+version: 3.0.0
+appVersion: 3.0.0
 kubeVersion: ">=1.20.0-0"
 keywords: [cni, network, network-policy, load-balancer]

@@ -44,7 +44,7 @@ spec:
         - operator: Exists
       containers:
         - name: sleeve
-          image: weave.local/weave:3.0.0rc3
+          image: weave.local/weave:3.0.0
           imagePullPolicy: IfNotPresent
           command: [weave-sleeve]
           envFrom:
