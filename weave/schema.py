@@ -8,7 +8,7 @@ Decoding skips unknown keys, and raises only `WireError`. Encoding checks nothin
 decode each value before they write it.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from dataclasses import MISSING, fields
 from operator import attrgetter
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -111,8 +111,8 @@ def list_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS, *, truncates: bool =
 
 
 def set_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS) -> Codec[frozenset[T]]:
-    """Declare a set, which is encoded as a sorted list. The encoder drops the items over the limit."""
-    return list_of(codec, max_len, truncates=True).convert(frozenset, sorted)  # type: ignore[arg-type]
+    """Declare a set, which is encoded as a sorted list."""
+    return list_of(codec, max_len).convert(frozenset, sorted)  # type: ignore[arg-type]
 
 
 def map_of(codec: Codec[T], *, keys: Codec[str] | None = None, max_len: int = wire.MAX_ITEMS) -> Codec[Mapping[str, T]]:
@@ -169,14 +169,22 @@ class Key(NamedTuple):
 class Record(Codec[T]):
     """A dataclass that is encoded as a map, with the keys in the order of their declaration."""
 
-    def __init__(self, cls: type[T], /, **keys: "Key | Record[Any]") -> None:
-        """Declare the key of each field. A field that is given a `Record` adds that record's keys to the same map."""
+    def __init__(self, cls: type[T], /, *, keyless: Collection[str] = (), **keys: "Key | Record[Any]") -> None:
+        """Declare the key of each field. A field that is given a `Record` adds that record's keys to the same map.
+
+        `keyless` lists the fields that are not encoded. Decoding resets them, unless `from_map` is given their values.
+        Raise `LocalError` unless each field is declared exactly once, and each key is unique.
+        """
         super().__init__(self.to_map, lambda value, _subject: self.from_map(value))
         self.cls = cls
         defaults = {
             field.name: field.default if field.default_factory is MISSING else field.default_factory()
             for field in fields(cls)  # type: ignore[arg-type]
         }
+        self.key_names: list[str] = [
+            name for key in keys.values() for name in (key.key_names if isinstance(key, Record) else [key.name])
+        ]
+        _check_declaration(cls.__name__, defaults.keys(), [*keys, *keyless], self.key_names)
         # Plain tuples, because the loops below are hot. An inlined record has no key name.
         self._keys = [
             (field, *(Key("", key) if isinstance(key, Record) else key), defaults[field]) for field, key in keys.items()
@@ -194,7 +202,7 @@ class Record(Codec[T]):
         return body
 
     def from_map(self, value: object, /, **values: object) -> T:
-        """Decode a map. `values` are the fields that have no key, such as those in the key of a gossip entry."""
+        """Decode a map. `values` are keyless fields, such as those in the key of a gossip entry."""
         body = wire.expect_map(value, self.cls.__name__)
         for field, name, codec, if_missing, omits_default, _ in self._keys:
             if not omits_default or name in body:
@@ -203,6 +211,16 @@ class Record(Codec[T]):
             return self.cls(**values)
         except LocalError as exc:
             raise WireError(str(exc)) from exc
+
+
+def _check_declaration(record: str, field_names: Set[str], declared: list[str], key_names: list[str]) -> None:
+    if undeclared := field_names - set(declared):
+        raise LocalError(f"the field {record}.{min(undeclared)} has no key; declare one, or list it in `keyless`")
+    if unknown := set(declared) - field_names:
+        raise LocalError(f"{record} has no field {min(unknown)}")
+    for kind, names in (("field", declared), ("key", key_names)):
+        if duplicates := {name for name in names if names.count(name) > 1}:
+            raise LocalError(f"the {kind} {min(duplicates)!r} of {record} is declared twice")
 
 
 BOOL = Codec[bool](_unchanged, wire.expect_bool)

@@ -108,5 +108,33 @@ def test_a_flag_is_set_only_by_true() -> None:
     assert [FLAG.unpack(pack(value)) for value in (True, 1, None, "yes")] == [True, False, False, False]
 
 
-def test_a_set_is_encoded_in_order_and_within_its_limit() -> None:
-    assert set_of(PORT, 2).encode(frozenset({443, 80, 8080})) == [80, 443]
+def test_a_set_is_encoded_in_order_and_is_rejected_instead_of_truncated() -> None:
+    ports = frozenset({443, 80, 8080})
+    assert set_of(PORT, 2).encode(ports) == [80, 443, 8080]
+    with pytest.raises(WireError, match="up to 2 items"):
+        set_of(PORT, 2).unpack(set_of(PORT, 2).pack(ports))
+
+
+@pytest.mark.parametrize(
+    ("declaration", "message"),
+    [
+        ({"protocol": Key("p", TEXT), "port": Key("p", PORT)}, "the key 'p' of Listener is declared twice"),
+        ({"protocol": Key("t", TEXT)}, "the field Listener.port has no key"),
+        ({"protocol": Key("t", TEXT), "keyless": ("port", "address")}, "Listener has no field address"),
+        ({"protocol": Key("t", TEXT), "keyless": ("port", "protocol")}, "the field 'protocol' .* declared twice"),
+    ],
+)
+def test_a_record_that_would_lose_a_field_is_refused(declaration: dict[str, Any], message: str) -> None:
+    with pytest.raises(LocalError, match=message):
+        Record(Listener, **declaration)
+
+
+def test_a_key_of_an_inlined_record_cannot_be_declared_again() -> None:
+    listener = Record(Listener, protocol=Key("t", TEXT), port=Key("p", PORT))
+    with pytest.raises(LocalError, match="the key 'p' of Server is declared twice"):
+        Record(Server, keyless=("is_ready", "labels"), listener=listener, name=Key("p", TEXT))
+
+
+def test_a_keyless_field_is_supplied_by_the_caller() -> None:
+    record = Record(Listener, keyless=("port",), protocol=Key("t", TEXT))
+    assert record.from_map(record.to_map(HTTP), port=80) == HTTP

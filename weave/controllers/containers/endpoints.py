@@ -23,6 +23,7 @@ MAX_NETWORK_NAME = 255
 _ADDRESSES = Codec(lambda addresses: sorted(map(str, addresses)), list_of(IP_INTERFACE, MAX_ADDRESSES).decode)
 _ENDPOINT = Record(
     Endpoint,
+    keyless=("mac", "peer"),
     addresses=Key("a", _ADDRESSES),
     container=Key("c", text(MAX_CONTAINER)),
     interface=Key("i", text(MAX_INTERFACE)),

@@ -33,6 +33,7 @@ _NETNS = lenient(str, None).convert(lambda path: None if path is None else Path(
 _GATEWAY = lenient(str, None).convert(lambda ip: None if ip is None else parse_address(ip), lambda ip: ip and str(ip))
 _ATTACHMENT = Record(
     ContainerAttachment,
+    keyless=("already_routed_subnets",),
     container=schema.Key("container", TEXT),
     interface=schema.Key("interface", TEXT),
     mac=schema.Key("mac", TEXT),

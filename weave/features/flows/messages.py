@@ -35,6 +35,7 @@ _TEXT = text(MAX_TEXT, truncates=True)
 _FILTER = text(MAX_TEXT)
 QUERY = Record(
     FlowQuery,
+    keyless=("source_backends", "destination_backends"),
     source=Key("f", _FILTER, if_missing=""),
     destination=Key("t", _FILTER, if_missing=""),
     port=Key("p", _FILTER, if_missing=""),

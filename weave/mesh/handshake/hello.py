@@ -56,6 +56,7 @@ class Hello:
 
 _HELLO = Record(
     Hello,
+    keyless=("features",),
     identity=Key("identity", binary(size=PUBLIC_IDENTITY_BYTES).convert(decode_identity, PublicIdentity.encode)),
     nickname=Key("nickname", text(MAX_NICKNAME_CHARACTERS)),
     uid=Key("uid", COUNT),

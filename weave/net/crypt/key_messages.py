@@ -84,6 +84,7 @@ class KeyMessage:
 
 _PARAMETERS = Record(
     KeyExchangeParameters,
+    keyless=("address_pair",),
     incarnation=Key("i", integer(0, MAX_SPI)),
     sequence=Key("n", integer(0, MAX_NUMBER)),
     current_epoch_id=Key("cur", binary(max_len=ID_BYTES)),

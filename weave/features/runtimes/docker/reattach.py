@@ -53,6 +53,17 @@ _STATIC_IPS = STORED_ADDRESSES.require(len, "at least one IP").convert(
 )
 _SPEC = Record(
     AttachSpec,
+    keyless=(
+        "netns",
+        "default_fqdn",
+        "hairpin",
+        "routes",
+        "routes_if_absent",
+        "network",
+        "fail_if_exists",
+        "temporary_ifname",
+        "network_name",
+    ),
     container=schema.Key("container", TEXT),
     interface=schema.Key("interface", TEXT),
     fqdns=schema.Key("fqdns", list_of(TEXT)),

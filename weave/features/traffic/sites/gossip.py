@@ -86,6 +86,7 @@ class SiteContainer:
 _LABEL_TEXT = BYTES.convert(lambda raw: raw.decode(errors="replace"), lambda label: label.encode(errors="replace"))
 _CONTAINER = Record(
     SiteContainer,
+    keyless=("container_id",),
     name=Key("n", TEXT),
     project=Key("p", TEXT),
     service=Key("s", TEXT),
