@@ -8,6 +8,7 @@
 # is a directory or an https URL, or else from the script's own directory, or else from the URL of the release.
 set -eu
 RELEASE_URL=
+USE_CONTAINER="run the router in a container (docs/install.md)"
 
 fail() { echo "install.sh: $*" >&2; exit 1; }
 has() { command -v "$1" >/dev/null; }
@@ -19,7 +20,7 @@ quietly() {
 
 # installed_version PREFIX: print nothing if weave is not installed there. This works even if weave cannot start.
 installed_version() {
-    sed -n 's/^__version__ = "\(.*\)"$/\1/p' "$1"/lib/python3*/site-packages/weave/__init__.py 2>/dev/null | tail -n 1
+    sed -n 's/^__version__ = "\(.*\)"$/\1/p' "$1"/lib*/python3*/site-packages/weave/__init__.py 2>/dev/null | tail -n 1
 }
 
 find_source() {
@@ -57,19 +58,27 @@ fetch_verified() {
 
 install_deb() {
     package=$(fetch_verified "weave_[0-9A-Za-z.+]+_$(dpkg --print-architecture)\\.deb")
+    # shellcheck disable=SC2016
+    installed=$(dpkg-query --show --showformat='${db:Status-Status} ${Version}' weave 2>/dev/null) || true
+    if [ "${installed%% *}" = installed ] && [ "${installed#* }" = "$(dpkg-deb --field "$package" Version)" ]; then return; fi
+    is_replaced=true
     export DEBIAN_FRONTEND=noninteractive
     echo "installing ${package##*/} with apt"
     quietly apt-get -qq update || echo "install.sh: continuing with the old package lists" >&2
-    # The version may be the same or lower: development builds are not ordered, and a rollback installs an older release.
+    # The version may be lower: development builds are not ordered, and a rollback installs an older release.
     quietly apt-get -q -o DPkg::Lock::Timeout=300 install --yes --allow-downgrades --no-remove --no-install-recommends \
         "$package" || fail "apt cannot install the package; see above. The package needs Debian 12, Ubuntu 24.04 or newer"
 }
 
-# has_glibc_before MINOR
-has_glibc_before() {
-    minor=$(getconf GNU_LIBC_VERSION 2>/dev/null | cut -d. -f2)
-    [ "${minor:-$1}" -lt "$1" ]
+# Print nothing for another C library. A minimal system may lack getconf.
+glibc_minor() {
+    { getconf GNU_LIBC_VERSION || ldd --version; } 2>/dev/null | sed -En '1s/.*(glibc|GLIBC|GNU libc).* 2\.([0-9]+)[.0-9]*$/\2/p'
 }
+
+has_glibc_before() { [ "$(glibc_minor)" -lt "$1" ]; }
+
+# can_create DIRECTORY: is the directory, or else its parent, on a writable file system?
+can_create() { if [ -d "$1" ]; then [ -w "$1" ]; else can_create "$(dirname "$1")"; fi; }
 
 # default_python_is CONDITION: is the condition true for `version`? Without Python, apt installs a suitable version.
 default_python_is() {
@@ -78,7 +87,8 @@ default_python_is() {
 
 # The package needs the glibc of Debian 12, and a default Python within the limits of deb.sh. Ubuntu 22.04 has neither.
 can_run_deb() {
-    has apt-get && has dpkg && ! has_glibc_before 36 && default_python_is '(3, 11) <= version < (3, 15)'
+    has apt-get && has dpkg && can_create /usr/lib/weave && ! has_glibc_before 36 &&
+        default_python_is '(3, 11) <= version < (3, 15)'
 }
 
 # Distributions with an old default Python offer a newer one under a versioned name.
@@ -110,20 +120,33 @@ create_venv() {
     "$python" -m venv /opt/weave
 }
 
+# has_wheel FILE: pip records the checksum of the wheel that it has installed.
+has_wheel() {
+    checksum=$(sha256sum < "$1")
+    grep -qs "${checksum%% *}" /opt/weave/lib*/python3*/site-packages/weave_network-*.dist-info/direct_url.json &&
+        /opt/weave/bin/weave router --version >/dev/null 2>&1
+}
+
 install_wheel() {
-    if has_glibc_before 34; then
-        fail "weave needs glibc 2.34 or newer; upgrade this system, or run the router in a container (docs/install.md)"
-    fi
     wheel=$(fetch_verified "weave_network-[0-9A-Za-z.+_-]+_$(uname -m)\\.whl")
     pins=$(fetch_verified 'requirements\.txt')
     /opt/weave/bin/pip --version >/dev/null 2>&1 || create_venv
     /opt/weave/bin/pip install --quiet --disable-pip-version-check --require-hashes -r "$pins" </dev/null
+    if has_wheel "$wheel"; then return; fi
+    is_replaced=true
     /opt/weave/bin/pip install --quiet --disable-pip-version-check --force-reinstall --no-deps "$wheel" </dev/null
     if has restorecon; then restorecon -R /opt/weave; fi
 }
 
+restart_outdated_services() {
+    if ! $was_configured; then return; fi
+    if ! $is_replaced && reason=$($prefix/bin/python3 -P -m weave.install.running_router 2>/dev/null); then return; fi
+    if ! $is_replaced && systemctl is-active --quiet weave; then echo "restarting the router${reason:+, because $reason}"; fi
+    systemctl try-restart weave weave-npc
+}
+
 start_service() {
-    { [ -z "$previous" ] || systemctl try-restart weave weave-npc; } && systemctl enable --quiet --now weave ||
+    restart_outdated_services && systemctl enable --quiet --now weave ||
         fail "weave $current is installed, but does not start; see: journalctl --unit weave --unit weave-npc"
 }
 
@@ -133,7 +156,7 @@ print_result() {
         if [ -d /run/systemd/system ]; then
             echo "weave is running; verify the network with: weave check"
         else
-            echo "a running router keeps the old version until you run: weave restart"
+            echo "a running router keeps the old version until you run \`weave stop\`, and launch it again"
         fi
     elif [ -d /run/systemd/system ]; then
         echo "weave $current is running; try: weave status"
@@ -149,33 +172,48 @@ WEAVE_RELEASE is the directory or https URL of the release (default: the directo
 END
 }
 
-main() {
-    for argument in "$@"; do
-        case $argument in -h | --help) usage; return ;; esac
-    done
-    [ "$(id -u)" = 0 ] || fail "only root can install weave: try sudo"
+check_platform() {
     case "$(uname -s) $(uname -m) $(getconf LONG_BIT 2>/dev/null || echo 64)" in
         "Linux x86_64 64" | "Linux aarch64 64") ;;
         *) fail "weave needs a 64-bit Linux system on x86-64 or arm64" ;;
     esac
-    umask 022
-    export WEAVE_INSTALL_SCRIPT=1  # the package and `weave install` omit the steps that this script performs
-    PATH=$PATH:/usr/sbin:/sbin
-    source=$(find_source)
-    work=$(mktemp -d)
-    trap 'rm -rf "$work"' EXIT
-    chmod 755 "$work"  # apt reads the package as another user
-    fetch SHA256SUMS
-    # A host keeps its method, because its systemd units name the programs of that method.
+    [ -n "$(glibc_minor)" ] || fail "weave needs glibc, and this system has another C library, such as musl; $USE_CONTAINER"
+    ! has_glibc_before 34 || fail "weave needs glibc 2.34 or newer; upgrade this system, or $USE_CONTAINER"
+}
+
+# A host keeps its method, because its systemd units name the programs of that method.
+choose_method() {
     if [ ! -x /opt/weave/bin/weave ] && { [ -x /usr/lib/weave/bin/weave ] || can_run_deb; }; then
         method=deb prefix=/usr/lib/weave
     else
         method=wheel prefix=/opt/weave
     fi
+    for directory in $prefix /etc/weave; do
+        can_create "$directory" || fail "$directory is on a read-only file system; make it writable, or $USE_CONTAINER"
+    done
+}
+
+main() {
+    for argument in "$@"; do
+        case $argument in -h | --help) usage; return ;; esac
+    done
+    [ "$(id -u)" = 0 ] || fail "only root can install weave: try sudo"
+    umask 022
+    export WEAVE_INSTALL_SCRIPT=1  # the package and `weave install` omit the steps that this script performs
+    PATH=$PATH:/usr/sbin:/sbin
+    check_platform
+    choose_method
+    source=$(find_source)
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    chmod 755 "$work"  # apt reads the package as another user
+    fetch SHA256SUMS
     previous=$(installed_version $prefix)
+    is_replaced=false was_configured=false
+    if [ -e /etc/weave/weave.env ]; then was_configured=true; fi
     "install_$method"
     current=$(installed_version $prefix)
-    if [ "${previous:-$current}" != "$current" ] && [ -e /etc/weave/weave.env ]; then WEAVE_INSTALL_SCRIPT=upgrade; fi
+    if [ "${previous:-$current}" != "$current" ] && $was_configured; then WEAVE_INSTALL_SCRIPT=upgrade; fi
 
     # After `curl | sh`, standard input is this script, and a prompt for the token needs the terminal.
     if [ ! -f "$0" ] && (: </dev/tty) 2>/dev/null; then exec </dev/tty; fi

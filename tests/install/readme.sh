@@ -149,6 +149,12 @@ paste host2 "On the first host"
 # A new system Python does not find the packages of the old one.
 on host2 sh -c 'mv /opt/weave/lib/python3.* /opt/weave/lib/python3.10'
 enter host2 --ipc sh dist/install.sh
+# A second run restarts nothing, with the package or with the wheel.
+for host in host1 host2; do
+    router=$(on $host systemctl show --property=MainPID weave)
+    enter $host --ipc sh dist/install.sh
+    [ "$(on $host systemctl show --property=MainPID weave)" = "$router" ]
+done
 on host2 weave status
 on host2 grep -q '^ExecStart=/opt/weave/bin/weave' /etc/systemd/system/weave.service
 on host2 weave reset

@@ -15,6 +15,8 @@ STAND_INS = {
     "id": "echo 0",
     "uname": 'case $1 in -s) echo Linux ;; *) echo "$MACHINE" ;; esac',
     "dpkg": "echo arm64",
+    "dpkg-deb": 'echo "$VERSION"',
+    "dpkg-query": 'sed \'s/.*"\\(.*\\)"/installed \\1/\' "$SITE/__init__.py"',
     "apt-get": 'echo "$*" >> "$LOG"; case $* in *install*) exit 1 ;; esac',
 }
 
@@ -28,7 +30,9 @@ def release(tmp_path):
         (directory / name).write_text(name)
     sums = "".join(f"{hashlib.sha256(name.encode()).hexdigest()}  {name}\n" for name in names)
     (directory / "SHA256SUMS").write_text(sums)
-    script = (PROJECT / "deploy/install.sh").read_text().replace("/opt/weave", f"{tmp_path}/opt")
+    script = (PROJECT / "deploy/install.sh").read_text()
+    for path in ("/opt/weave", "/usr/lib/weave", "/etc/weave", "/run/systemd/system"):
+        script = script.replace(path, f"{tmp_path}{path}")
     (directory / "install.sh").write_text(script)
     for name, body in STAND_INS.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
@@ -95,11 +99,8 @@ def install_with_old_python(release, manager, glibc, **programs):
     for name in ("sh", "dirname", "mktemp", "chmod", "cp", "rm", "sed", "tail", "tr", "grep", "cut", "sha256sum"):
         (directory / name).symlink_to(shutil.which(name))
     programs |= {name: STAND_INS[name] for name in ("id", "uname", "dpkg")}
-    programs |= {
-        "python3": "exit 1",
-        manager: "exit 1",
-        "getconf": f"[ $1 = LONG_BIT ] && echo 64 || echo glibc {glibc}",
-    }
+    getconf = f"[ $1 = LONG_BIT ] && echo 64 || echo glibc {glibc}"
+    programs = {"python3": "exit 1", manager: "exit 1", "getconf": getconf} | programs
     for name, body in programs.items():
         (directory / name).write_text(f"#!/bin/sh\n{body}\n")
         (directory / name).chmod(0o755)
@@ -116,6 +117,19 @@ def install_with_old_python(release, manager, glibc, **programs):
 )
 def test_an_old_system_gets_the_fix_for_its_distribution(release, manager, glibc, fix):
     assert fix in install_with_old_python(release, manager, glibc)[0]
+
+
+@pytest.mark.parametrize(
+    ("ldd", "reason"),
+    [
+        ("echo 'musl libc (x86_64)' >&2; exit 1", "another C library, such as musl"),
+        ("echo 'ldd (GNU libc) 2.28'", "glibc 2.34 or newer"),
+        ("echo 'ldd (Ubuntu GLIBC 2.31-0ubuntu9.16) 2.31'", "glibc 2.34 or newer"),
+    ],
+)
+def test_an_unsuitable_c_library_is_refused_before_the_release_is_read(release, ldd, reason):
+    (release / "SHA256SUMS").unlink()
+    assert reason in install_with_old_python(release, "apk", "", getconf="exit 1", ldd=ldd)[0]
 
 
 @pytest.mark.parametrize(("manager", "python"), [("apt-get", "python3.11"), ("dnf", "python3.12")])
@@ -144,13 +158,12 @@ case $* in *install*) mkdir -p "$SITE"; echo "__version__ = \\"$VERSION\\"" > "$
 def host(release, tmp_path):
     """Return a function that installs a version on a host with systemd, on which apt succeeds."""
     script = release / "install.sh"
-    for path in ("/usr/lib/weave", "/etc/weave", "/run/systemd/system"):
-        script.write_text(script.read_text().replace(path, f"{tmp_path}{path}"))
-        (tmp_path / path[1:]).mkdir(parents=True)
-    (tmp_path / "usr/lib/weave/bin").mkdir()
+    for path in ("usr/lib/weave/bin", "etc/weave", "run/systemd/system"):
+        (tmp_path / path).mkdir(parents=True)
     for name, body in {
         "apt-get": WORKING_APT,
         "systemctl": 'echo "systemctl $1"; test "$1" != "$FAILING"',
+        "usr/lib/weave/bin/python3": 'echo "$DIFFERENCE"; test -z "$DIFFERENCE"',
         "usr/lib/weave/bin/weave": f'echo "mode $WEAVE_INSTALL_SCRIPT"; touch {tmp_path}/etc/weave/weave.env',
     }.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
@@ -188,6 +201,18 @@ def test_an_upgrade_restarts_the_services_and_prints_both_versions(host):
         "systemctl enable",
         "replaced weave 3.0.0 with 3.1.0",
     ]
+
+
+def test_a_second_run_installs_and_restarts_nothing(host):
+    host("3.0.0")
+    assert host("3.0.0").stdout.splitlines()[:-1] == ["mode 1", "systemctl enable"]
+
+
+def test_a_run_after_an_interrupted_upgrade_restarts_the_router(host):
+    host("3.0.0")
+    host("3.1.0", FAILING="try-restart")
+    output = host("3.1.0", DIFFERENCE="it had the version 3.0.0").stdout
+    assert "restarting the router, because it had the version 3.0.0\nsystemctl try-restart\n" in output
 
 
 def test_an_upgrade_fails_if_the_router_does_not_restart(host):

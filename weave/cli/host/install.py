@@ -173,11 +173,20 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
         return
     steps = [f"For each location, run `{program} cluster invite` here; it prints the command for its first host."]
     if files.has_systemd(root):
-        files.enable_and_start_service()
-        click.echo("started the service weave; allow TCP and UDP to its port, 6783 by default")
+        _start_service("started the service weave; allow TCP and UDP to its port, 6783 by default")
     else:
         steps.insert(0, f"Start it: {command}")
     _print_next_steps(steps)
+
+
+def _start_service(message: str) -> None:
+    """Start or restart the service, unless `install.sh` runs again and has changed nothing."""
+    from weave.install import files, running_router
+
+    if os.environ.get("WEAVE_INSTALL_SCRIPT") and not running_router.find_restart_reason():
+        return
+    files.enable_and_start_service()
+    click.echo(message)
 
 
 def _would_close_open_network(options: Sequence[str]) -> bool:
@@ -266,8 +275,7 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
             f"weave: the network of {host} has no password: any machine that can connect to a host can join", err=True
         )
     if files.has_systemd(root):
-        files.enable_and_start_service()
-        click.echo(f"started the service weave, which joins the network of {host}; `weave status` lists the hosts")
+        _start_service(f"started the service weave, which joins the network of {host}; `weave status` lists the hosts")
     else:
         start = start_command(
             files.router_arguments(root), root, has_systemd=False, program=_weave_executable(package, root)
