@@ -1,0 +1,1 @@
+"""Serve requests for addresses, and move address space between peers. No I/O."""

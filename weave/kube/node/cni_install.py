@@ -13,8 +13,7 @@ from pathlib import Path
 
 from weave.cni.versions import VERSIONS
 from weave.errors import EnvironmentFailure
-from weave.install import weave_net_cni
-from weave.kube.node import portmap, reference_plugins
+from weave.kube.node import portmap, reference_plugins, weave_net_cni
 from weave.kube.node.files import EXECUTABLE, READABLE, read_file, remove_file, write_if_changed
 
 PLUGINS = ("weave-net", "weave-ipam")

@@ -1,0 +1,1 @@
+"""Choose a peer's neighbours, and decide which addresses to dial and when. No I/O."""

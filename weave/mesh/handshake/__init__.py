@@ -1,0 +1,1 @@
+"""Authenticate a control connection, and encrypt its messages. No I/O."""

@@ -1,0 +1,1 @@
+"""Inspect and configure the host's network: uplinks, guest bridges, sysctls and network namespaces."""

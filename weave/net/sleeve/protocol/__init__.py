@@ -1,0 +1,1 @@
+"""The sleeve's protocol: handshake, sessions, datagram format, reassembly and retransmission. No I/O."""
