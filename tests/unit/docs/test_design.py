@@ -5,9 +5,8 @@ import tomllib
 
 from tests.programs import PROJECT
 
-ROWS = re.findall(
-    r"^\| (\d+) \| \**`weave/(\w+)/`.*`(\S+)` \|$", (PROJECT / "docs/dev/design.md").read_text(), re.MULTILINE
-)
+PAGE = (PROJECT / "docs/dev/design.md").read_text()
+ROWS = re.findall(r"^\| (\d+) \| \**`weave/(\w+)/`.*`(\S+)` \|$", PAGE, re.MULTILINE)
 
 
 def test_each_package_has_one_row_with_its_layer() -> None:
