@@ -7,23 +7,18 @@ import json
 import re
 import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cache
-from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Any, cast
 
 from weave.errors import EnvironmentFailure
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.nft import header_rewrites
 from weave.nft.hooks import TableName
 from weave.nft.presence import FAMILIES, has_table
 from weave.system.commands import first_line, run_program
 
 ADVICE = "install it (Debian: apt install nftables)"
-ROOTLESS_ADVICE = (
-    "this kernel does not let nftables rewrite packets in a user namespace, such as a rootless lab; run "
-    "weave or the lab as root"
-)
 
 Json = Mapping[str, object]
 
@@ -62,18 +57,9 @@ async def load(
     """
     result = await _run_nft(["-f", "-"], text.encode(), namespace, deadline_s, on_started)
     if result.returncode:
-        if b"Operation not permitted" in result.stderr and is_in_user_namespace():
-            advice = ROOTLESS_ADVICE
+        if b"Operation not permitted" in result.stderr and not header_rewrites.can_rewrite_headers(namespace):
+            advice = header_rewrites.ADVICE
         raise EnvironmentFailure(f"cannot {purpose}: {first_line(result.stderr)}; {advice}")
-
-
-@cache
-def is_in_user_namespace() -> bool:
-    """Return whether this process runs in a child user namespace, as in a rootless container."""
-    try:
-        return Path("/proc/self/uid_map").read_text().split() != ["0", "0", "4294967295"]
-    except OSError:
-        return False
 
 
 async def passes_dry_run(text: str, namespace: int | None = None) -> bool:

@@ -76,7 +76,7 @@ def test_separate_commands_share_a_rootless_lab(name: str) -> None:
         "80",
         f"--external-ip={UNDERLAY[201]}",
     )
-    assert added.returncode == 0 or "run weave or the lab as root" in added.stderr  # depends on the kernel version
+    assert added.returncode == 0 or "start the lab with sudo" in added.stderr  # depends on the kernel version
     assert name not in all_labs(), "the lab is visible outside of its namespaces"
     lab("down")
     assert lab("ls") == ""

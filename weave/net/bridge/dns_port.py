@@ -19,9 +19,9 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress
 from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
+from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import DNS_PORT_REWRITE
 from weave.nft.managed import ManagedTable
-from weave.nft.runner import is_in_user_namespace
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 PORT = 53
@@ -120,12 +120,12 @@ class DnsPortRewriter:
         )
         self._addresses: frozenset[IPAddress] = frozenset()
         self._nft_socket_support = NftSocketMatchDetector()
-        self._is_rootless = is_in_user_namespace()
-        """Recent kernels forbid header rewrites in a user namespace, so the router binds port 53 there."""
+        self._can_rewrite_port = can_rewrite_headers()
+        """If not, the router binds port 53."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the DNS port rewrite table loaded until cancelled. Omit the socket match if nft_socket is missing."""
-        if self._is_rootless:
+        if not self._can_rewrite_port:
             self.table.on_out_of_sync()
             task_status.started()
             return
@@ -137,7 +137,7 @@ class DnsPortRewriter:
         """Set the IPs on which port 53 is rewritten to the router's DNS port. The change takes effect immediately."""
         before = self._addresses
         self._addresses = frozenset(addresses)
-        if before != self._addresses and not self._is_rootless:
+        if before != self._addresses and self._can_rewrite_port:
             try:
                 self.table.update_elements(
                     element_transaction(

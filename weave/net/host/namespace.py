@@ -30,8 +30,6 @@ from weave.system.netns import CLONE_NEWNET, errno_to_failure, raise_on_thread_l
 log = logging.getLogger("weave.net")
 
 T = TypeVar("T")
-NS_GET_USERNS = 0xB701
-INITIAL_USERNS_INODE = 0xEFFFFFFD
 NS_GET_NSTYPE = 0xB703
 OWN = Path("/proc/thread-self/ns/net")
 EX_OSERR = 71
@@ -77,18 +75,6 @@ def namespace_identity(descriptor: int | None) -> tuple[int, int]:
 def new_namespace() -> int:
     """Create an empty network namespace and return a descriptor. Closing the descriptor removes the namespace."""
     return run_on_new_thread(_unshare_and_open)
-
-
-def belongs_to_initial_user_namespace(descriptor: int) -> bool:
-    """Return False for the network namespace of a rootless container, or of Docker's `userns-remap`."""
-    try:
-        owner = fcntl.ioctl(descriptor, NS_GET_USERNS)
-    except OSError as exc:
-        raise EnvironmentFailure(f"cannot find the owner of a network namespace: {exc.strerror}") from exc
-    try:
-        return os.fstat(owner).st_ino == INITIAL_USERNS_INODE
-    finally:
-        os.close(owner)
 
 
 def run_in_netns(descriptor: int | None, job: Callable[[], T]) -> T:

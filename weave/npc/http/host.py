@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from weave.errors import EnvironmentFailure
+from weave.nft import header_rewrites
 from weave.nft.hooks import HTTP_PROXY
 from weave.nft.runner import passes_dry_run, version
 from weave.npc.http.config import HAPROXY_FAULTS, MIN_VERSION, TRANSPARENT_VERSION
@@ -78,10 +79,10 @@ async def require_redirect_support(bridge: str) -> None:
         f"{line}\n" for line in proxy_redirect_commands(None, ProxyRedirects(mac, {"lo": 1}, gateway_mac=mac))
     )
     if not await passes_dry_run(rules.replace(f'"{HTTP_PROXY}"', f'"{bridge}"')):  # the proxy's port does not exist yet
+        advice = "use Linux 5.16 or newer with the modules nft_fwd_netdev and nft_dup_netdev"
         raise EnvironmentFailure(
-            "this kernel cannot redirect connections to the HTTP proxy; use Linux 5.16 or newer "
-            "with the modules nft_fwd_netdev and nft_dup_netdev. In a rootless lab, recent "
-            "kernels forbid the redirection; start the lab with sudo"
+            "this kernel cannot redirect connections to the HTTP proxy; "
+            + (advice if header_rewrites.can_rewrite_headers() else header_rewrites.ADVICE)
         )
 
 

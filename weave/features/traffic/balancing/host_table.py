@@ -15,10 +15,10 @@ from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
+from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ManagedTable
-from weave.nft.runner import is_in_user_namespace
 from weave.nft.table import Table
 
 log = logging.getLogger("weave.services")
@@ -165,7 +165,11 @@ class LoadBalancerTable:
             self._is_table_deletion_pending |= had_frontends and not self.frontends
         if not self.frontends:
             return []
-        return [build_table(self._name, self.frontends, is_rootless=is_in_user_namespace(), listeners=self._listeners)]
+        return [
+            build_table(
+                self._name, self.frontends, can_rewrite_headers=can_rewrite_headers(), listeners=self._listeners
+            )
+        ]
 
 
 def read_frontends(kernel: Nftables, name: TableName) -> Assignments | None:

@@ -102,15 +102,14 @@ def build_table(
     frontends: Assignments,
     *,
     is_filled: bool = True,
-    is_rootless: bool = False,
+    can_rewrite_headers: bool = True,
     is_in_container: bool = False,
     listeners: Collection[Frontend] = (),
 ) -> Table:
     """Return the nftables table that load-balances the frontends in `frontends`.
 
-    If `is_filled` is false, the table has its rules, but no elements. With `is_rootless`, the retry of a refused
-    connection may pick the same backend again: skipping that backend needs a header rewrite, which recent kernels
-    forbid in a user namespace.
+    If `is_filled` is false, the table has its rules, but no elements. Without `can_rewrite_headers`, the retry of a
+    refused connection may pick the same backend again.
     """
     special = {
         frontend: assignment
@@ -146,7 +145,7 @@ def build_table(
     base_chains = _BASE_CHAINS[name] | (_FORWARDING_CHAINS if is_in_container else {})
     chains = [
         Chain("translate", [*_dnat_rules(special)]),
-        Chain("translate_unless_refused", [*([] if is_rootless else _SKIP_REFUSED), "goto translate"]),
+        Chain("translate_unless_refused", [*(_SKIP_REFUSED if can_rewrite_headers else []), "goto translate"]),
         *(_affinity_chains(special, is_local=name == SERVICES) if has_affinity else ()),
         *_RETRY_CHAINS,
         Chain("balance_again", [*["jump retry_round"] * RETRY_ROUNDS, *([_BALANCE_STICKY] if has_affinity else [])]),

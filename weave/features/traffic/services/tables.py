@@ -27,6 +27,7 @@ from weave.netlink.connection import Netlink
 from weave.netlink.nftables import get_generation, read_generation
 from weave.nft import runner as nft
 from weave.nft.conntrack import delete_stale
+from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
@@ -275,7 +276,7 @@ async def load_services_table(descriptor: int, content: Assignments, *, is_fille
 
     The entries for session affinity are copied from the previous table.
     """
-    script = table_replacement_script(_build_table(content, is_filled=is_filled))
+    script = table_replacement_script(_build_table(descriptor, content, is_filled=is_filled))
     purpose = f"load the nftables table {SERVICES} in a container"
     if is_filled and any(assignment.is_sticky for assignment in content.values()):
         kernel = Nftables(descriptor, partial(run_in_netns, descriptor))
@@ -313,13 +314,14 @@ def _is_intact(table: _ContainerTable, netlink: Netlink) -> bool:
     generation = read_generation(netlink.query(get_generation(), "check the nftables table of a container"))
     if generation != table.ruleset_generation:
         outline = Nftables().table_schema(SERVICES)
-        if outline is None or not outline.matches(_build_table(table.frontend_table.frontends, is_filled=False)):
+        if outline is None or not outline.matches(_build_table(None, table.frontend_table.frontends, is_filled=False)):
             return False
         table.ruleset_generation = generation
     return True
 
 
-def _build_table(content: Assignments, *, is_filled: bool) -> Table:
+def _build_table(netns: int | None, content: Assignments, *, is_filled: bool) -> Table:
+    """Return the table for a network namespace; None means that of the calling thread."""
     return build_table(
-        SERVICES, content, is_filled=is_filled, is_rootless=nft.is_in_user_namespace(), is_in_container=True
+        SERVICES, content, is_filled=is_filled, can_rewrite_headers=can_rewrite_headers(netns), is_in_container=True
     )

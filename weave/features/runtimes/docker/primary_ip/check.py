@@ -23,11 +23,12 @@ from weave.features.traffic.services.publish.listeners import read_listeners
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.host import inspection
-from weave.net.host.namespace import belongs_to_initial_user_namespace, namespace, run_in_netns_async
+from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.nft.conntrack import read_entries
 from weave.nft.foreign.reader import has_filter_tables, read_ruleset
+from weave.nft.header_rewrites import can_rewrite_headers
 from weave.system.readings import CommandTimeout
 
 DEADLINE_S = 10.0
@@ -93,7 +94,7 @@ class ContainerInspector:
         attachments = [row for row in self._list_attachments() if row.container == container.container_id]
         try:
             with namespace(path) as descriptor:
-                if not belongs_to_initial_user_namespace(descriptor):  # the table tries only the primary network
+                if not can_rewrite_headers(descriptor):  # the table tries only the primary network
                     nat = replace(nat, all_primary_ips=[*nat.primary_by_gateway_ip.values()])
                 read = partial(_read_findings, container, nat, attachments, guarded_ips)
                 return await run_in_netns_async(descriptor, lambda _: read())

@@ -25,13 +25,13 @@ from weave.model.addresses import IPNetwork
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
 from weave.net.host.inspection import list_addresses
-from weave.net.host.namespace import belongs_to_initial_user_namespace
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.messages import deprecate_address
 from weave.netlink.replies import NetworkDevice
 from weave.nft.conntrack import StaleEntryFilter, delete_stale
 from weave.nft.foreign.reader import read_snat_ruleset
+from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import PRIMARY_IP
 from weave.system.reconciler import Reconciler
 
@@ -129,7 +129,7 @@ async def build_namespace_state(
         primary.index,
         vpn_sources,
         await netns.run(partial(_list_gateway_subnets, nat)) if is_in_bridge_network else (),
-        can_rewrite_headers=belongs_to_initial_user_namespace(netns.descriptor),  # a rule of recent kernels
+        can_rewrite_headers=can_rewrite_headers(netns.descriptor),
     )
     return NamespaceState(
         tables=[table],

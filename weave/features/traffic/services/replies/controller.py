@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 
@@ -9,6 +10,7 @@ import trio
 
 from weave.api.control import ContainerAttachment
 from weave.api.services import ServicePort
+from weave.api.text.ids import short_id
 from weave.controllers.component import Component
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces, raise_first_failure
 from weave.controllers.networks.registry import DOCKER_PREFIX
@@ -25,7 +27,8 @@ from weave.features.traffic.services.replies.ruleset import (
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.net.containers.namespace_state import DEFAULT_DESTINATION, NamespaceRoute, NamespaceScope, NamespaceState
-from weave.nft import runner as nft
+from weave.net.host.namespace import namespace
+from weave.nft.header_rewrites import FORBIDDEN, can_rewrite_headers
 from weave.nft.hooks import FORMER_REPLY_SOURCE, REPLY_SOURCE
 from weave.nft.routing import FIRST_REPLY_TABLE
 from weave.system.reconciler import Reconciler
@@ -65,13 +68,16 @@ def _needs_routes_for_external_ip(attachment: ContainerAttachment, ip: IPAddress
     return (
         (attachment.network or "").startswith(DOCKER_PREFIX)
         and any(vip.version == ip.version for vip in service.external_ips)
-        and (all(port.protocol == "tcp" for port in service.spec.ports) or _can_set_udp_source())
+        and (all(port.protocol == "tcp" for port in service.spec.ports) or _can_set_udp_source(attachment))
     )
 
 
-def _can_set_udp_source() -> bool:
-    """Recent kernels forbid header rewrites in a user namespace."""
-    return not nft.is_in_user_namespace()
+def _can_set_udp_source(attachment: ContainerAttachment) -> bool:
+    """A container that has no namespace yet counts as its host. Its start selects the backends again."""
+    if attachment.netns is not None:
+        with suppress(WeaveError), namespace(attachment.netns) as descriptor:
+            return can_rewrite_headers(descriptor)
+    return can_rewrite_headers()
 
 
 class ReplyRouteController:
@@ -91,6 +97,8 @@ class ReplyRouteController:
         self._internal_networks = internal_networks
         self._backends: Sequence[LocalBackend] = ()
         self._adopted_macs = frozenset[str]()
+        self._warned_macs: set[str] = set()
+        """The backends for which the log says that their UDP replies keep their source."""
         self._is_synced = False
         self._namespaces = ManagedNamespaces(
             NamespaceScope(tables=[REPLY_SOURCE, FORMER_REPLY_SOURCE], rule_priorities=PRIORITIES)
@@ -145,6 +153,7 @@ class ReplyRouteController:
         if not self._is_synced:
             return
         ports = _group_ports(self._backends)
+        self._warned_macs &= {attachment.mac for attachment in ports}
         errors = await self._namespaces.sync(ports, partial(self._desired_state, ports))
         if ports:
             self.reconciler.trigger_at((trio.current_time() // ALIGNMENT_S + 1) * ALIGNMENT_S)
@@ -163,7 +172,10 @@ class ReplyRouteController:
             if (gateway := choose_gateway(address, self._bridge_addresses())) is not None
         }
         backends = sorted(ifindexes, key=lambda backend: backend.address.ip.packed)
-        source_table = reply_source_table(backends, can_set_udp_source=_can_set_udp_source())
+        can_set_udp_source = can_rewrite_headers(netns.descriptor)
+        if not can_set_udp_source and any(protocol == "udp" for backend in backends for protocol, *_ in backend.ports):
+            self._warn_of_udp_source(netns.attachments[0])
+        source_table = reply_source_table(backends, can_set_udp_source=can_set_udp_source)
         return NamespaceState(
             tables=[] if source_table is None else [source_table],
             rules=[*reply_rules(backends, self._container_ranges)],
@@ -178,6 +190,14 @@ class ReplyRouteController:
                 for table, backend in enumerate(backends, FIRST_REPLY_TABLE)
             ],
         )
+
+    def _warn_of_udp_source(self, attachment: ContainerAttachment) -> None:
+        if attachment.mac not in self._warned_macs:
+            self._warned_macs.add(attachment.mac)
+            log.warning(
+                "a published UDP port works only if its server replies from the container's weave IP; bind that IP",
+                extra=fields(container=short_id(attachment.container), reason=FORBIDDEN),
+            )
 
 
 def _group_ports(backends: Iterable[LocalBackend]) -> _PortsByAttachment:
