@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+import stat
 import subprocess
 import time
 from collections.abc import Iterator, Mapping
@@ -11,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
 
 from tests.lab.busybox import rootfs
 from tests.lab.releases import release
@@ -35,6 +36,10 @@ INSTALLED = "installed"
 SUITES = {"26": "trixie", "28": "sid"}
 """Where Debian has newer versions, which are unpacked beside it."""
 VERSIONS = os.environ.get("DOCKER_VERSIONS", INSTALLED).split()
+USERNS_REMAP = "--userns-remap=daemon"
+"""Gives each container a user namespace of its own. Every Debian system has this user and its group."""
+COMMON_OPTIONS = tuple(os.environ.get("DOCKER_OPTIONS", "").split())
+"""Further options for every daemon, such as `USERNS_REMAP`."""
 
 
 def daemon_program(version: str) -> str:
@@ -52,6 +57,15 @@ def clear_network_state(host_netns: str) -> None:
         if device not in ("lo", "eth0"):  # no check of the result: a veth may vanish with its container
             subprocess.run(["ip", "-n", host_netns, "link", "delete", device], check=False, capture_output=True)
     assert set(kernel.list_interfaces(host_netns)) == {"lo", "eth0"}
+
+
+def _prepare_userns_remap(place: Path) -> str:
+    """Let the root of a container reach its files; return the command that gives Docker its subordinate IDs."""
+    for directory in (place, *place.parents):
+        if directory.parent.is_relative_to(gettempdir()):
+            directory.chmod(directory.stat().st_mode | stat.S_IXGRP | stat.S_IXOTH)
+    (place / "subid").write_text("daemon:100000:65536\n")
+    return f"mount --bind {place}/subid /etc/subuid && mount --bind {place}/subid /etc/subgid"
 
 
 class Dockerd:
@@ -81,6 +95,7 @@ class Dockerd:
             f"--userland-proxy-path={Path(self._program).with_name('docker-proxy')}",
             "--init",  # otherwise busybox does not end when it is asked to
             f"--init-path={program('tini-static')}",
+            *COMMON_OPTIONS,
             *daemon_options,
         )
         self._process: subprocess.Popen[bytes] | None = None
@@ -99,9 +114,10 @@ class Dockerd:
                 f"mount --bind {place}/stub /etc/resolv.conf && mkdir -p /run/systemd && "
                 f"mount -t tmpfs tmpfs /run/systemd && ln -s {place}/resolve /run/systemd/resolve"
             )
+        subordinate_ids = _prepare_userns_remap(place) if USERNS_REMAP in self._options else "true"
         private = (
-            f"{resolver} && mkdir -p /run/docker && mount -t tmpfs tmpfs /run/docker && ln -s {place}/plugins "
-            "/run/docker/plugins && echo && exec sleep infinity"
+            f"{resolver} && {subordinate_ids} && mkdir -p /run/docker && mount -t tmpfs tmpfs /run/docker && "
+            f"ln -s {place}/plugins /run/docker/plugins && echo && exec sleep infinity"
         )
         netns = kernel.NETNS_DIR / self._host
         self._mounts = subprocess.Popen(
