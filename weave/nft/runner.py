@@ -58,7 +58,8 @@ async def load(
     result = await _run_nft(["-f", "-"], text.encode(), namespace, deadline_s, on_started)
     if result.returncode:
         if b"Operation not permitted" in result.stderr and not header_rewrites.can_rewrite_headers(namespace):
-            advice = header_rewrites.ADVICE
+            # nft's message has a line number, so each change of the table would be logged as a new error
+            raise EnvironmentFailure(f"cannot {purpose}: {header_rewrites.ADVICE}")
         raise EnvironmentFailure(f"cannot {purpose}: {first_line(result.stderr)}; {advice}")
 
 
