@@ -28,6 +28,7 @@ from weave.diagnosis.address_check import AddressChecker, Flows
 from weave.diagnosis.bundles import BundleCollector
 from weave.diagnosis.capture import CaptureServer
 from weave.diagnosis.connection_check import ConnectionChecker
+from weave.diagnosis.dns_intercept_check import DnsInterceptChecker
 from weave.diagnosis.docker_resolver_check import DockerResolverChecker
 from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
@@ -130,6 +131,7 @@ class DiagnosisService:
             host_checks=(
                 coverage.check,
                 queries.check_local_resolvers,
+                DnsInterceptChecker(reader, containers.attachments).check,
                 paths.traffic_checker.check_local_containers,
                 RuntimeBridgeChecker(reader, inventory).check,
                 check_guest_bridges,

@@ -409,6 +409,7 @@ COLLECTORS: Mapping[str, Any] = {
 DEFAULT_READINGS: Mapping[str, Any] = {
     **COLLECTORS,
     # The parts of composite readings. A mapping has the fields that differ from a healthy value.
+    "attachment_network": None,
     "bridge_port": {},
     "captured": {},
     "dns_records": {},
@@ -491,6 +492,7 @@ class _Router:
         host = place.host
         address = ip_interface(f"{host.container_ip}/12")
         attachment = ContainerAttachment(host.container, "ethwe", host.container_mac, (address,), MTU, NETNS)
+        attachment = replace(attachment, network=read("attachment_network"))
         datapath = SimpleNamespace(
             next_hop=partial(_read_async, "next_hop"),
             inspect=partial(_read_async, "inspect"),

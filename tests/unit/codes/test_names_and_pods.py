@@ -253,3 +253,31 @@ def test_the_plain_check_tests_docker_s_resolver(code: str, verdict: Verdict, ch
 )
 def test_an_upstream_that_is_not_needed_or_not_queried_causes_no_finding(changes: Sequence[Change]) -> None:
     assert run_check("", *changes)["Findings"] == []
+
+
+def driver_container(network: str | None, server: str, **response: Any) -> tuple[Change, Change]:
+    """Return c2 as a container of a runtime's network, and the response of its nameserver."""
+    host = h2(attachment_network=network, find_resolver_files=resolver(server))
+    return host, c2(query_nameserver=nameserver(server, **response))
+
+
+@pytest.mark.parametrize("error", [TIMEOUT, "NXDOMAIN", "SERVFAIL"])
+@pytest.mark.parametrize(("network", "server"), [("docker:1", DOCKER_DNS), ("podman/shop", FOREIGN_DNS)])
+def test_the_plain_check_resolves_a_weave_name_on_each_host(network: str, server: str, error: str) -> None:
+    report = run_check("", *driver_container(network, server, lookup_error=error))
+    assert_checked("dns-intercept-failed", BROKEN, report)
+    assert f"c2 cannot resolve its own name c2.weave.local ({error})" in render_check(report)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        driver_container("docker:1", DOCKER_DNS),
+        driver_container(None, DOCKER_DNS, lookup_error="NXDOMAIN"),
+        driver_container("docker:1", FOREIGN_DNS, lookup_error="NXDOMAIN"),
+        driver_container("podman/shop", FOREIGN_DNS, lookup_error="denied", is_dropped_by_client_firewall=True),
+    ],
+    ids=["answered", "weave attach", "own resolv.conf", "own firewall"],
+)
+def test_a_query_that_is_answered_or_not_meant_for_weave_causes_no_finding(changes: Sequence[Change]) -> None:
+    assert run_check("", *changes)["Findings"] == []

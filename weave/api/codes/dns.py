@@ -96,6 +96,13 @@ DNS_DOCKER_UPSTREAM_FAILED = FindingType(
     "/etc/resolv.conf and restart the container",
     basis=Basis.MEASURED,
 )
+DNS_INTERCEPT_FAILED = FindingType(
+    "dns-intercept-failed",
+    "names",
+    "{container} cannot resolve its own name {name} ({failure}): weave does not answer its DNS queries",
+    remedy="read the cause in the router's log, then restart the router",
+    basis=Basis.MEASURED,
+)
 DNS_DENIED_BY_POLICY = FindingType(
     "dns-denied-by-policy",
     "names",
