@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from weave.npc.explain.reachability import contains_port, group_pair_json
 from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints, port_equivalence_classes
 from weave.npc.policy.matching import PolicyIndex, ports_with_http_rules
-from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes, destination_groups_to_show, replace_policies
+from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes, replace_policies
 from weave.npc.policy.model import ClusterSnapshot, ContentPattern, Direction, Protocol
 from weave.npc.policy.requests import describe_l7_pattern
 
@@ -95,7 +95,7 @@ def _allowed_http_requests_by_port(matrix: ReachabilityMatrix) -> Mapping[_Place
     return {
         place: tuple(sorted(map(describe_l7_pattern, patterns)))
         for place, patterns in requests.items()
-        if destination_groups_to_show(matrix.groups, place[0]) >> place[1] & 1 and _is_tcp_port_allowed(matrix, place)
+        if matrix.destination_groups_to_show(place[0]) >> place[1] & 1 and _is_tcp_port_allowed(matrix, place)
     }
 
 

@@ -17,7 +17,7 @@ from weave.npc.policy.groups import (
     port_equivalence_classes,
 )
 from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.matrix import Bits, ReachabilityMatrix, bit_indexes, destination_groups_to_show, replace_policies
+from weave.npc.policy.matrix import Bits, ReachabilityMatrix, bit_indexes, replace_policies
 from weave.npc.policy.model import ECHO_REQUEST, ClusterSnapshot, Protocol
 
 ALLOWED = "+"
@@ -78,7 +78,7 @@ def _group_destinations_by_ports(
     matrix: ReachabilityMatrix, row: int
 ) -> list[tuple[tuple[PortEquivalenceClass, ...], Bits]]:
     """Group a source's destinations by their allowed ports, the most permissive group first."""
-    parts: list[tuple[tuple[PortEquivalenceClass, ...], Bits]] = [((), destination_groups_to_show(matrix.groups, row))]
+    parts: list[tuple[tuple[PortEquivalenceClass, ...], Bits]] = [((), matrix.destination_groups_to_show(row))]
     for ports, reachable in zip(matrix.port_classes, matrix.reachable_groups, strict=True):
         both = ((((*has, ports), bits & reachable[row]), (has, bits & ~reachable[row])) for has, bits in parts)
         parts = [part for pair in both for part in pair if part[1]]
@@ -153,7 +153,7 @@ def diff_reachability(before: ClusterSnapshot, after: ClusterSnapshot, family: i
     ports = port_equivalence_classes(before, mentions, family)
     old = ReachabilityMatrix(PolicyIndex(before), endpoints, ports)
     new = ReachabilityMatrix(PolicyIndex(after), endpoints, ports)
-    reported = [destination_groups_to_show(endpoints, row) for row in range(len(endpoints))]
+    reported = [old.destination_groups_to_show(row) for row in range(len(endpoints))]
     changed: dict[tuple[int, int], tuple[list[PortEquivalenceClass], list[PortEquivalenceClass]]] = {}
     for index, port_group in enumerate(ports):
         for row in range(len(endpoints)):

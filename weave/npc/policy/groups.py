@@ -304,20 +304,26 @@ class _CidrIndex:
         own = {EVERYWHERE[family], *(block for block in blocks if block.version == family)}
         self.cidr_blocks = sorted(own, key=lambda block: (int(block.network_address), block.prefixlen))
         self.family = family
-        self._masks_and_networks = [(int(block.netmask), int(block.network_address)) for block in self.cidr_blocks]
+        self._indexes_by_mask: dict[int, dict[int, int]] = {}
+        """The index of each block, by netmask and network address."""
+        for index, block in enumerate(self.cidr_blocks):
+            self._indexes_by_mask.setdefault(int(block.netmask), {})[int(block.network_address)] = index
 
     def blocks_containing(self, address: IPAddress) -> tuple[int, ...]:
         """Return the indexes of the blocks that contain an address."""
         number = int(address)
         return tuple(
-            index for index, (mask, network) in enumerate(self._masks_and_networks) if number & mask == network
+            sorted(
+                indexes[number & mask] for mask, indexes in self._indexes_by_mask.items() if number & mask in indexes
+            )
         )
 
     def endpoint_groups(self) -> Iterator[EndpointGroup]:
         """Yield an endpoint group for each of `cidr_blocks`, unless more specific blocks cover it completely."""
         for index, block in enumerate(self.cidr_blocks):
             free = int(block.network_address)
-            for inner in self.cidr_blocks[index + 1 :]:
+            for following in range(index + 1, len(self.cidr_blocks)):
+                inner = self.cidr_blocks[following]
                 if int(inner.network_address) > free:
                     break
                 free = max(free, int(inner.broadcast_address) + 1)

@@ -6,10 +6,12 @@ groups. Tests compare matrix and evaluator. The matrix omits traffic from a node
 allowed.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, reduce
 
+from weave.model.addresses import IPNetwork
 from weave.npc.policy.groups import EndpointGroup, EndpointGroupKind, PortEquivalenceClass, collect_references
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
@@ -22,6 +24,7 @@ from weave.npc.policy.matching import (
 )
 from weave.npc.policy.model import (
     AnyPort,
+    CidrPeer,
     ClusterPolicy,
     ClusterSnapshot,
     ContentPattern,
@@ -74,6 +77,22 @@ class ReachabilityMatrix:
         """Return a table in which `[port group][source group]` is the bit set of the reachable destination groups."""
         return [self._reachable_groups_on_ports(ports) for ports in self.port_classes]
 
+    def destination_groups_to_show(self, index: int) -> Bits:
+        """Return the bit set of the destination groups that the reachability table shows for the source group `index`.
+
+        The table omits traffic from a pod to itself, from nodes or domain names, and between two groups without pods.
+        """
+        source = self.groups[index]
+        if source.kind is EndpointGroupKind.PODS:
+            return self._all_groups_mask if len(source.member_names) > 1 else self._all_groups_mask & ~(1 << index)
+        if source.kind in (EndpointGroupKind.NODES, EndpointGroupKind.DOMAINS):
+            return 0
+        return self._groups_of_pods
+
+    @cached_property
+    def _groups_of_pods(self) -> Bits:
+        return sum(1 << index for index, group in enumerate(self.groups) if group.kind is EndpointGroupKind.PODS)
+
     def http_rules_on_port(self, index: int, port: int, direction: Direction) -> HttpFilters:
         """Return the HTTP rules for one TCP port of the pod group `index`, which a NetworkPolicy must select."""
         pod = self.groups[index].representative.pod
@@ -122,10 +141,12 @@ class ReachabilityMatrix:
         for sources, destinations in admitting.items():
             for index in bit_indexes(sources):
                 entered[index] |= destinations
-        return [
+        rows = (
             self._allowed_peer_groups(index, ports, Direction.EGRESS) & entered[index]
             for index in range(len(self.groups))
-        ]
+        )
+        distinct: dict[Bits, Bits] = {}  # thousands of subnets have equal rows, of thousands of bits each
+        return [distinct.setdefault(row, row) for row in rows]
 
     def _allowed_peer_groups(self, index: int, ports: PortEquivalenceClass, direction: Direction) -> Bits:
         """Return the peer groups that an endpoint group's policies allow in one direction."""
@@ -211,12 +232,51 @@ class ReachabilityMatrix:
                 else self._groups_in_selected_namespaces(peer.namespace_selector)
             )
             return spaces & self._groups_matching_selector(peer.pod_selector)
+        if isinstance(peer, CidrPeer):
+            return self._groups_matching_cidr(peer)
         node = subject.node if isinstance(peer, HostPeer) else None
         if (peer, node) not in self._peer_match_cache:
             self._peer_match_cache[peer, node] = self._groups_where(
                 lambda endpoint: matches_peer(self.policies, peer, endpoint, own_namespace=None, own_node=node)
             )
         return self._peer_match_cache[peer, node]
+
+    def _groups_matching_cidr(self, peer: CidrPeer) -> Bits:
+        """Return what `matches_peer` would, in a time that depends only on the number of groups in the block."""
+        matched = self._groups_in_block(peer.cidr)
+        for inner in peer.excepts:
+            matched &= ~self._groups_in_block(inner)
+        if peer.cidr.prefixlen == 0 and not peer.excepts:
+            matched |= self._domain_groups
+        for index, client in self._unknown_clients:
+            matched |= matches_peer(self.policies, peer, client, own_namespace=None) << index
+        return matched
+
+    def _groups_in_block(self, block: IPNetwork) -> Bits:
+        if block not in self._peer_match_cache:
+            ordered, first = self._groups_by_address, int(block.network_address)
+            start = bisect_left(ordered, (block.version, first))
+            end = bisect_left(ordered, (block.version, first + block.num_addresses))
+            self._peer_match_cache[block] = sum(1 << index for _, _, index in ordered[start:end])
+        return self._peer_match_cache[block]
+
+    @cached_property
+    def _groups_by_address(self) -> Sequence[tuple[int, int, int]]:
+        """Return the IP version, the address and the index of each group that has an address, in that order."""
+        return sorted(
+            (endpoint.address.version, int(endpoint.address), index)
+            for index, endpoint in enumerate(group.representative for group in self.groups)
+            if endpoint.address is not None and not endpoint.is_unknown_client
+        )
+
+    @cached_property
+    def _unknown_clients(self) -> Sequence[tuple[int, ConnectionEndpoint]]:
+        endpoints = enumerate(group.representative for group in self.groups)
+        return [(index, endpoint) for index, endpoint in endpoints if endpoint.is_unknown_client]
+
+    @cached_property
+    def _domain_groups(self) -> Bits:
+        return self._groups_where(lambda endpoint: bool(endpoint.domain_name))
 
     def _groups_matching_selector(self, selector: Selector) -> Bits:
         """Return the pod groups that match a pod selector."""
@@ -326,20 +386,6 @@ def bit_indexes(bits: Bits) -> Iterable[int]:
         lowest = bits & -bits
         yield lowest.bit_length() - 1
         bits ^= lowest
-
-
-def destination_groups_to_show(groups: Sequence[EndpointGroup], index: int) -> Bits:
-    """Return the bit set of the destination groups that the reachability table shows for the source group `index`.
-
-    The table omits traffic from a pod to itself, from nodes or domain names, and between two groups without pods.
-    """
-    source = groups[index]
-    if source.kind is EndpointGroupKind.PODS:
-        all_pods = (1 << len(groups)) - 1
-        return all_pods if len(source.member_names) > 1 else all_pods & ~(1 << index)
-    if source.kind in (EndpointGroupKind.NODES, EndpointGroupKind.DOMAINS):
-        return 0
-    return sum(1 << column for column, group in enumerate(groups) if group.kind is EndpointGroupKind.PODS)
 
 
 def replace_policies(cluster: ClusterSnapshot, policies: ClusterSnapshot) -> ClusterSnapshot:

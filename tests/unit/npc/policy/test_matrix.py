@@ -1,5 +1,6 @@
 """The matrix agrees with the evaluator for every pair; tables and diffs show it."""
 
+import cProfile
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from itertools import product
@@ -180,6 +181,19 @@ def test_diff_lists_opened_and_closed_ports():
     (closing, _) = diff_reachability(small(), small(WEB), 4)
     assert reachability_diff_text([closing]).startswith("closes ")
     assert "tcp/1-79,91-65535 udp sctp icmp" in reachability_diff_text([closing])
+
+
+def count_calls_of_diff(subnet_count: int) -> int:
+    peers = tuple(CidrPeer(ip_network((0xC6120000 + 8 * index, 30))) for index in range(subnet_count))
+    after = small(NetworkPolicy("x", "country", EVERY, (PolicyRule(peers, None),), None))
+    with cProfile.Profile() as profile:
+        changes = diff_reachability(small(SHUT), after, 4)
+    assert len(changes) == subnet_count
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+def test_the_work_of_a_diff_grows_linearly_with_the_subnets():
+    assert count_calls_of_diff(300) < 11 * count_calls_of_diff(30)
 
 
 def test_blocks_cut_the_address_space():
