@@ -256,6 +256,7 @@ async def test_a_second_grant_extends_the_first(host: Host, autojump_clock) -> N
         ("traefik.http.routers.x.rule", f"{HOST} && ClientIP(`192.168.1.0/24`)", False),
         ("traefik.http.routers.x.rule", "Host(`query.example.com`)", True),
         ("traefik.http.routers.x.middlewares", "", True),
+        ("traefik.http.middlewares.x.compress", "true", True),
     ],
 )
 async def test_a_login_without_the_enable_label_closes_the_site(

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from weave.api.sites import ENABLE_LABEL, SITE_LABEL, is_traefik_enabled, normalise_host_name
 from weave.features.traffic.sites.gossip import SiteContainer
+from weave.features.traffic.sites.traefik.access_control import may_restrict_clients
 from weave.features.traffic.sites.traefik.labels import LabelError, Options, parse_labels
 from weave.features.traffic.sites.traefik.rules import Rule, RuleError, guess_host_names, parse_rule
 from weave.model.go_booleans import FALSE, TRUE
@@ -28,15 +29,6 @@ _REFERENCES: Mapping[str, tuple[tuple[str, ...], ...]] = {
 _SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9]{0,15}")
 _ENTRY_POINT = re.compile(r"[\w.-]{1,63}", re.ASCII)
 _MIDDLEWARES_LABEL = re.compile(r"(traefik\.http\.routers\.[^.]+)\.middlewares(\[\d+\])?")
-_ACCESS_CONTROL_LABEL = re.compile(
-    r"""traefik\.(http|tcp)\.(
-        [^=]*\bmiddlewares\b
-      | routers\.[^.]+\.tls\.options=
-      | routers\.[^.]+\.rule=.*\b(clientip|headers?|method|query)(regexp)?\s*\(
-    )""",
-    re.IGNORECASE | re.DOTALL | re.VERBOSE,
-)
-"""Matches `KEY=VALUE` for a label that may restrict the clients of a site."""
 _HTTP_RULE_LABEL = re.compile(r"traefik\.http\.routers\.([^.]+)\.rule", re.IGNORECASE)
 
 
@@ -160,7 +152,7 @@ def lacks_enable_label(labels: Mapping[str, str]) -> bool:
     """Return whether `weave.site` would bypass a login or an allow list, only because `traefik.enable` is not set."""
     if SITE_LABEL not in labels or ENABLE_LABEL in labels:
         return False
-    return any(_ACCESS_CONTROL_LABEL.match(f"{key}={value}") for key, value in labels.items() if value)
+    return may_restrict_clients(labels)
 
 
 def _reject_bypassed_middlewares(labels: Mapping[str, str]) -> None:
