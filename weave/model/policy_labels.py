@@ -14,6 +14,8 @@ from weave.model.labels import MAX_VALUE_CHARACTERS, Labels, is_label_value
 ALLOW_LABEL = "weave.allow"
 EGRESS_LABEL = "weave.egress"
 POLICY_LABELS = (ALLOW_LABEL, EGRESS_LABEL)
+DENY_ALL: Labels = dict.fromkeys(POLICY_LABELS, "")
+"""The strictest policy labels. They stand in for labels that the runtime has not reported."""
 MAX_TEXT_BYTES = 1000
 """At this length, the two labels take half of the space that a container has for labels."""
 UNDECODABLE = "\N{REPLACEMENT CHARACTER}"

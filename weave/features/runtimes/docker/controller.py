@@ -152,6 +152,7 @@ class DockerIntegration:
             self.service_labels.define_labelled_services,
             self.hairpin_rule.recheck_after_docker_restart,
         )
+        self.driver.on_identified.subscribe(self.service_labels.define_service_from_label)
         self.event_watcher.on_event.subscribe(
             self.driver.handle_event,
             self.dns_controller.handle_event,
@@ -186,6 +187,7 @@ def build_docker_integration(
     *,
     local_peer: PeerName,
     store: Store,
+    is_state_outdated: bool,
     datapath: Datapath,
     address_manager: AddressManager,
     containers: AttachmentManager,
@@ -198,10 +200,12 @@ def build_docker_integration(
     build_connectivity: Callable[[DockerDaemon], ConnectivityController],
 ) -> DockerIntegration:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
-    engine = DockerApiClient(api_socket, DaemonProcess(api_socket).is_accepting)
+    process = DaemonProcess(api_socket)
+    engine = DockerApiClient(api_socket, process.is_accepting)
     watcher = DockerEventWatcher(engine)
+    watcher.on_changed.subscribe(process.mark_serving)
     hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
-    daemon = DockerDaemon(engine, lambda: watcher.is_connected)
+    daemon = DockerDaemon(engine, lambda: watcher.is_connected, process.is_new)
     names = DockerDnsController(engine, containers, name_registrar, networks.dns_interceptor)
     addresses = DockerIpamDriver(
         address_manager=address_manager, networks=networks, daemon=daemon, containers=containers
@@ -239,9 +243,10 @@ def build_docker_integration(
         provisioner=provisioner,
         hairpin=hairpin,
         connectivity=connectivity,
-        policy_labels=PolicyLabelRecord(store),
+        policy_labels=PolicyLabelRecord(store, is_outdated=is_state_outdated),
         gateways=gateways,
     )
+    watcher.on_changed.subscribe(driver.identify_containers)
     reserved_subnets = partial(list_reserved_subnets, networks.subnet_allocator.ipam_ranges, settings.resolv_conf)
     driver.on_gwbridge_needed.subscribe(GwbridgeCreator(daemon, reserved_subnets).ensure)
     secondary_networks = DockerSecondaryNetworks(store, engine, secondary_interfaces)

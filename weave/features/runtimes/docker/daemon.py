@@ -20,6 +20,7 @@ from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.features.runtimes.docker.engine import (
     DockerApiClient,
     JoiningContainer,
+    RequestTimeout,
     read_container_labels,
     translate_parse_errors,
 )
@@ -89,6 +90,15 @@ class DockerNetworkInfo:
 
 
 @dataclass(frozen=True, slots=True)
+class ListedEndpoint:
+    """A running container's interface in one network."""
+
+    endpoint_id: str
+    network_id: str
+    mac: str
+
+
+@dataclass(frozen=True, slots=True)
 class DockerContainerInfo:
     """A container as Docker lists it."""
 
@@ -98,7 +108,7 @@ class DockerContainerInfo:
     labels: Mapping[str, str]
     network_names: frozenset[str]
     """The names of the networks that the container is connected to."""
-    endpoint_ids: frozenset[str]
+    endpoints: tuple[ListedEndpoint, ...]
     static_ips: tuple[IPAddress, ...]
     """The static IPs in the container's configuration."""
     image: str = ""
@@ -110,6 +120,11 @@ class DockerContainerInfo:
     is_restarting: bool = False
     status: str = ""
     """Docker's description of the state, such as `Restarting (1) 5 seconds ago`."""
+
+    @property
+    def endpoint_ids(self) -> frozenset[str]:
+        """Return the ids of the container's endpoints."""
+        return frozenset(endpoint.endpoint_id for endpoint in self.endpoints)
 
     @property
     def compose_service_digests(self) -> ComposeServiceDigests | None:
@@ -147,7 +162,13 @@ UNIQUE_LOCAL = DefaultAddressPool(parse_network("fd00::/8"), 64)
 class DockerDaemon:
     """Queries one Docker daemon."""
 
-    def __init__(self, engine: DockerApiClient, is_serving: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self,
+        engine: DockerApiClient,
+        is_serving: Callable[[], bool] = lambda: True,
+        is_new_process: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """`is_new_process` returns whether the socket belongs to a dockerd that has not served its API yet."""
         self.engine = engine
         self.is_serving_api = is_serving
         """Returns whether Docker has finished starting, and serves its API."""
@@ -156,15 +177,25 @@ class DockerDaemon:
         self.on_joining = Hook[[JoiningContainer, str]]()
         """Called with a container that Docker is connecting, and the id of the network."""
         self._data_root = ""
+        self._is_new_process = is_new_process
+        self._has_ping_timed_out = False
         self._is_unresponsive = False
         self._became_unresponsive = trio.Event()
+
+    @property
+    def is_starting(self) -> bool:
+        """Return whether the last `ping` has found a Docker that starts its containers before it serves its API.
+
+        A missing or stale socket, a proxy, and a daemon that has stopped responding are no evidence of that.
+        """
+        return self._has_ping_timed_out and not self.is_serving_api() and self._is_new_process()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Ping the Docker daemon until it responds, at startup and after each request timeout."""
         task_status.started()
         interval_s = ABSENCE_INTERVAL_S
         while True:
-            while not await self._ping():  # noqa: ASYNC110 - there is no event for the start of Docker
+            while not await self.ping():  # noqa: ASYNC110 - there is no event for the start of Docker
                 await trio.sleep(interval_s)
             self._is_unresponsive = False
             self._became_unresponsive = trio.Event()
@@ -176,15 +207,19 @@ class DockerDaemon:
     def _request_timeout_s(self) -> float:
         return SERVING_TIMEOUT_S if self.is_serving_api() else TIMEOUT_S
 
-    async def _ping(self) -> bool:
-        with suppress(EnvironmentFailure):
+    async def ping(self) -> bool:
+        """Return whether Docker responds now, even if the circuit breaker is open."""
+        try:
             await self.engine.call("GET", "version", deadline_s=self._request_timeout_s)
-            return True
-        return False
+        except EnvironmentFailure as exc:
+            self._has_ping_timed_out = isinstance(exc, RequestTimeout)
+            return False
+        self._has_ping_timed_out = False
+        return True
 
     async def ping_if_unresponsive(self) -> None:
         """Close the circuit breaker if Docker responds now. The next poll can be two seconds away."""
-        if self._is_unresponsive and await self._ping():
+        if self._is_unresponsive and await self.ping():
             self._is_unresponsive = False
 
     async def wait_until_responsive(self) -> None:
@@ -206,7 +241,7 @@ class DockerDaemon:
                 return await self.engine.call(method, *segments, query=query)
             except EnvironmentFailure as exc:
                 failure = exc
-            if await self._ping():
+            if await self.ping():
                 raise failure
         self._is_unresponsive = True
         self._became_unresponsive.set()
@@ -268,13 +303,19 @@ class DockerDaemon:
         with translate_parse_errors("containers"):
             return None if not isinstance(listed, list) else [_parse_container_info(entry) for entry in listed]
 
+    async def read_containers(self) -> list[DockerContainerInfo]:
+        """Return the running containers, even if the circuit breaker is open; raise `EnvironmentFailure`."""
+        listed = await self.engine.call("GET", "containers", "json", deadline_s=SERVING_TIMEOUT_S)
+        with translate_parse_errors("containers"):
+            return [_parse_container_info(entry) for entry in listed]  # type: ignore[attr-defined]
+
     async def find_joining_container(self, network: str, endpoint: str) -> JoiningContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
 
         Unlike other queries, this query pings Docker even while Docker is marked as unresponsive, because that mark can
         be up to two seconds out of date.
         """
-        if self.is_serving_api() or await self._ping():
+        if self.is_serving_api() or await self.ping():
             with trio.move_on_after(SERVING_TIMEOUT_S), suppress(EnvironmentFailure):
                 joining = await self.engine.find_container_by_endpoint(network, endpoint)
                 self.on_joining(joining, network)
@@ -343,7 +384,11 @@ def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo
         is_running=description.get("State") in ("running", "paused"),
         labels=read_container_labels(description),
         network_names=frozenset(networks),
-        endpoint_ids=frozenset(str(endpoint.get("EndpointID")) for endpoint in attached if endpoint.get("EndpointID")),
+        endpoints=tuple(
+            ListedEndpoint(*(str(endpoint.get(key) or "") for key in ("EndpointID", "NetworkID", "MacAddress")))
+            for endpoint in attached
+            if endpoint.get("EndpointID")
+        ),
         static_ips=tuple(static_ips),
         image=str(description.get("Image") or ""),
         image_id=str(description.get("ImageID") or ""),

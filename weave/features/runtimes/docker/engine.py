@@ -32,6 +32,10 @@ class NoSuchObject(EnvironmentFailure):
     """The object does not exist in Docker."""
 
 
+class RequestTimeout(EnvironmentFailure):
+    """Docker's socket is listening, but the response has not arrived in time."""
+
+
 @dataclass(frozen=True, slots=True)
 class JoiningContainer:
     """A container that Docker is connecting to a network."""
@@ -161,8 +165,10 @@ class DockerApiClient:
                     while (response := reader.feed(bytes(await stream.receive_some(CHUNK)))) is None:
                         pass
                     return response
-        except (OSError, trio.TooSlowError, trio.BrokenResourceError, RemoteError) as exc:
-            raise EnvironmentFailure(f"cannot reach Docker at {self.socket}: {str(exc) or 'timed out'}") from exc
+        except trio.TooSlowError as exc:
+            raise RequestTimeout(f"cannot reach Docker at {self.socket}: timed out") from exc
+        except (OSError, trio.BrokenResourceError, RemoteError) as exc:
+            raise EnvironmentFailure(f"cannot reach Docker at {self.socket}: {exc}") from exc
 
 
 @contextmanager

@@ -35,6 +35,7 @@ def build(
         core.settings,
         local_peer=core.local_peer,
         store=core.state_store,
+        is_state_outdated=core.state.origin.is_outdated,
         datapath=core.datapath,
         address_manager=core.address_manager,
         containers=core.containers,

@@ -26,6 +26,8 @@ from weave.features.runtimes.docker.engine import START_DEADLINE_S, DockerApiCli
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.net.host.namespace import open_namespace
 
+PROVISIONAL = "docker-"
+"""The prefix of the id of a container that Docker has not identified."""
 RESOLVER = IPv4Address("127.0.0.11")
 """The address of Docker's resolver in each container."""
 NAMESPACE_INTERVAL_S = 0.005
@@ -89,7 +91,7 @@ class DockerDnsController:
 
     async def refresh_all_names(self) -> None:
         """Resync the DNS names of all containers, in case a rename event was missed."""
-        for container in sorted({row.container for row in self._list_attachments()}):
+        for container in sorted({row.container for row in self._list_attachments() if not is_provisional(row)}):
             await self.refresh_names(container)
 
     async def refresh_names(self, container: str) -> None:
@@ -115,6 +117,11 @@ class DockerDnsController:
     def _list_attachments(self) -> list[ContainerAttachment]:
         """Return the container attachments that were created through the Docker driver."""
         return [row for row in self.attachment_manager.attachments() if (row.network or "").startswith(DOCKER_PREFIX)]
+
+
+def is_provisional(attachment: ContainerAttachment) -> bool:
+    """Return whether the driver has attached a container that Docker has not identified yet."""
+    return (attachment.network or "").startswith(DOCKER_PREFIX) and attachment.container.startswith(PROVISIONAL)
 
 
 def list_container_names(container: Any, endpoint: str) -> list[str]:

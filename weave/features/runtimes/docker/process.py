@@ -26,6 +26,16 @@ class DaemonProcess:
         self._pid = 0
         self._listeners = frozenset[str]()
         """The API socket of `_pid`, as the links in /proc/PID/fd name it."""
+        self._served_pid = 0
+        """The last daemon that has served its API."""
+
+    def mark_serving(self) -> None:
+        """Record that the current daemon has finished starting."""
+        self._served_pid = self._pid
+
+    def is_new(self) -> bool:
+        """Return whether the API socket belongs to a dockerd that has not served its API yet."""
+        return self._pid != self._served_pid and self._has_listener(self._pid, self._listeners)
 
     def is_accepting(self) -> bool:
         """Return whether dockerd runs, and has not begun to stop."""

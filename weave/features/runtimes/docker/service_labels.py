@@ -27,7 +27,7 @@ class ServiceLabelController:
     async def handle_event(self, event: ContainerEvent) -> None:
         """Define the service of a container that started."""
         if event.action == "start":
-            await self._define_service_from_label(event.container)
+            await self.define_service_from_label(event.container)
         elif event.action == "destroy":
             self._labelled_services.forget(event.container)
 
@@ -35,9 +35,10 @@ class ServiceLabelController:
         """Define the services of the containers that started while Docker's events were not being watched."""
         self._labelled_services.forget_all()
         for container in await list_container_ids(self._engine, label=LABEL):
-            await self._define_service_from_label(container)
+            await self.define_service_from_label(container)
 
-    async def _define_service_from_label(self, container: str) -> None:
+    async def define_service_from_label(self, container: str) -> None:
+        """Define the service of a container, if the container is attached and has the label."""
         if not self._labelled_services.list_subnets(container):
             return
         description = await self._engine.inspect("containers", container, "json")

@@ -26,7 +26,7 @@ from weave.features.runtimes.podman.processes import find_databases
 from weave.hooks import Hook
 from weave.logs import fields
 from weave.model.labels import LABELS_UNKNOWN, Labels
-from weave.model.policy_labels import override_labels
+from weave.model.policy_labels import DENY_ALL, override_labels
 from weave.model.runtime_containers import ContainerDetails, Health
 from weave.model.withheld_labels import check_container_labels
 from weave.system.procfs import PROC
@@ -116,7 +116,7 @@ class PodmanLabelController:
         )
 
     async def read_labels(self, container_id: str) -> Labels:
-        """Return the labels for a container that is about to be attached, or the mark of unknown labels."""
+        """Return the labels for a container that is about to be attached, or unknown labels that deny all."""
         self._defined_services.pop(container_id, None)  # each start of a container defines its service
         results = await trio.to_thread.run_sync(self._finder.find, [container_id], limiter=self._finder_limiter)
         container = results[container_id]
@@ -126,7 +126,7 @@ class PodmanLabelController:
                 "cannot read the labels of a container; retrying",
                 extra=fields(container=container_id, reason=container),
             )
-            return UNKNOWN
+            return {**UNKNOWN, **DENY_ALL}
         self._containers[container_id] = container
         return labels_for_policy_selectors(container.labels)
 
@@ -229,4 +229,6 @@ def choose_labels(
     if is_from_netavark:
         return labels
     outdated = {*UNKNOWN.items(), *(() if previous is None else labels_for_policy_selectors(previous.labels).items())}
+    if previous is None and LABELS_UNKNOWN in attachment.all_labels:
+        outdated.update(DENY_ALL.items())
     return override_labels(labels, dict(attachment.all_labels.items() - outdated))

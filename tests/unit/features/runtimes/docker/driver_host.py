@@ -19,7 +19,7 @@ from weave.features.runtimes.docker.driver.ipam import DockerIpamDriver
 from weave.features.runtimes.docker.driver.network import DockerDriver
 from weave.features.runtimes.docker.driver.policy_labels import PolicyLabelRecord
 from weave.features.runtimes.docker.driver.protocol import build_plugin_app
-from weave.features.runtimes.docker.engine import JoiningContainer
+from weave.features.runtimes.docker.engine import JoiningContainer, RequestTimeout
 from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.names import DockerDnsController
 from weave.hooks import AsyncHook
@@ -68,7 +68,7 @@ class FakeEngine:
         """Answer as Docker does; a container that it starts is locked."""
         if self.is_silent:
             await trio.sleep(deadline_s)
-            raise EnvironmentFailure("no answer")
+            raise RequestTimeout("no answer")
         with trio.move_on_after(deadline_s) as timeout:
             await poll_until(lambda: segments[0] != "containers" or segments[1] not in self.locked, 0.01)
         if timeout.cancelled_caught:
@@ -107,9 +107,10 @@ def made(
     is_gateway: bool = False,
     ranges: Sequence[IPNetwork] = (RANGE,),
     networks: NetworkController | None = None,
+    daemon: DockerDaemon | None = None,
 ) -> DockerDriver:
     """Return the driver of a host."""
-    daemon = DockerDaemon(engine)  # type: ignore[arg-type]
+    daemon = daemon or DockerDaemon(engine)  # type: ignore[arg-type]
     networks = networks or build_networks(home, ranges)
     addresses = DockerIpamDriver(
         address_manager=home.address_manager, networks=networks, daemon=daemon, containers=home.containers

@@ -20,8 +20,8 @@ from weave.features.runtimes.docker.driver import sandboxes
 from weave.features.runtimes.docker.driver.ipam import DEFERRED, UNUSED_S
 from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS, DockerDriver
 from weave.features.runtimes.docker.driver.restart_queue import MAX_WAIT_S
-from weave.features.runtimes.docker.driver.sandboxes import PROVISIONAL
 from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.names import PROVISIONAL
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
 from weave.system.concurrency import gather
 from weave.system.reconciler import running_reconcilers

@@ -49,6 +49,20 @@ def test_docker_accepts_from_its_start_until_it_closes_the_socket(tmp_path: Path
         shutil.rmtree(daemon)
 
 
+def test_a_daemon_is_new_only_while_it_has_the_socket_and_has_not_served(
+    tmp_path: Path, listener: socket.socket
+) -> None:
+    process = DaemonProcess(tmp_path / "docker.sock", tmp_path)
+    add_process(tmp_path / "6", "dockerd", None)
+    assert (process.is_accepting(), process.is_new()) == (True, False), "the socket is a proxy's"
+    for daemon in (tmp_path / "7", tmp_path / "8"):
+        add_process(daemon, "dockerd", listener)
+        assert (process.is_accepting(), process.is_new()) == (True, True)
+        process.mark_serving()
+        assert not process.is_new()
+        shutil.rmtree(daemon)
+
+
 @pytest.mark.usefixtures("listener")
 @pytest.mark.parametrize(("netns", "is_accepting"), [("/proc/self/ns/net", True), ("/dev/null", False)])
 def test_a_daemon_without_the_socket_counts_only_in_the_hosts_netns(

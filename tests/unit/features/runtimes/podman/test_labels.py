@@ -71,14 +71,15 @@ def test_only_podman_is_asked_for_the_labels_of_a_cni_container() -> None:
     assert not is_podman_cni_container("buildah-buildah42", Path("/run/netns/netns-5f0c"))
 
 
-async def test_unknown_labels_fail_closed_until_the_database_is_readable(tmp_path: Path) -> None:
+@pytest.mark.parametrize("network", ["podman/mesh", "cni"])
+async def test_unknown_labels_fail_closed_until_the_database_is_readable(network: str, tmp_path: Path) -> None:
     database = add_process(tmp_path, 7, "podman") / DEFAULT_DATABASE
     async with fake_host() as host:
         controller = PodmanLabelController(host.containers, AsyncMock(), tmp_path)
-        await attach(host, tmp_path, await controller.read_labels(ID))
+        await attach(host, tmp_path, await controller.read_labels(ID), network)
         with pytest.raises(EnvironmentFailure, match="no database"):
             await controller.reconciler.reconcile_now()
-        assert labels_of(host) == UNKNOWN
+        assert labels_of(host) == {**UNKNOWN, "weave.allow": "", "weave.egress": ""}
         assert [finding.code for finding in host.containers.recovery.warnings()] == ["labels-unknown"]
         store_config(database, ID, labels=None)
         await controller.reconciler.reconcile_now()

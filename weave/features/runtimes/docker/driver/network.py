@@ -7,7 +7,7 @@
     docker stop      Leave            detaches the container and releases its address
 
 `Join` must work while Docker's API is unresponsive, because Docker starts containers before it serves its API. Such a
-container is attached under a provisional id, and gets its real id, name and labels once Docker responds.
+container is attached under a provisional id, until `ContainerIdentifier` has read its real id, name and labels.
 
 Docker normally provides external connectivity and published ports through `docker_gwbridge`. A container without
 published ports uses the weave bridge as its gateway instead, if `weave expose` gave the host an IP in its subnet.
@@ -20,7 +20,7 @@ from dataclasses import dataclass
 import trio
 
 from weave.api.address_request import StaticIpRequest
-from weave.api.control import DEFAULT_INTERFACE, AttachSpec, DetachSpec
+from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
@@ -30,9 +30,10 @@ from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.features.runtimes.docker.connectivity.options import refuse_invalid_options
-from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
+from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon, ListedEndpoint
 from weave.features.runtimes.docker.driver.aliases import DRIVER
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
+from weave.features.runtimes.docker.driver.identification import STARTING_INTERVAL_S, ContainerIdentifier
 from weave.features.runtimes.docker.driver.interface_names import NAME_OPTION, choose_interface_name
 from weave.features.runtimes.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.runtimes.docker.driver.policy_labels import (
@@ -41,11 +42,11 @@ from weave.features.runtimes.docker.driver.policy_labels import (
     inherit_policy_labels,
 )
 from weave.features.runtimes.docker.driver.protocol import Handler, Request
-from weave.features.runtimes.docker.driver.sandboxes import SandboxTracker
+from weave.features.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
 from weave.features.runtimes.docker.engine import JoiningContainer
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.hairpin import HairpinRule
-from weave.features.runtimes.docker.names import DockerDnsController
+from weave.features.runtimes.docker.names import DockerDnsController, is_provisional
 from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.model.addresses import IPInterface, parse_ip_interface, parse_network
@@ -111,6 +112,8 @@ class DockerDriver:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
         self.on_gwbridge_needed = AsyncHook[[]]()
         """Called before Docker connects a container to `docker_gwbridge`, unless Docker's API is unresponsive."""
+        self.on_identified = AsyncHook[[str]]()
+        """Called with the id of a running container that had a provisional id when it started."""
         self._local_peer = local_peer
         self._daemon = daemon
         self._address_manager = address_manager
@@ -127,6 +130,13 @@ class DockerDriver:
         """The created endpoints by id, until Docker deletes them."""
         self._sandboxes = SandboxTracker(
             daemon=daemon, containers=containers, datapath=datapath, names=names, addresses=addresses
+        )
+        self._identifier = ContainerIdentifier(
+            daemon=daemon,
+            containers=containers,
+            sandboxes=self._sandboxes,
+            policy_labels=policy_labels,
+            on_identified=self._resume_start,
         )
         self._nursery: trio.Nursery | None = None
         self._reconciler = Reconciler(
@@ -164,10 +174,21 @@ class DockerDriver:
         """Run background jobs, and resync with Docker periodically and whenever it responds again, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self._daemon.on_connected.subscribe(self._reconciler.trigger)
+            self._daemon.on_connected.subscribe(self._reconciler.trigger, self._identifier.reconciler.trigger)
             await nursery.start(self._daemon.run)
+            nursery.start_soon(self._identifier.reconciler.run)
             task_status.started()
             await self._reconciler.run()
+
+    def identify_containers(self) -> None:
+        """Retry the identification of containers, because Docker has connected or has sent an event."""
+        self._identifier.reconciler.trigger()
+
+    def _resume_start(self, sandbox: Sandbox, endpoint: ListedEndpoint) -> None:
+        self._run_in_background(self._sandboxes.resume_start, sandbox, endpoint.endpoint_id, endpoint.network_id)
+        for subscriber in self.on_identified:
+            self._run_in_background(subscriber, sandbox.container_id)
+        self._schedule_resync()
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Resync after an attached container has started or was renamed, so that its IPs are reserved for its name."""
@@ -342,6 +363,7 @@ class DockerDriver:
         path = _read_string(request, "SandboxKey")
         joining = await self._daemon.find_joining_container(_read_string(request, "NetworkID"), endpoint)
         created = self._endpoints.get(endpoint) or self._rebuild_endpoint_from_docker(joining)
+        labels = await self._choose_labels(joining)
         sandbox = self._sandboxes.find_or_register(path, joining)
         present = [
             attachment
@@ -360,7 +382,7 @@ class DockerDriver:
             mac=created.mac,
             address_requests=tuple(map(StaticIpRequest, created.addresses)),
             fqdns=() if joining is None else self._network_controller.dns_interceptor.names_to_fqdns([joining.name]),
-            labels=await self._choose_labels(joining),
+            labels=labels,
             network=DOCKER_PREFIX + endpoint,
             network_name=self._find_network_name(_read_string(request, "NetworkID"), joining),
             multicast_route=False,
@@ -382,6 +404,8 @@ class DockerDriver:
             self._sandboxes.complete_start, sandbox, endpoint, temporary_ifname, _read_string(request, "NetworkID")
         )
         self._schedule_resync()
+        if is_provisional(attachment):
+            self._identifier.reconciler.trigger_at(trio.current_time() + STARTING_INTERVAL_S)
         needs_gwbridge = options.get(PORTS) or not settings.options.masquerades
         needs_gateway = joining is not None and not (
             joining.is_network_internal or joining.is_running or needs_gwbridge
@@ -410,7 +434,7 @@ class DockerDriver:
 
     async def _choose_labels(self, joining: JoiningContainer | None) -> Labels:
         if joining is None:
-            return await self._policy_label_record.read_provisional_labels()
+            return await self._policy_label_record.choose_provisional(is_docker_starting=self._daemon.is_starting)
         labels = await inherit_policy_labels(self._daemon.engine, joining.container_id, joining.labels)
         await self._policy_label_record.add(labels)
         return labels_for_policy_selectors(labels)
@@ -447,11 +471,14 @@ class DockerDriver:
         self._dns_controller.stop_intercepting_dns(DOCKER_PREFIX + endpoint)
         self._sandboxes.remove_endpoint(endpoint)
         self._attachment_manager.deleted_interface_tracker.forget_interfaces_of(network=DOCKER_PREFIX + endpoint)
-        for attachment in self._attachment_manager.attachments():
-            if attachment.network == DOCKER_PREFIX + endpoint:
-                await self._attachment_manager.detach(DetachSpec(attachment.container, attachment.interface))
+        while attachment := self._find_attachment(endpoint):  # identification may change the id during the detach
+            await self._attachment_manager.detach(DetachSpec(attachment.container, attachment.interface))
         self._schedule_resync()
         return {}
+
+    def _find_attachment(self, endpoint: str) -> ContainerAttachment | None:
+        attachments = self._attachment_manager.attachments()
+        return next((attachment for attachment in attachments if attachment.network == DOCKER_PREFIX + endpoint), None)
 
     def _schedule_resync(self) -> None:
         self._reconciler.trigger_at(trio.current_time() + PUBLISH_DELAY_S)

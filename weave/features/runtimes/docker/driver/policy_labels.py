@@ -2,9 +2,9 @@
 
 Compose runs `pre_start` in an init container that has its service's secrets and networks, but not its labels.
 
-Docker serves no API while it starts containers at boot. Any of these containers may have `weave.allow`, and no other
-policy may exist that would block it. So an unidentified container gets an empty value, which allows nothing, for each
-policy label that some container of this host has.
+A container that Docker has not identified may have any policy label, and no other policy may exist that would block it.
+So it gets an empty value, which allows nothing, for both labels. The exception is the boot, when Docker serves no API
+and starts only containers that have run before: these get only the labels that some container of this host has.
 """
 
 import json
@@ -20,7 +20,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.engine import DockerApiClient, translate_parse_errors
 from weave.logs import fields
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, LABELS_UNKNOWN, Labels, compose_service_of
-from weave.model.policy_labels import POLICY_LABELS
+from weave.model.policy_labels import DENY_ALL, POLICY_LABELS
 
 log = logging.getLogger("weave.docker")
 
@@ -44,7 +44,7 @@ async def inherit_policy_labels(engine: DockerApiClient, container: str, labels:
             return {**labels, **await _read_inherited_labels(engine, container, labels)}
     except EnvironmentFailure as exc:
         log.warning("cannot read the policy labels of a Compose service", extra=fields(container=container, reason=exc))
-        return {**labels, LABELS_UNKNOWN: SERVICE_UNKNOWN, **dict.fromkeys(POLICY_LABELS, "")}
+        return {**labels, LABELS_UNKNOWN: SERVICE_UNKNOWN, **DENY_ALL}
 
 
 def _may_be_init_container(labels: Labels) -> bool:
@@ -79,12 +79,17 @@ def _is_replica(labels: Labels) -> bool:
 class PolicyLabelRecord:
     """Stores the names of the policy labels that Docker's containers have, whether they run or not."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, *, is_outdated: bool = False) -> None:
+        """`is_outdated` means that the state file is new or a backup, and so may lack a label."""
         self._store = store
+        self._is_outdated = is_outdated
 
-    async def read_provisional_labels(self) -> dict[str, str]:
+    async def choose_provisional(self, *, is_docker_starting: bool) -> dict[str, str]:
         """Return the labels for a container that Docker has not identified yet."""
-        return {LABELS_UNKNOWN: "true", **dict.fromkeys(sorted(await self._read_names()), "")}
+        if is_docker_starting and not self._is_outdated:
+            return {LABELS_UNKNOWN: "true", **dict.fromkeys(sorted(await self._read_names()), "")}
+        await self.add(DENY_ALL)  # the host may reboot before Docker identifies the container
+        return {LABELS_UNKNOWN: "true", **DENY_ALL}
 
     async def add(self, labels: Labels) -> None:
         """Record the policy labels of a container that is about to start."""
@@ -96,6 +101,7 @@ class PolicyLabelRecord:
         names = {name for labels in label_sets for name in POLICY_LABELS if name in labels}
         stored = await self._read_names()
         await self._commit(added=names - stored, removed=stored - names)
+        self._is_outdated = False
 
     async def _read_names(self) -> set[str]:
         rows = await self._store.read(TABLE)

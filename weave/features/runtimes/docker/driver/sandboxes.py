@@ -23,17 +23,17 @@ from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
 from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.lifecycle import AttachmentManager
-from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver import interface_names
 from weave.features.runtimes.docker.driver.ipam import DockerIpamDriver
-from weave.features.runtimes.docker.driver.policy_labels import inherit_policy_labels
 from weave.features.runtimes.docker.engine import START_DEADLINE_S, JoiningContainer
-from weave.features.runtimes.docker.names import DockerDnsController
+from weave.features.runtimes.docker.names import PROVISIONAL, DockerDnsController, is_provisional
 from weave.logs import fields
 from weave.model.addresses import mac_bytes
+from weave.model.labels import Labels
 from weave.net import Datapath
 from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
@@ -42,12 +42,8 @@ from weave.net.host.namespace import namespace, run_in_netns_async
 
 log = logging.getLogger("weave.docker")
 
-PROVISIONAL = "docker-"
-"""The prefix of provisional ids."""
 NAMESPACE_INTERVAL_S = 0.005
 """The poll interval while Docker moves an interface. The container's process starts about 50 ms later."""
-IDENTITY_INTERVAL_S = 0.5
-"""The poll interval until Docker lists a container that it has just started."""
 
 
 class StartPhase(Enum):
@@ -81,10 +77,8 @@ class Sandbox:
     """The endpoints for which the user requested an interface name."""
     phases: dict[str, StartPhase] = field(default_factory=dict)
     """The phase of each endpoint in `attach_specs`."""
-    container_id_lock: trio.Lock = field(default_factory=trio.Lock)
-    """The lock for replacing the provisional container id with the real id."""
     route_change_lock: trio.Lock = field(default_factory=trio.Lock)
-    """The lock for temporarily removing and restoring the container's routes."""
+    """The lock for hiding and restoring the container's routes, and for replacing a provisional container id."""
 
     @property
     def is_ready(self) -> bool:
@@ -92,8 +86,9 @@ class Sandbox:
         return all(phase is StartPhase.READY for phase in self.phases.values())
 
     def advance(self, endpoint: str, phase: StartPhase) -> None:
-        """Record that an endpoint has completed a phase, unless the endpoint has left in the meantime."""
-        if endpoint in self.attach_specs:
+        """Record that an endpoint has completed a phase, unless the endpoint has left, or has passed that phase."""
+        order = list(StartPhase)
+        if endpoint in self.attach_specs and order.index(phase) >= order.index(self.phases.get(endpoint, phase)):
             self.phases[endpoint] = phase
             log.debug("Docker start", extra=fields(container=self.container_id, endpoint=endpoint, phase=phase.value))
 
@@ -169,7 +164,11 @@ class SandboxTracker:
         }
 
     async def complete_start(self, sandbox: Sandbox, endpoint: str, temporary_ifname: str, network_id: str) -> None:
-        """Take an endpoint from `JOINED` to `READY`. Return early if the endpoint leaves or the container exits."""
+        """Take an endpoint from `JOINED` to `READY`. Return early if the endpoint leaves or the container exits.
+
+        An endpoint with a provisional container id stops at `LINK_UP`, until `identify` and `resume_start`.
+        """
+        is_identified = bool(sandbox.container_name)
         with trio.fail_after(START_DEADLINE_S):
             await interface_names.wait_until_gone_from_host(temporary_ifname)
             while not await self._configure_if_up(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
@@ -179,15 +178,59 @@ class SandboxTracker:
         # A restarted container has its previous IP with a new MAC.
         await _run_in_netns(sandbox.netns, partial(_announce_addresses, sandbox.attach_specs[endpoint]))
         sandbox.advance(endpoint, StartPhase.LINK_UP)
-
-        async with sandbox.container_id_lock:
-            if not sandbox.container_name:
-                await self._identify_container(sandbox, endpoint)
+        if not is_identified:
+            return
         sandbox.advance(endpoint, StartPhase.IDENTIFIED)
+        if spec := await self._wait_for_process(sandbox, endpoint):
+            await self._finish_start(sandbox, endpoint, spec, network_id)
 
+    async def identify(self, endpoint: str, container: DockerContainerInfo, labels: Labels) -> Sandbox | None:
+        """Replace an attachment's provisional container id; return its sandbox, or None if the endpoint has left."""
+        attachments = self._attachment_manager.attachments()
+        attachment = next((row for row in attachments if row.network == DOCKER_PREFIX + endpoint), None)
+        if attachment is None or not is_provisional(attachment):
+            return None
+        if any((row.container, row.interface) == (container.container_id, attachment.interface) for row in attachments):
+            raise LocalError(f"{container.name} has two interfaces named {attachment.interface}; restart the container")
+        sandbox = self._find_or_restore(endpoint, attachment)
+        async with sandbox.route_change_lock:  # an attach with the provisional id would create a second interface
+            await self._attachment_manager.change_container_id(
+                attachment.container, attachment.interface, container.container_id, labels
+            )
+            if (spec := sandbox.attach_specs.get(endpoint)) is None:
+                return None
+            sandbox.container_id, sandbox.container_name = container.container_id, container.name
+            sandbox.attach_specs[endpoint] = replace(spec, container=container.container_id, labels=labels)
+        sandbox.advance(endpoint, StartPhase.IDENTIFIED)
+        return sandbox
+
+    def _find_or_restore(self, endpoint: str, attachment: ContainerAttachment) -> Sandbox:
+        """Return the sandbox of an endpoint. If the router has restarted since `Join`, restore it from the record."""
+        for sandbox in self._sandboxes_by_path.values():
+            if endpoint in sandbox.attach_specs:
+                return sandbox
+        restored = Sandbox(attachment.netns or Path(), attachment.container, "")
+        sandbox = self._sandboxes_by_path.setdefault(attachment.container, restored)
+        sandbox.attach_specs[endpoint] = _rebuild_attach_spec(attachment, sandbox.netns)
+        return sandbox
+
+    async def resume_start(self, sandbox: Sandbox, endpoint: str, network_id: str) -> None:
+        """Take an endpoint from `identify` to `READY`."""
         spec = await self._wait_for_process(sandbox, endpoint)
         if spec is None:
             return
+        joined = sandbox.attach_specs[endpoint]
+        if not read_netns_inode(str(joined.netns)):  # the path names a dockerd that has exited, or that was unknown
+            sandbox.netns = spec.netns
+            sandbox.attach_specs[endpoint] = replace(joined, netns=spec.netns)
+            self._dns_controller.stop_intercepting_dns(DOCKER_PREFIX + endpoint)
+            await self._dns_controller.intercept_dns(DOCKER_PREFIX + endpoint, str(spec.mac), spec.netns)
+        async with sandbox.route_change_lock:
+            await _run_in_netns(spec.netns, restore_routes)
+        if endpoint in sandbox.attach_specs:
+            await self._finish_start(sandbox, endpoint, spec, network_id)
+
+    async def _finish_start(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec, network_id: str) -> None:
         running = await self._attachment_manager.attach(spec)
         sandbox.advance(endpoint, StartPhase.RUNNING)
 
@@ -256,27 +299,18 @@ class SandboxTracker:
                 return False
         return True
 
-    async def _identify_container(self, sandbox: Sandbox, endpoint: str) -> None:
-        """Replace a container's provisional id with its real id and name, once Docker responds."""
-        await self._daemon.wait_until_responsive()
-        with trio.fail_after(START_DEADLINE_S):
-            while True:
-                for container in await self._daemon.list_containers() or ():
-                    if endpoint in container.endpoint_ids:
-                        await self._replace_provisional_container_id(sandbox, container)
-                        return
-                await trio.sleep(IDENTITY_INTERVAL_S)
 
-    async def _replace_provisional_container_id(self, sandbox: Sandbox, container: DockerContainerInfo) -> None:
-        complete = await inherit_policy_labels(self._daemon.engine, container.container_id, container.labels)
-        labels = labels_for_policy_selectors(complete)
-        before = sandbox.container_id
-        sandbox.container_id = container.container_id
-        for endpoint, spec in sandbox.attach_specs.items():
-            sandbox.attach_specs[endpoint] = replace(spec, container=container.container_id, labels=labels)
-        for spec in list(sandbox.attach_specs.values()):
-            await self._attachment_manager.change_container_id(before, spec.interface, container.container_id, labels)
-        sandbox.container_name = container.name
+def _rebuild_attach_spec(attachment: ContainerAttachment, netns: Path) -> AttachSpec:
+    """Return the spec with which an earlier router process has attached an endpoint."""
+    return AttachSpec(
+        container=attachment.container,
+        netns=netns,
+        interface=attachment.interface,
+        mac=attachment.mac,
+        address_requests=tuple(map(StaticIpRequest, attachment.addresses)),
+        network=attachment.network,
+        multicast_route=False,
+    )
 
 
 def _announce_addresses(spec: AttachSpec) -> None:

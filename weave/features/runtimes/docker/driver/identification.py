@@ -1,0 +1,116 @@
+"""Give each attachment that Docker has not identified its container's id and labels.
+
+The desired state follows from the stored attachments, so identification survives a restart of the router, and has no
+deadline. Until Docker lists the endpoint, the attachment has the labels of `PolicyLabelRecord.choose_provisional`.
+"""
+
+from collections.abc import Callable, Sequence
+
+import trio
+
+from weave.api.control import ContainerAttachment
+from weave.api.text.ids import short_id
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.controllers.networks.registry import DOCKER_PREFIX
+from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon, ListedEndpoint
+from weave.features.runtimes.docker.driver.policy_labels import PolicyLabelRecord, inherit_policy_labels
+from weave.features.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
+from weave.features.runtimes.docker.names import is_provisional
+from weave.model.labels import LABELS_UNKNOWN
+from weave.system.reconciler import Reconciler
+
+STARTING_INTERVAL_S = 0.5
+"""The poll interval while Docker starts its containers."""
+RESYNC_S = 30.0
+"""Docker's events and reconnections trigger a pass. The resync covers a lost event."""
+
+
+class ContainerIdentifier:
+    """Reconciles the unidentified attachments with Docker's list of containers."""
+
+    def __init__(
+        self,
+        *,
+        daemon: DockerDaemon,
+        containers: AttachmentManager,
+        sandboxes: SandboxTracker,
+        policy_labels: PolicyLabelRecord,
+        on_identified: Callable[[Sandbox, ListedEndpoint], None],
+    ) -> None:
+        """`on_identified` is called for each endpoint whose provisional container id has been replaced."""
+        self._daemon = daemon
+        self._attachment_manager = containers
+        self._sandboxes = sandboxes
+        self._policy_label_record = policy_labels
+        self._on_identified = on_identified
+        self.reconciler = Reconciler(
+            "docker-identity",
+            self._reconcile,
+            resync_s=RESYNC_S,
+            impact="the traffic of Docker containers with unknown labels is dropped",
+        )
+
+    async def _reconcile(self) -> None:
+        attachments = self._attachment_manager.attachments()
+        provisional = [attachment for attachment in attachments if is_provisional(attachment)]
+        unrecorded = [attachment for attachment in attachments if _lacks_record(attachment)]
+        if not provisional and not (unrecorded and self._daemon.is_serving_api()):
+            return
+        try:
+            containers = await self._list_containers()
+        except EnvironmentFailure:
+            await self._close(provisional)
+            raise
+        if containers is None:
+            self.reconciler.trigger_at(trio.current_time() + STARTING_INTERVAL_S)
+            return
+        errors = []
+        for attachment in [*provisional, *unrecorded]:
+            try:
+                await self._identify(attachment, containers)
+            except WeaveError as exc:
+                errors.append(f"container {short_id(attachment.container)}: {exc}")
+                await self._close([attachment])
+        if errors:
+            raise EnvironmentFailure(errors[0])
+
+    async def _list_containers(self) -> Sequence[DockerContainerInfo] | None:
+        """Return Docker's containers, or None while Docker starts; raise `EnvironmentFailure` in all other cases."""
+        if not await self._daemon.ping() and self._daemon.is_starting:
+            return None
+        return await self._daemon.read_containers()
+
+    async def _identify(self, attachment: ContainerAttachment, containers: Sequence[DockerContainerInfo]) -> None:
+        for container in containers:
+            for endpoint in container.endpoints:
+                if not _is_same_interface(attachment, container, endpoint):
+                    continue
+                complete = await inherit_policy_labels(self._daemon.engine, container.container_id, container.labels)
+                await self._policy_label_record.add(complete)
+                labels = labels_for_policy_selectors(complete)
+                if not is_provisional(attachment):
+                    await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
+                elif sandbox := await self._sandboxes.identify(endpoint.endpoint_id, container, labels):
+                    self._on_identified(sandbox, endpoint)
+                return
+
+    async def _close(self, attachments: Sequence[ContainerAttachment]) -> None:
+        """Deny all traffic of these containers. The record of labels stands in only while Docker starts."""
+        for attachment in attachments:
+            labels = await self._policy_label_record.choose_provisional(is_docker_starting=False)
+            await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
+
+
+def _lacks_record(attachment: ContainerAttachment) -> bool:
+    """Return whether the router has recovered an attachment of any runtime from the kernel alone."""
+    return attachment.network is None and LABELS_UNKNOWN in attachment.labels
+
+
+def _is_same_interface(
+    attachment: ContainerAttachment, container: DockerContainerInfo, endpoint: ListedEndpoint
+) -> bool:
+    if attachment.network is None:
+        return (attachment.container, attachment.mac) == (container.container_id, endpoint.mac)
+    return attachment.network == DOCKER_PREFIX + endpoint.endpoint_id
