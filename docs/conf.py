@@ -8,6 +8,7 @@ project = "weave"
 extensions = ["myst_parser", "sphinx_copybutton"]
 root_doc = "docs/index"
 include_patterns = ["*.md", "docs/**.md", "examples/**.md"]
+exclude_patterns = ["build", "dist", ".*"]  # build/ has root file systems, whose links Sphinx would follow
 myst_heading_anchors = 4
 smartquotes = False  # would turn `--option` into a dash
 highlight_language = "none"

@@ -1,8 +1,10 @@
 """`weave demo`: run `weave.lab.demo`, and print its steps as text or JSON."""
 
 import json
+import shutil
 import sys
 import time
+from pathlib import Path
 
 import click
 
@@ -52,7 +54,13 @@ def demo(as_json: bool) -> None:
         rows = [{"title": step.title, "ok": step.ok, "seconds": step.seconds, "found": step.messages} for step in steps]
         click.echo(json.dumps({"ok": passed, "seconds": seconds, "steps": rows}, indent=2))
     elif passed:
-        click.echo(f"All steps passed in {seconds} s. To create your own lab, run: weave lab up 3")
+        click.echo(f"All steps passed in {seconds} s. To create your own lab, run: {_command_name()} lab up 3")
     else:
         click.echo(f"This step failed: {steps[-1].title}", err=True)
     sys.exit(0 if passed else 1)
+
+
+def _command_name() -> str:
+    """Return how the user can run `weave`. A checkout has the command only in its virtual environment."""
+    in_environment = Path(sys.executable).with_name("weave")
+    return str(in_environment) if in_environment.exists() and not shutil.which("weave") else "weave"
