@@ -7,6 +7,8 @@
 #   root/    packages of this machine's release, with the dependencies that the machine lacks
 #   bin/     for each declared program in root/, a wrapper that sets its library path
 #   SUITE/   packages of another Debian release; SUITE.unavailable has the reason if the mirror lacks them
+#
+# Debian sid changes daily, so the versions of its packages are printed. A checkout keeps the versions that it has unpacked.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ $# -ge 1 ] || { echo "usage: $0 PURPOSE..." >&2; exit 2; }
@@ -109,6 +111,7 @@ unpack_suite() {
     if output=$(download_from_suite "${suite%+*}" "$@" 2>&1); then
         extract_archives "$PROGRAMS/$suite"
         relink_programs "$PROGRAMS/$suite"
+        find "$APT/cache/archives" -name '*.deb' -exec dpkg-deb --show {} \; | sort > "$PROGRAMS/$suite/versions"
         echo "$*" > "$PROGRAMS/$suite/packages"
     else
         echo "cannot download packages of Debian $suite: ${output##*$'\n'}" | tee "$PROGRAMS/$suite.unavailable" >&2
@@ -134,10 +137,15 @@ while read -r purposes source package names; do
     done
 done < requirements/programs.txt
 
+exec 8< scripts/programs.sh
+flock 8  # concurrent runs would share $APT
 scripts/need.sh "${installed[@]}"
 if ((${#unpacked[@]})); then unpack "${!unpacked[@]}"; fi
-# shellcheck disable=SC2086
-for suite in "${!suites[@]}"; do unpack_suite "$suite" ${suites[$suite]}; done
+for suite in "${!suites[@]}"; do
+    # shellcheck disable=SC2086
+    unpack_suite "$suite" ${suites[$suite]}
+    if [[ $suite = sid* && -f $PROGRAMS/$suite/versions ]]; then sed 's/^/Debian sid: /; s/\t/ /' "$PROGRAMS/$suite/versions"; fi
+done
 for name in "${required[@]}"; do
     is_present "$name" || { echo "$name is not in the package that requirements/programs.txt names" >&2; exit 1; }
 done

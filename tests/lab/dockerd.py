@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 
@@ -42,11 +43,18 @@ COMMON_OPTIONS = tuple(os.environ.get("DOCKER_OPTIONS", "").split())
 """Further options for every daemon, such as `USERNS_REMAP`."""
 
 
+@cache
 def daemon_program(version: str) -> str:
-    """Return the daemon's program."""
+    """Return the daemon's program. Fail if Debian has moved on to another major version."""
     if version == INSTALLED:
         return program("dockerd")
-    return str(release(SUITES[version], "make test-docker").root / "usr/sbin/dockerd")
+    path = str(release(SUITES[version], "make test-docker").root / "usr/sbin/dockerd")
+    banner = subprocess.check_output([path, "--version"], text=True).strip()
+    assert banner.startswith(f"Docker version {version}."), (
+        f"this test is for Docker {version}, but Debian {SUITES[version]} has {banner}; "
+        "update the version in the tests, the Makefile, .ci/parts.toml and requirements/programs.txt"
+    )
+    return path
 
 
 def clear_network_state(host_netns: str) -> None:
