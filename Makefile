@@ -14,9 +14,10 @@ OTHER_DIRECTORIES := tests/unit tests/sim tests/store_faults tests/fuzz tests/co
 BY_GROUP := --dist loadgroup --no-loadscope-reorder
 FAST_TESTS := tests/unit
 MARKERS := not (exhaustive or compat)
-SELECTED_LABS = $(filter $(addsuffix /%,$(LAB_DIRECTORIES)),$(shell grep '^tests/' tests/selection.txt))
+SELECTED = $(shell sed -n '/^\[ci\]/q; /^tests/p' tests/selection.txt)
+SELECTED_LABS = $(filter $(addsuffix /%,$(LAB_DIRECTORIES)),$(SELECTED))
 CORE_TESTS := $(addprefix tests/unit/,mesh ipam dns npc cni store)
-SELECTED_CORE_TESTS = $(CORE_TESTS) $(shell grep -E '^tests/(sim|store_faults)/' tests/selection.txt)
+SELECTED_CORE_TESTS = $(CORE_TESTS) $(filter tests/sim/% tests/store_faults/%,$(SELECTED))
 SELECTED_MARKERS := not (extended or exhaustive or compat)
 SETUP := setup
 EXHAUSTIVE_MARKERS := (exhaustive or compat) and not variant
@@ -46,7 +47,7 @@ FORMAT_HELP = awk -F ':.*\#\# ' '/^\#\#@ / { printf "\n%s\n", substr($$0, 5) } /
 .PHONY: help help-all demo setup setup-check docs clean \
 	check test-fast test-core format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-extended test-exhaustive test-exhaustive-labs test-labs test-selected test-background test-without-labs test-without-root \
-	ci nightly nightly-parts \
+	ci ci-parts nightly nightly-parts \
 	test-compat test-runtimes proxies test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels test-wan \
 	test-stock test-recovery test-system coverage fuzz test-vm test-kernels test-kernel-bookworm test-kernel-trixie \
 	test-arm64 test-haproxy test-home-lab test-install test-release test-fresh \
@@ -75,7 +76,7 @@ docs:            ## build the documentation site in build/site; fails on a broke
 
 clean:           ## remove everything that setup and the tests made
 	@if [ -x $(PY) ]; then $(PY) -m weave lab down --all || true; fi
-	@rm -rf .venv build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache *.egg-info
+	@rm -rf .venv build/* dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache *.egg-info
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 ##@ Develop
@@ -147,7 +148,7 @@ endif
 test-all: test   ## `make test`, then lint and the tests marked `extended`, `exhaustive` or `compat` (needs root, and 35 minutes)
 	@$(MAKE) --no-print-directory --keep-going lint test-extended test-exhaustive test-exhaustive-labs
 
-test-extended: setup  ## the labs and slow tests that tests/selection.txt does not list (needs root)
+test-extended: setup  ## the labs and slow tests that `make test` leaves out (needs root)
 	@$(PY) scripts/run_suites.py --suite labs test-labs MARKERS=extended --suite other test-background MARKERS=extended
 
 test-exhaustive: setup  ## the unit tests and simulations marked `exhaustive`
@@ -174,17 +175,19 @@ test-without-root: setup-check
 test-without-labs: setup
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS)" -n 2 --dist worksteal
 
-ci:              ## what CI runs; a test that cannot run fails (needs root and micromamba, and an hour)
-	@.ci/run
+ci:              ## what CI runs; PART=NAME runs one part. A test that cannot run fails (needs root and micromamba, and 45 minutes)
+	@.ci/run $(PART)
+
+ci-parts:        ## list the parts of `make ci`
+	@.ci/run --list
 
 nightly: setup   ## what CI leaves out; PART=NAME runs one part, and DAY=mon the parts of one night (needs root and micromamba, and up to 45 minutes per part)
-	@PY=$(PY) SEED=$(SEED) SOAK_EVENTS=$(SOAK_EVENTS) CHAOS_ROUNDS=$(CHAOS_ROUNDS) CLUSTER="$(CLUSTER_OPTIONS)" \
-		LARGE_LABS="-n $(LARGE_LAB_JOBS) $(BY_GROUP) --durations=10" $(PY) scripts/nightly.py $(PART) $(addprefix --day=,$(DAY))
+	@.ci/run --nightly $(PART) $(addprefix --day=,$(DAY))
 
 nightly-parts:   ## list the parts of `make nightly`
-	@python3 scripts/nightly.py --list $(addprefix --day=,$(DAY))
+	@.ci/run --nightly --list $(addprefix --day=,$(DAY))
 
-##@ Parts of CI
+##@ Suites that CI runs
 
 test-compat: setup  ## only the `compat` tests of test-all: Compose, host firewalls, CNI conformance, rolling upgrades (needs root)
 	@scripts/programs.sh docker-28
@@ -192,11 +195,11 @@ test-compat: setup  ## only the `compat` tests of test-all: Compose, host firewa
 
 test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with one host of each (needs root)
 	@scripts/programs.sh podman-5
-	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP)
+	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP) $(SCENARIOS)
 
 test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts; the tutorial (needs root and micromamba)
 	@scripts/programs.sh docker-28
-	@$(PY) -m pytest tests/sites -m "not variant" -n 2 $(BY_GROUP)
+	@$(PY) -m pytest tests/sites -m "not variant" -n 2 $(BY_GROUP) $(SCENARIOS)
 
 proxies: setup
 	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)
@@ -217,6 +220,7 @@ test-chart: setup-check  ## lint and render the Helm chart (needs micromamba, wh
 	@$(PY) -m pytest -q tests/chart
 
 test-kubernetes: setup  ## a real cluster with our manifests (needs root and micromamba)
+	@scripts/programs.sh kubernetes
 	@$(CLUSTER_PYTEST) tests/kubernetes --ignore=tests/kubernetes/test_release.py $(SCENARIOS)
 
 test-sanitizers: setup  ## the tests of the C libraries, under ASan and UBSan

@@ -2,6 +2,7 @@
 
 import gc
 import os
+from collections import Counter
 from collections.abc import Generator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -9,11 +10,13 @@ from tempfile import TemporaryDirectory
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import nightly, programs, schedule, selection
+from tests import programs, schedule, selection
 
 HAS_FAILED = pytest.StashKey[bool]()
 FORBID_SKIPS = "TESTS_FORBID_SKIPS"
 """If this environment variable is set, as in CI, a test that cannot run fails."""
+TIMES = "TESTS_TIMES"
+"""This environment variable names a file, to which each run appends the seconds of its tests."""
 GC_THRESHOLD = 20_000
 """Allocations between two garbage collections. The default of 700 makes the simulations collect all the time."""
 
@@ -51,9 +54,10 @@ def pytest_collection() -> Generator[None, object, object]:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the tests that `make test` leaves out, and those that CI leaves out."""
-    if selection.is_extended(item):
+    markers = {marker.name for marker in item.iter_markers()}
+    if selection.is_extended(item.nodeid, markers):
         item.add_marker(pytest.mark.extended)
-    if nightly.is_nightly(item):
+    if selection.is_nightly(item.nodeid, markers):
         item.add_marker(pytest.mark.nightly)
 
 
@@ -83,6 +87,19 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> None:
     """Fail a test that would sleep in real time: pytest-trio ignores a clock that only a fixture requests."""
     if "autojump_clock" in set(pyfuncitem.fixturenames) - set(pyfuncitem._fixtureinfo.argnames):
         pytest.fail("the mock clock has no effect; add `autojump_clock` to the test's parameters", pytrace=False)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Append the time of each test, with its set-up and teardown, to the file that `TIMES` names."""
+    if TIMES not in os.environ or hasattr(config, "workerinput"):
+        return
+    seconds = Counter[str]()
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if isinstance(report, pytest.TestReport):
+                seconds[report.nodeid] += report.duration
+    with Path(os.environ[TIMES]).open("a", encoding="utf-8") as times:
+        times.write("".join(f"{total:.2f} {test}\n" for test, total in seconds.items()))
 
 
 def _fail_forbidden_skip(report: pytest.TestReport | pytest.CollectReport) -> None:

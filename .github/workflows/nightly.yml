@@ -18,7 +18,7 @@ jobs:
         # A run that is started by hand, as before a release, has all parts.
         run: |
           if [ "$GITHUB_EVENT_NAME" = schedule ]; then set -- --day "$(LC_ALL=C date -u +%a)"; fi
-          names=$(python3 scripts/nightly.py --json "$@")
+          names=$(.ci/run --nightly --json "$@")
           echo "names=$names" >> "$GITHUB_OUTPUT"
   test:
     needs: parts

@@ -16,18 +16,52 @@ jobs:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - run: make check
-  ci:
-    needs: check
+  parts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - id: list
+        run: |
+          names=$(.ci/run --json)
+          echo "names=$names" >> "$GITHUB_OUTPUT"
+  ci:
+    needs: parts
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
     # The tests use Debian's packages of browsers, runtimes and routers, some of which Ubuntu lacks.
     container:
       image: debian:12
       options: --privileged --init --volume /lib/modules:/lib/modules:ro --volume /tmp --volume /var/tmp
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
       - run: git config --global --add safe.directory '*'
       - uses: actions/checkout@v4
         with: {fetch-depth: 0, persist-credentials: false} # the upgrade tests run released commits
       - uses: mamba-org/setup-micromamba@v2
-      - run: make ci
+      # User-mode Linux is built only if the runner's kernel lacks WireGuard or ESP.
+      - id: kernel
+        if: matrix.part == 'wan'
+        run: |
+          key=$(scripts/uml.sh --key)
+          echo "key=$key" >> "$GITHUB_OUTPUT"
+      - uses: actions/cache@v4
+        if: matrix.part == 'wan'
+        with:
+          path: ~/.cache/weave
+          key: ${{ steps.kernel.outputs.key }}
+      - run: .ci/run "$PART"
+        env:
+          PART: ${{ matrix.part }}
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
+        with:
+          name: logs-${{ matrix.part }}
+          path: build/ci/
