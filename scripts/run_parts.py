@@ -23,6 +23,7 @@ MAIN_LANE, GUEST_LANE = "main", "guest"
 POLL_S = 0.2
 SLOWEST_TESTS = 10
 FAILED_TEST = re.compile(r"^(?:FAILED|ERROR) \S+\.py\b.*", re.MULTILINE)
+TEST_TIME = re.compile(r"^(\d+\.\d+) (.*)", re.MULTILINE)
 AUTOGROUP_NICE = '[ ! -w /proc/self/autogroup ] || echo "$0" > /proc/self/autogroup; exec nice -n "$0" "$@"'
 """With autogroup scheduling, `nice` counts only within a session, so the session needs the same value."""
 
@@ -55,6 +56,7 @@ class Job:
         self._wrapper = wrapper
         self._commands = deque(part.run.splitlines())
         self._process: subprocess.Popen[bytes] | None = None
+        self._has_failed = False
         self._started_at = 0.0
         self._printed_bytes = 0
 
@@ -65,22 +67,23 @@ class Job:
         elif self._process.poll() is None:
             return False
         elif self._process.returncode:
-            self.result = "FAILED"
+            self._has_failed = True
             self._write(f"exit status {self._process.returncode}")
         if not self._commands:
-            self._end()
+            self._end("FAILED" if self._has_failed else "passed")
             return True
         self._start(self._commands.popleft())
         return False
 
     def interrupt(self) -> None:
         """Send SIGINT to the running command, and wait until the command has removed its labs."""
+        if self.result != "running":
+            return
         if self._process and self._process.poll() is None:
             os.killpg(self._process.pid, signal.SIGINT)
             self._process.wait()
-            self.result = "interrupted"
-            self._end()
-            self.print_new_output()
+        self._end("interrupted")
+        self.print_new_output()
 
     def print_new_output(self) -> None:
         """Copy the new, complete lines of the log to standard output."""
@@ -96,7 +99,7 @@ class Job:
         self.log.write_bytes(b"")
         self._times.write_bytes(b"")
         self._started_at = time.monotonic()
-        self.result = "passed"
+        self.result = "running"
 
     def _start(self, command: str) -> None:
         self._write(command)
@@ -110,9 +113,10 @@ class Job:
                 start_new_session=True,
             )
 
-    def _end(self) -> None:
+    def _end(self, result: str) -> None:
+        self.result = result
         self.seconds = time.monotonic() - self._started_at
-        rows = [line.split(maxsplit=1) for line in self._times.read_text(encoding="utf-8").splitlines()]
+        rows = TEST_TIME.findall(self._times.read_text(encoding="utf-8", errors="replace"))
         for seconds, test in sorted(rows, key=lambda row: -float(row[0]))[:SLOWEST_TESTS]:
             self._write(f"{seconds:>7} s  {test}")
         self._write(f"{self.result} in {self.seconds:.0f} s")
@@ -153,7 +157,7 @@ def run_stage(jobs: Sequence[Job]) -> None:
 def print_results(jobs: Sequence[Job], seconds: float, verdict: str) -> None:
     """Print the failed tests, and then the table."""
     for job in jobs:
-        if job.result == "FAILED":
+        if job.result in ("FAILED", "interrupted"):
             for line in FAILED_TEST.findall(job.log.read_text(encoding="utf-8", errors="replace")):
                 print(f"[{job.part.name}] {line}")
     print(f"\n{'part':<22}stage  {'lane':<12}{'result':<12}seconds  log")
