@@ -1,4 +1,4 @@
-"""Messages and rows keep their bytes. `encoded_samples.jsonl` has bytes, and the values that 3fd32a9 decodes."""
+"""Messages and rows keep their bytes. `encoded_samples.jsonl` has bytes, and the values that a release decodes."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -29,6 +29,7 @@ from weave.features.revocation.controller import RECORDS
 from weave.features.runtimes.docker.connectivity import records as docker
 from weave.features.runtimes.docker.images import ORIGINS
 from weave.features.runtimes.docker.reattach import SPECS
+from weave.features.runtimes.docker.weave_net.record import TAKEOVERS
 from weave.features.runtimes.secondary import records as secondary
 from weave.features.traffic.services import gossip as services
 from weave.features.traffic.services.publish.gossip import STATUSES
@@ -67,6 +68,7 @@ FORMATS: dict[str, Format] = {
     },
     "docker network": of_table(docker.NETWORKS),
     "docker endpoint": of_table(docker.ENDPOINTS),
+    "weave net takeover": of_table(TAKEOVERS),
     "lease": of_table(LEASES),
     "attachment": of_table(ATTACHMENTS),
     "attach request": of_table(SPECS),

@@ -15,8 +15,8 @@ from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of, own_na
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.timeout(600)]
 HOSTS = ("h1", "h2", "h3")
-LAST_RELEASE = "3fd32a9"
-RELEASES_WITH_VIA = ("da07c15", LAST_RELEASE)
+LAST_RELEASE = "80f6454"
+RELEASES_WITH_VIA = ("da07c15", "3fd32a9", LAST_RELEASE)
 RELEASES_WITH_SERVICES = ("447b88c", "8397dc9", "66ec85b", *RELEASES_WITH_VIA)
 RELEASES = ("eff6820", "c5849d0", *RELEASES_WITH_SERVICES)
 RELEASES_WITH_OTHER_DEPENDENCIES = ("eff6820", "c5849d0")

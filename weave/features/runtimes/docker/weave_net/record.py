@@ -34,15 +34,15 @@ _RECORD = Record(
     dns_clients=Key("dns_clients", _NAMES),
     dns_address=Key("dns_address", nullable(IP_INTERFACE)),
 )
-_TABLE = StoredTable("router.weave_net", TEXT_KEY, _RECORD.pack, _RECORD.unpack, InvalidRow.SKIP)
+TAKEOVERS = StoredTable("router.weave_net", TEXT_KEY, _RECORD.pack, _RECORD.unpack, InvalidRow.SKIP)
 _KEY = "takeover"
 
 
 async def read_record(store: Store) -> TakeoverRecord:
     """Load the record from the state file."""
-    return await _TABLE.get(store, _KEY) or TakeoverRecord()
+    return await TAKEOVERS.get(store, _KEY) or TakeoverRecord()
 
 
 async def write_record(store: Store, record: TakeoverRecord) -> None:
     """Replace the record in the state file."""
-    await store.commit([_TABLE.put(_KEY, record)])
+    await store.commit([TAKEOVERS.put(_KEY, record)])
