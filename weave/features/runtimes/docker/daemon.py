@@ -276,14 +276,24 @@ class DockerDaemon:
         return read_requested_gateways(await self._find_data_root(), network_id)
 
     async def has_exited_by_itself(self, container_id: str) -> bool:
-        """Return whether a container has exited without `docker stop` or `docker kill`; False if that is unknown.
+        """Return whether a container has exited without `docker stop` or `docker kill`; raise `EnvironmentFailure`.
 
         The API does not say so, and a server may answer SIGTERM with any exit code.
         """
         path = await self._find_data_root() / "containers" / container_id / "config.v2.json"
-        with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
+        try:
             return json.loads(read_file(path, MAX_CONFIG_BYTES))["HasBeenManuallyStopped"] is False
-        return False
+        except (OSError, ValueError, LookupError, TypeError, RecursionError) as exc:
+            reason = exc.strerror if isinstance(exc, OSError) else repr(exc)
+            raise EnvironmentFailure(f"cannot read in {self._data_root} whether it has crashed: {reason}") from exc
+
+    async def find_forbidden_data_root(self) -> str:
+        """Return Docker's data directory if the router lacks the permission to read it; otherwise an empty string."""
+        try:
+            (await self._find_data_root() / "containers").stat()
+        except OSError as exc:  # each reader reports the other errors
+            return self._data_root if isinstance(exc, PermissionError) else ""
+        return ""
 
     async def _find_data_root(self) -> Path:
         if not self._data_root:  # the query is slow, and `list_address_pools` has usually just sent it

@@ -36,6 +36,9 @@ MAX_INSPECTED = 32
 INSPECT_TIMEOUT_S = 3.0
 """Docker does not describe a container while it starts that container."""
 MAX_ERROR_CHARACTERS = 400
+FINISHED = "Exited (0)"
+"""The start of the status of a container that has neither crashed nor failed to start."""
+DATA_ROOT_REMEDY = "let all users traverse its parent directories (`chmod o+x`), or move Docker's `data-root`"
 COMMAND_FAILED = (126, 127)
 """The exit codes of a container whose command cannot be executed, which is no fault of its network."""
 RECREATE_REMEDY = "correct that error and recreate the container, because Docker has removed its network"
@@ -119,13 +122,12 @@ class DockerFailures:
             if not container.is_running
             if container.network_names.intersection(names.values()) or self._list_lost_networks(container, names)
         ]
-        stopped.sort(key=lambda container: not container.is_restarting)
+        stopped.sort(key=lambda container: (not container.is_restarting, container.status.startswith(FINISHED)))
         failed = await gather(lambda container: self._find_failure(container, names), stopped[:MAX_INSPECTED])
-        start_failures = [
-            finding for finding in failed if finding and not finding.has_code(codes.CONTAINER_NOT_RUNNING)
-        ]
+        start_failures = [finding for finding in failed if finding and finding.has_code(codes.CONTAINER_START_FAILED)]
         is_explained = bool(findings or start_failures)  # those findings have the error of a join, and more
         findings += filter(None, failed)
+        findings += await self._list_unread_sources(stopped[MAX_INSPECTED:]) if names else ()
         findings += [
             kind.finding(THIS_HOST, error=refusal.error, network=names.get(refusal.network_id, "a weave network"))
             for kind, refusal in self._refusals.items()
@@ -140,6 +142,19 @@ class DockerFailures:
             if container.is_running
             for network in self._list_lost_networks(container, names)
         ]
+
+    async def _list_unread_sources(self, uninspected: Sequence[DockerContainerInfo]) -> list[Finding]:
+        """Return a finding for each source that could hide a failure."""
+        findings = []
+        if data_root := await self._daemon.find_forbidden_data_root():
+            error = "the router may not read it, and so misses crashes, and the subnets requested for new networks"
+            finding = codes.ADDRESS_NOT_TESTED.finding(THIS_HOST, target=f"Docker's directory {data_root}", error=error)
+            findings.append(replace(finding, remedy=DATA_ROOT_REMEDY))
+        if failed := [container for container in uninspected if not container.status.startswith(FINISHED)]:
+            error = f"the check inspects only {MAX_INSPECTED} stopped containers, and has skipped {len(failed)}"
+            finding = codes.ADDRESS_NOT_TESTED.finding(THIS_HOST, target=f"the container {failed[0].name}", error=error)
+            findings.append(replace(finding, remedy="remove the stopped containers that you no longer need"))
+        return findings
 
     def _find_other_drivers(
         self, containers: Sequence[DockerContainerInfo], local_names: Collection[str]
@@ -173,8 +188,10 @@ class DockerFailures:
         lost = self._list_lost_networks(container, names_by_id)
         networks = container.network_names.intersection(names_by_id.values()).union(lost)
         try:
-            with trio.move_on_after(INSPECT_TIMEOUT_S), suppress(NoSuchObject):
-                description = await self._daemon.engine.inspect("containers", container.container_id, "json")
+            with suppress(NoSuchObject):
+                description = await self._daemon.engine.inspect(
+                    "containers", container.container_id, "json", deadline_s=INSPECT_TIMEOUT_S
+                )
                 with translate_parse_errors(f"container {container.name}"):
                     failure = _start_failure_finding(container, description, networks)
                     has_failed = _must_run(container, description) and description["State"].get("ExitCode")

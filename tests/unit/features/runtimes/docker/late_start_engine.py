@@ -21,7 +21,7 @@ class Engine:
         self.daemon_pid = os.getpid()
         self.data_root = "/nonexistent"
 
-    async def inspect(self, *_segments: str) -> dict[str, Any]:
+    async def inspect(self, *_segments: str, **_options: object) -> dict[str, Any]:
         return self.container
 
     async def call(self, method: str, *segments: str, **_options: object) -> object:

@@ -4,6 +4,7 @@ import json
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -27,6 +28,12 @@ def docker(policy: str = "no", error: str = "", network: str = "mesh", **descrip
     return DockerDaemon(engine)
 
 
+def store_config(daemon: Any, data_root: Path, *, was_stopped: bool) -> None:
+    daemon.engine.data_root = str(data_root)
+    (data_root / "containers/c1").mkdir(parents=True)
+    (data_root / "containers/c1/config.v2.json").write_text(json.dumps({"HasBeenManuallyStopped": was_stopped}))
+
+
 @pytest.mark.parametrize(
     ("policy", "error", "verdict"), [("always", ERROR, BROKEN), ("no", ERROR, WARNING), ("always", DEFERRED, WARNING)]
 )
@@ -42,8 +49,10 @@ async def test_a_recent_failed_start_is_an_error() -> None:
 @pytest.mark.parametrize(
     "changes", [{}, {"error": ERROR, "network": "bridge"}, {"State": {"Error": "no such file", "ExitCode": 127}}]
 )
-async def test_other_stopped_containers_are_not_reported(changes: dict[str, Any]) -> None:
-    assert await DockerFailures(docker("always", **changes), {}).list_findings() == []
+async def test_other_stopped_containers_are_not_reported(changes: dict[str, Any], tmp_path: Path) -> None:
+    daemon = docker("always", **changes)
+    store_config(daemon, tmp_path, was_stopped=True)
+    assert await DockerFailures(daemon, {}).list_findings() == []
 
 
 async def test_a_restart_loop_is_a_warning() -> None:
@@ -64,11 +73,31 @@ async def test_only_a_crash_of_a_declared_container_is_a_warning(
     policy: str, exit_code: int, was_stopped: bool, is_reported: bool, tmp_path: Path
 ) -> None:
     daemon: Any = docker(policy, State={"ExitCode": exit_code}, Status=f"Exited ({exit_code}) 3 s ago")
-    daemon.engine.data_root = str(tmp_path)
-    (tmp_path / "containers/c1").mkdir(parents=True)
-    (tmp_path / "containers/c1/config.v2.json").write_text(json.dumps({"HasBeenManuallyStopped": was_stopped}))
+    store_config(daemon, tmp_path, was_stopped=was_stopped)
     findings = await DockerFailures(daemon, {}).list_findings()
     assert [finding.code for finding in findings] == ["container-not-running"] * is_reported
+
+
+async def test_an_unreadable_data_directory_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    daemon: Any = docker("on-failure", State={"ExitCode": 1}, Status="Exited (1) 3 s ago")
+    daemon.engine.data_root = str(tmp_path)
+    [crash] = await DockerFailures(daemon, {}).list_findings()
+    assert f"the container web was not tested: cannot read in {tmp_path} whether it has crashed" in crash.text
+
+    with monkeypatch.context() as patch:  # root may read every directory
+        patch.setattr(Path, "stat", Mock(side_effect=PermissionError))
+        _, directory = await DockerFailures(daemon, {}).list_findings()
+    assert f"Docker's directory {tmp_path} was not tested" in directory.text
+    assert_replayed("address-not-tested", WARNING, [directory])
+
+
+@pytest.mark.parametrize(("status", "count"), [("Exited (0) 3 s ago", 0), ("Exited (1) 3 s ago", 1)])
+async def test_a_possible_crash_beyond_the_limit_is_reported(
+    status: str, count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weave.features.runtimes.docker.failures.MAX_INSPECTED", 0)
+    findings = await DockerFailures(docker(Status=status), {}).list_findings()
+    assert [finding.code for finding in findings] == ["address-not-tested"] * count
 
 
 async def test_a_stopped_docker_is_a_warning_only_if_it_has_weave_networks() -> None:

@@ -102,7 +102,7 @@ class WeaveNetContainers:
                 veths = container_veth_names(int(description["State"]["Pid"]), container.endpoint_ids)
                 if not record.deleted_devices.isdisjoint(veths):
                     disconnected.add(container.container_id)
-                if bridge_ips and str(bridge_ips[0].ip) in _read_name_servers(description):
+                if bridge_ips and _may_use_name_server(description, str(bridge_ips[0].ip)):
                     dns_clients.add(container.container_id)
                     dns_address = bridge_ips[0]
         return TakeoverRecord(
@@ -125,12 +125,14 @@ def _is_outside_docker0(container: DockerContainerInfo) -> bool:
     return bool(container.network_names) and container.network_names.isdisjoint(DOCKER0_NETWORKS)
 
 
-def _read_name_servers(description: Mapping[str, Any]) -> Sequence[str]:
-    """Return the servers of a container's `--dns`, or else those that Docker's defaults have put in its resolv.conf."""
+def _may_use_name_server(description: Mapping[str, Any], server: str) -> bool:
+    """Return whether a container's `--dns` has a server, or else the resolv.conf with Docker's defaults may have it."""
     if servers := description["HostConfig"].get("Dns"):
-        return [str(server) for server in servers]
+        return server in servers
     try:
         text = read_file(Path(description["ResolvConfPath"]), MAX_RESOLV_CONF_BYTES)
+    except PermissionError:  # `DockerFailures` reports the directory
+        return True
     except OSError:  # the container has never run, or the router cannot see Docker's files
-        return ()
-    return parse_name_servers(text.decode(errors="replace"))
+        return False
+    return server in parse_name_servers(text.decode(errors="replace"))
