@@ -81,7 +81,6 @@ class EventRecorder:
 
     def __init__(self, client: KubeClient, component: str, host: str) -> None:
         """Create the poster. `component` and `host` appear as the source of each Kubernetes event."""
-        self.dropped_event_count = 0
         self._client = client
         self._component = component
         self._host = host
@@ -91,12 +90,12 @@ class EventRecorder:
     def enqueue(self, event: KubeEvent) -> bool:
         """Queue an event without blocking; return False if the queue is full or the event is rate-limited."""
         if self._rate_limit.admit_log_event(event.reason, trio.current_time()) is None:
-            self.dropped_event_count += 1
+            _log_drop(event, "rate limit")
             return False
         try:
             self._send.send_nowait(event)
         except trio.WouldBlock:
-            self.dropped_event_count += 1
+            _log_drop(event, "the queue is full")
             return False
         return True
 
@@ -111,5 +110,8 @@ class EventRecorder:
                     await self._client.create(EVENTS.path(as_text(metadata(body).get("namespace"))), body)
             except (ApiFailure, trio.TooSlowError) as failure:
                 if not (isinstance(failure, ApiFailure) and failure.status == CONFLICT):
-                    self.dropped_event_count += 1
-                    log.debug("cannot create an event", extra=fields(reason=failure))
+                    _log_drop(event, str(failure) or "timed out")
+
+
+def _log_drop(event: KubeEvent, cause: str) -> None:
+    log.info("dropped a Kubernetes event", extra=fields(event=event.reason, reason=cause))

@@ -60,7 +60,16 @@ async def list_and_watch(
     """List and watch the objects of one kind, and pass all changes to the callback; never returns."""
     machine = Reflector(resource.plural, rng or random.Random(), may_be_absent=may_be_absent)  # noqa: S311 - jitter
 
+    logged_skip_count = 0
+
     async def forward(changes: Sequence[Change]) -> None:
+        nonlocal logged_skip_count
+        if machine.skipped_object_count > logged_skip_count:
+            logged_skip_count = machine.skipped_object_count
+            log.warning(
+                "skipped Kubernetes objects that are invalid, or over the limit",
+                extra=fields(kind=resource.plural, total=logged_skip_count, limit=limits.MAX_OBJECTS),
+            )
         for change in changes:
             if isinstance(change, WatchHealth):
                 log.log(

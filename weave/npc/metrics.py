@@ -69,6 +69,16 @@ class _ControllerCollector(Collector):
         ):
             changes.add_metric([kind], count)
         yield changes
+        yield CounterMetricFamily(
+            "weavenpc_domain_ips_rejected",
+            "IPs in DNS replies that were not allowed, because their domain has reached its limit of IPs.",
+            value=controller.domain_learner.address_cache.ips_rejected_by_limit_count,
+        )
+        yield CounterMetricFamily(
+            "weavenpc_dns_socket_overflows",
+            "Overflows of the socket for DNS replies, which lose replies.",
+            value=controller.domain_learner.socket_overflow_count,
+        )
         failures = CounterMetricFamily("weavenpc_reconcile_failures", "Failed reconcile passes.", labels=["reconciler"])
         for reconciler in controller.reconcilers:
             failures.add_metric([reconciler.name], reconciler.failure_count)

@@ -52,7 +52,8 @@ def test_all_nodes_give_one_problem_of_one_generation_one_name():
     assert len(build_event_object(problem("y" * 5000), "weave-npc", "n1", NOW)["message"]) == limits.MAX_EVENT_MESSAGE
 
 
-async def test_events_are_posted_within_a_rate_and_what_another_node_posted_is_no_failure():
+async def test_events_are_posted_within_a_rate_and_what_another_node_posted_is_no_failure(caplog):
+    caplog.set_level("INFO")
     async with asking(lambda request: Reply(409, {})) as (server, client), trio.open_nursery() as nursery:
         poster = EventRecorder(client, "weave-npc", "n1")
         nursery.start_soon(poster.run)
@@ -60,7 +61,7 @@ async def test_events_are_posted_within_a_rate_and_what_another_node_posted_is_n
             poster.enqueue(problem(str(number)))
         await until(lambda: len(server.requests) == limits.EVENT_BURST)
         assert server.requests[0].path == "/api/v1/namespaces/shop/events"
-        assert poster.dropped_event_count == 5
+        assert caplog.messages.count("dropped a Kubernetes event") == 5
         nursery.cancel_scope.cancel()
 
 

@@ -129,6 +129,14 @@ def test_metrics_keep_the_names_of_weave_net_and_of_older_versions(tmp_path: Pat
     assert 'weavenpc_blocked_connections_total{dport="80",protocol="tcp"} 2.0' in lines
 
 
+def test_lost_dns_replies_and_rejected_ips_have_metrics(tmp_path: Path) -> None:
+    made = controller(tmp_path)
+    made.domain_learner.socket_overflow_count = 2
+    made.domain_learner.address_cache.ips_rejected_by_limit_count = 3
+    lines = render_metrics(made, {}).splitlines()
+    assert {"weavenpc_dns_socket_overflows_total 2.0", "weavenpc_domain_ips_rejected_total 3.0"} <= set(lines)
+
+
 def asking(made: PolicyController, path: Path, *questions: Mapping[str, Any]) -> list[Any]:
     """Return the responses to requests on the status socket; for an error, its status code."""
 

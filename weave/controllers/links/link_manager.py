@@ -156,6 +156,17 @@ class LinkManager:
             gossip_handlers={CHANNEL: self.apply_endpoint_gossip},
             on_peers_changed=lambda _: self.schedule_reconcile(),
             message_handlers={STANDBY_KIND: lambda peer, _: self.accept_relay_request(peer)},
+            rejected_message_counts=self._count_rejections,
+        )
+
+    def _count_rejections(self) -> Counter[str]:
+        tunnels = self._encrypted_tunnels
+        return +Counter(
+            {
+                "bad VXLAN probe": self._vxlan_prober.invalid_frame_count,
+                "bad key exchange message or tunnel probe": 0 if tunnels is None else tunnels.rejected_message_count,
+                "bad multicast membership": self._multicast.invalid_entry_count,
+            }
         )
 
     def endpoints(self) -> Sequence[Endpoint]:

@@ -228,7 +228,10 @@ class EncryptedTunnelCore:
         known = self._peers.get(peer)
         if known is None:
             return []
-        return self._refresh_link_status(known.handle_message(payload, now), now, [peer])
+        rejected_before = known.key_exchange.rejected_message_count
+        effects = known.handle_message(payload, now)
+        self.rejected_message_count += known.key_exchange.rejected_message_count - rejected_before
+        return self._refresh_link_status(effects, now, [peer])
 
     def handle_probe(self, data: bytes, source: IPAddress | None, now: float) -> list[Effect]:
         """Authenticate and process a tunnel probe or probe reply; count authentication failures.

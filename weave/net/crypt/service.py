@@ -162,6 +162,11 @@ class SecureLinks:
         """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
         return self._config.claim
 
+    @property
+    def rejected_message_count(self) -> int:
+        """Return the number of invalid or forged key exchange messages and tunnel probes."""
+        return self._core.rejected_message_count
+
     def links(self) -> Mapping[PeerName, SecureLink]:
         """Return the state of the encrypted tunnels to each peer."""
         return self._core.link_status_by_peer()

@@ -75,6 +75,11 @@ class VxlanProber:
     doubt = mark_broken
     want = set_paths
 
+    @property
+    def invalid_frame_count(self) -> int:
+        """Return the number of received frames that were not a probe of a known peer."""
+        return self._core.invalid_frame_count
+
     def broken(self) -> Mapping[PeerName, str]:
         """Return the peers that are unreachable over VXLAN, each with the reason."""
         return self._core.broken_path_reasons

@@ -248,6 +248,14 @@ def test_probes_without_genuine_keys_change_nothing() -> None:
     assert core.rejected_message_count == before + 3
 
 
+def test_an_invalid_key_exchange_message_is_counted() -> None:
+    hosts = settled()
+    core = hosts.nodes[A].core
+    before = core.rejected_message_count
+    core.handle_message(B, b"", hosts.now)
+    assert core.rejected_message_count == before + 1
+
+
 @pytest.mark.slow
 def test_the_links_outlive_a_mesh_that_is_cut() -> None:
     hosts = settled(a=NO_WIREGUARD)

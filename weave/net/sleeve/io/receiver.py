@@ -439,8 +439,12 @@ class Receiver:
         ciphertext: bytes | None = datagram[HEADER_BYTES:]
         if total != 1 or index:
             self._core.sessions_with_missing_data[receiver] = receive_state
-            ecn_mark |= receive_state.reassembly.ecn_mark_of(counter)
-            ciphertext = receive_state.reassembly.add(counter, total, index, datagram[HEADER_BYTES:], now, ecn_mark)
+            reassembly = receive_state.reassembly
+            ecn_mark |= reassembly.ecn_mark_of(counter)
+            dropped_before = reassembly.dropped_fragments_and_batches
+            ciphertext = reassembly.add(counter, total, index, datagram[HEADER_BYTES:], now, ecn_mark)
+            if dropped := reassembly.dropped_fragments_and_batches - dropped_before:
+                self.counters["fragments and batches dropped in reassembly"] += dropped
         if ciphertext is not None and not self._decrypt_and_deliver(
             receive_state, counter, ciphertext, batch_header(receiver, counter, total), address, now, ecn_mark
         ):
