@@ -28,7 +28,7 @@ HOME_ARPA: Labels = (b"home", ARPA)
 PODMAN_DOMAIN: Labels = (b"dns", b"podman")
 """The search domain of Podman's bridge networks. Podman puts it before or after weave's domain at random."""
 _ALIAS_TYPES = frozenset((rtypes.A, rtypes.AAAA, rtypes.MX))
-"""The types that Docker answers for an alias. It forwards the others, such as the SOA and TXT of a public domain."""
+"""The types that Docker answers for an alias. A dotted alias may be a public domain, whose other records pass."""
 _ZONE_TYPES = frozenset((rtypes.NS, rtypes.SOA, rtypes.DS, rtypes.DNSKEY))
 """The types with which resolvers find a zone's servers. For these types, a single-label name is a TLD."""
 
@@ -116,12 +116,15 @@ def _lookup_short_name(store: RecordStore, name: Labels, qtype: int, view: Conta
     """Look up a name that is written without the weave domain."""
     if name[1:][-len(PODMAN_DOMAIN) :] == PODMAN_DOMAIN:
         name = name[: -len(PODMAN_DOMAIN)]
+    is_single_host_label = len(name) == 1 and qtype not in _ZONE_TYPES
     name += store.apex
     matches = store.resolve_in_networks(name, view.networks, view.networks, view.project, client_ips=view.addresses)
     if not matches:
-        return FOREIGN
+        # The container's name server would answer NXDOMAIN for a container whose name has not arrived yet.
+        is_premature = is_single_host_label and any(store.is_syncing.all_results())
+        return LookupResult(LookupOutcome.SERVFAIL) if is_premature else FOREIGN
     is_alias = store.non_container_ips(name).isdisjoint(match.address for match in matches)
-    if is_alias and qtype not in _ALIAS_TYPES:
+    if is_alias and qtype not in _ALIAS_TYPES and not is_single_host_label:
         return FOREIGN
     return _select_addresses(matches, store.apex, qtype)
 

@@ -221,7 +221,7 @@ SAME = object()
         ("example.org", "AAAA", NOT_OURS, "NOERROR"),
         ("example.org", "MX", NOT_OURS, "NOERROR"),
         *(("example.org", qtype, NOT_OURS, SAME) for qtype in ("SOA", "TXT", "NS", "CAA", "SRV", "HTTPS", "ANY")),
-        ("six", "TXT", "NOERROR", NOT_OURS),
+        *(("six", qtype, "NOERROR", SAME) for qtype in ("SRV", "TXT", "HTTPS")),
         ("localhost", "A", "127.0.0.1", NOT_OURS),
         ("99.0.32.10.in-addr.arpa", "PTR", "NXDOMAIN", NOT_OURS),
     ],
