@@ -52,7 +52,6 @@ from weave.controllers.names import external_names
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.names.service_names import KubernetesDnsController
 from weave.controllers.networks.controller import NetworkController
-from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.lan_guard import LanGuard
 from weave.controllers.networks.registry import NetworkRegistry
@@ -371,8 +370,8 @@ class RouterCore:
             ranges=settings.ipalloc_range,
             used_addresses=self._local_and_remote_used_ips,
             remote_endpoints=self.link_manager.reachable_endpoints,
-            dns_responder=None if self.name_servers is None else self.name_servers.server.responder,
-            dns_standby=StandbyDnsProcess(settings.socket),
+            dns_server=None if self.name_servers is None else self.name_servers.server,
+            api_socket=settings.socket,
             synced=self.synced,
         )
         self.sibling_subnets = SiblingSubnetController(

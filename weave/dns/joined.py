@@ -8,7 +8,7 @@ same name.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from weave.dns.entry import SERVICE, NameEntry
 from weave.dns.labels import Labels, is_valid_fqdn, labels_of, reverse_name_of
@@ -30,8 +30,8 @@ class JoinedClusterRecords:
         self.reachable_peers: frozenset[PeerName] = frozenset()
         self.recently_reachable_peers: frozenset[PeerName] = frozenset()
         self._domain = domain
-        self._serves_unqualified_names = has_fallback
-        self._local_names: frozenset[str] = frozenset()
+        self.has_fallback = has_fallback
+        self.local_names: frozenset[str] = frozenset()
         self._names_by_entry: dict[_EntryKey, tuple[Labels, ...]] = {}
         """The names under which each entry is indexed."""
         self._entries_by_name: dict[Labels, dict[_EntryKey, NameEntry]] = {}
@@ -49,7 +49,7 @@ class JoinedClusterRecords:
 
     def set_local_names(self, fqdns: Iterable[str]) -> None:
         """Set the names that belong to the local cluster, and so are not the plain names of other clusters' records."""
-        self._local_names = frozenset(fqdns)
+        self.local_names = frozenset(fqdns)
 
     def put(self, owner: PeerName, key: bytes, cluster: str, entry: NameEntry) -> None:
         """Add a DNS record, unless its name is outside the weave domain or too long with the cluster label added."""
@@ -57,7 +57,7 @@ class JoinedClusterRecords:
         qualified = f"{entry.fqdn.removesuffix(self._domain)}{cluster}.{self._domain}"
         if not entry.fqdn.endswith(f".{self._domain}") or not is_valid_fqdn(qualified):
             return
-        plain = (labels_of(entry.fqdn),) if self._serves_unqualified_names else ()
+        plain = (labels_of(entry.fqdn),) if self.has_fallback else ()
         names = self._names_by_entry[owner, key] = *plain, labels_of(qualified), reverse_name_of(entry.address)
         for name in names:
             self._entries_by_name.setdefault(name, {})[owner, key] = NameEntry(
@@ -86,6 +86,13 @@ class JoinedClusterRecords:
                 if not self._subtree_entry_counts[name[depth:]]:
                     del self._subtree_entry_counts[name[depth:]]
 
+    def list_entries(self) -> Iterator[tuple[PeerName, str, NameEntry]]:
+        """Yield the owner, the cluster and the entry of each record, as `put` has received them."""
+        for (owner, key), names in self._names_by_entry.items():
+            entry = self._entries_by_name[names[-1]][owner, key]
+            name, _, cluster = entry.fqdn.removesuffix(f".{self._domain}").rpartition(".")
+            yield owner, cluster, NameEntry(f"{name}.{self._domain}", entry.address, entry.container)
+
     def has_name_or_subdomain(self, name: Labels) -> bool:
         """Return whether the name or one of its subdomains is registered, even on an unreachable host."""
         return name in self._entries_by_name or name in self._subtree_entry_counts
@@ -109,7 +116,7 @@ class JoinedClusterRecords:
 
     def _entries_at(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
         entries = [(owner, entry) for (owner, _), entry in self._entries_by_name.get(name, {}).items()]
-        if entries and (fqdn := b".".join((*name, b"")).decode()) in self._local_names:
+        if entries and (fqdn := b".".join((*name, b"")).decode()) in self.local_names:
             return [(owner, entry) for owner, entry in entries if entry.fqdn == fqdn]
         return entries
 

@@ -44,10 +44,6 @@ MAX_QUICK_BURSTS = 4
 UDP_QUEUE_BYTES = 1 << 20
 """The UDP receive buffer size: queues about 2,700 queries while the router is busy. A client retries a dropped
 query only after 5 s."""
-QUEUE_BURST = 16
-"""The maximum number of a container's intercepted queries that are answered before another container has its turn."""
-QUEUE_DATAGRAM_BYTES = 4096
-"""The size of a netlink datagram with one intercepted packet and its attributes, or with one error."""
 MAX_FORWARDED = 512
 """The maximum number of forwarded queries in flight. Further queries get SERVFAIL immediately."""
 MAX_TCP_CONNECTIONS = 128
@@ -64,6 +60,28 @@ BIND_RETRY_MAX_S = 15.0
 """The maximum backoff between bind attempts."""
 PROBLEM_AFTER_TRIES = 3
 """The number of bind failures before a problem is reported. A few failures are common while the bridge starts."""
+
+# --- the DNS process, which answers the intercepted queries of containers ---------------------------------------
+MAX_QUEUED_QUERIES = 4096
+"""The length of a container's queue: the A and AAAA queries of 2,000 workers. Further queries are dropped."""
+QUEUE_BUFFER_BYTES = 2 << 20
+"""The receive buffer of a queue's socket. The kernel doubles it, and charges about 1 KiB per query."""
+QUEUE_BURST = 16
+"""The maximum number of a container's intercepted queries that are answered before another container has its turn."""
+QUEUE_DATAGRAM_BYTES = 4096
+"""The size of a netlink datagram with one intercepted packet and its attributes, or with one error."""
+PROCESS_CHECK_INTERVAL_S = TICK_S
+"""The interval at which the router requests the process's status, with its counters."""
+PROCESS_REPLY_TIMEOUT_S = 5.0
+"""The router replaces a process that does not respond within this time. A process needs 1 s for 10,000 new names."""
+PROCESS_START_TIMEOUT_S = 20.0
+"""The time for the process's start on an overloaded host. It usually takes 0.2 s."""
+PEER_STATE_TIMEOUT_S = 60.0
+"""A router without its peers' state keeps the previous router's records this long. Peers keep its records as long."""
+ORPHAN_LIFETIME_S = 1800.0
+"""The process exits after this time without a router, as the sleeve does, because its records become outdated."""
+MARKER_POLL_S = 0.2
+"""The interval at which a process without a router checks its marker files and its containers."""
 
 # --- upstream ---------------------------------------------------------------------------------------------------
 SECOND_TRY_AFTER_S = 0.8

@@ -67,8 +67,3 @@ class OwnDomainNames:
     def exists(self, name: Labels) -> bool:
         """Return whether weave has a name, or a name below it."""
         return self.find(name) is not None or any(known[-len(name) :] == name for known in (*self.added, *self.sites))
-
-    def to_text(self) -> dict[str, list[str]]:
-        """Return the targets of each name as text."""
-        names: Mapping[Labels, frozenset[Target]] = {**self.sites, **self.added}
-        return {b".".join(name).decode(): sorted(map(str, targets)) for name, targets in names.items()}

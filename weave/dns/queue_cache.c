@@ -1,9 +1,10 @@
 /*
- * Answer the repeated DNS queries of containers from their NFQUEUE sockets, without Python and its event loop.
+ * Answer the repeated DNS queries of containers from their NFQUEUE sockets, without Python.
  *
  * The key in the reply cache is the query followed by the socket's descriptor, so a reply reaches only the container
- * for which Python has built it. An empty reply passes the query on. The query itself is not parsed. Everything but a
- * cached query in a plain IPv4 packet is returned to queue_cache.py.
+ * for which Python has built it. An empty reply passes the query on. Any other reply is sent through a raw socket, and
+ * the query is dropped. The query itself is not parsed. Everything but a cached query in a plain IPv4 packet is returned
+ * to queue_cache.py.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -13,10 +14,9 @@
 #include <linux/netlink.h>
 #include <netinet/ip.h>
 #include <netinet/udp.h>
-#include <stdatomic.h>
+#include <stdbool.h>
 #include <stddef.h>
 #include <string.h>
-#include <sys/epoll.h>
 #include <sys/socket.h>
 
 #include "reply_cache.h"
@@ -27,8 +27,7 @@ enum { PLAIN_IPV4 = 0x45, LOOPBACK_NET = 127, TTL = 64 };
 
 /* Shared with queue_cache.py. */
 struct state {
-	atomic_uint is_stale; /* set by Python at any time: the cached replies must not be used */
-	int descriptor;       /* the socket of the last datagram or error */
+	uint32_t lost; /* replies that could not be sent */
 	uint8_t datagram[QUEUE_DATAGRAM_BYTES];
 };
 
@@ -39,9 +38,11 @@ struct verdict {
 	struct nfgenmsg queue;
 	struct nlattr verdict_attribute;
 	struct nfqnl_msg_verdict_hdr verdict;
-	struct nlattr payload_attribute; /* this and the rest only if the query is answered */
-	struct headers packet;
-	uint8_t reply[EDNS_UDP_BYTES];
+};
+
+struct reply {
+	size_t packet_bytes; /* 0 if the query is passed on */
+	struct { struct headers headers; uint8_t message[EDNS_UDP_BYTES]; } packet;
 };
 
 /* Return the payload of a netlink message's attribute, and set its length; return NULL if there is none. */
@@ -80,8 +81,9 @@ static struct headers reply_headers(const struct headers *query, size_t reply_by
 	return reply;
 }
 
-/* Write the verdict for a netlink datagram, and return its padded length; return 0 if Python must decide. */
-static size_t write_verdict(struct table *table, int descriptor, const uint8_t *datagram, size_t size, struct verdict *out)
+/* Write the verdict for a netlink datagram, and its reply; return false if Python must decide. */
+static bool write_verdict(struct table *table, int descriptor, const uint8_t *datagram, size_t size, struct verdict *out,
+                          struct reply *reply)
 {
 	size_t id_bytes = 0, packet_bytes = 0;
 	const uint8_t *id = find_attribute(datagram, size, NFQA_PACKET_HDR, &id_bytes);
@@ -90,80 +92,60 @@ static size_t write_verdict(struct table *table, int descriptor, const uint8_t *
 	uint8_t key[MAX_CACHED_QUERY_BYTES];
 	if (id_bytes < sizeof out->verdict.id || packet_bytes < sizeof query ||
 	    packet_bytes - sizeof query + sizeof descriptor > sizeof key)
-		return 0;
+		return false;
 	memcpy(out, datagram, offsetof(struct verdict, verdict_attribute)); /* the verdict names the packet's queue */
 	memcpy(&query, packet, sizeof query);
 	if (out->header.nlmsg_type != (NFNL_SUBSYS_QUEUE << 8 | NFQNL_MSG_PACKET) || packet[0] != PLAIN_IPV4 ||
 	    query.ip.protocol != IPPROTO_UDP)
-		return 0;
+		return false;
 	if (ntohl(query.ip.saddr) >> 24 == LOOPBACK_NET && ntohl(query.ip.daddr) >> 24 != LOOPBACK_NET)
-		return 0; /* there is no route to the name server, so a query that is not answered needs SERVFAIL */
+		return false; /* there is no route to the name server, so a query that is not answered needs SERVFAIL */
 	size_t query_bytes = packet_bytes - sizeof query;
 	memcpy(key, packet + sizeof query, query_bytes);
 	memcpy(key + query_bytes, &descriptor, sizeof descriptor);
-	int reply_bytes = copy_cached_reply(table, key, (uint32_t)(query_bytes + sizeof descriptor), out->reply);
+	int reply_bytes = copy_cached_reply(table, key, (uint32_t)(query_bytes + sizeof descriptor), reply->packet.message);
 	if (reply_bytes < 0)
-		return 0;
+		return false;
 
-	size_t length = offsetof(struct verdict, payload_attribute);
-	if (reply_bytes) {
-		size_t attribute_bytes = sizeof(struct nlattr) + sizeof query + (size_t)reply_bytes;
-		out->payload_attribute = (struct nlattr){ (uint16_t)attribute_bytes, NFQA_PAYLOAD };
-		out->packet = reply_headers(&query, (size_t)reply_bytes);
-		memset(out->reply + reply_bytes, 0, NLMSG_ALIGN(attribute_bytes) - attribute_bytes);
-		length += NLMSG_ALIGN(attribute_bytes);
-	}
-	out->header = (struct nlmsghdr){ .nlmsg_len = (uint32_t)length, .nlmsg_flags = NLM_F_REQUEST,
+	reply->packet_bytes = reply_bytes ? sizeof query + (size_t)reply_bytes : 0;
+	reply->packet.headers = reply_headers(&query, (size_t)reply_bytes);
+	out->header = (struct nlmsghdr){ .nlmsg_len = sizeof *out, .nlmsg_flags = NLM_F_REQUEST,
 	                                 .nlmsg_type = NFNL_SUBSYS_QUEUE << 8 | NFQNL_MSG_VERDICT };
 	out->queue.nfgen_family = AF_UNSPEC;
 	out->verdict_attribute = (struct nlattr){ sizeof(struct nlattr) + sizeof out->verdict, NFQA_VERDICT_HDR };
-	out->verdict.verdict = htonl(reply_bytes ? NF_REPEAT : NF_ACCEPT);
+	out->verdict.verdict = htonl(reply_bytes ? NF_DROP : NF_ACCEPT);
 	memcpy(&out->verdict.id, id, sizeof out->verdict.id);
-	return length;
+	return true;
 }
 
-/* Answer a burst of one socket's queries, and send their verdicts together. Return as serve_queues does. */
-static int serve_burst(struct table *table, struct state *state)
+static bool send_reply(int raw_socket, const struct reply *reply)
+{
+	struct sockaddr_in client = { .sin_family = AF_INET, .sin_addr = { reply->packet.headers.ip.daddr } };
+	return sendto(raw_socket, &reply->packet, reply->packet_bytes, MSG_DONTWAIT, (struct sockaddr *)&client, sizeof client) >= 0;
+}
+
+/* Answer a burst of one socket's queries, and send their verdicts together. Return the length of a datagram that is not
+ * answered, or a negative errno, or 0. */
+int serve_burst(struct table *table, struct state *state, int queue_socket, int raw_socket)
 {
 	struct verdict verdicts[QUEUE_BURST];
-	struct iovec vectors[QUEUE_BURST];
+	struct reply reply;
 	size_t count = 0;
 	int result = 0;
-	while (count < QUEUE_BURST && !result) {
-		ssize_t size = recv(state->descriptor, state->datagram, sizeof state->datagram, MSG_DONTWAIT);
+	for (; count < QUEUE_BURST; count++) {
+		ssize_t size = recv(queue_socket, state->datagram, sizeof state->datagram, MSG_DONTWAIT);
 		if (size <= 0) {
 			result = size < 0 && errno != EAGAIN ? -errno : 0;
 			break;
 		}
-		size_t length = 0;
-		if (!atomic_load(&state->is_stale))
-			length = write_verdict(table, state->descriptor, state->datagram, (size_t)size, &verdicts[count]);
-		if (length) {
-			vectors[count] = (struct iovec){ &verdicts[count], length };
-			count++;
-		} else {
+		if (!write_verdict(table, queue_socket, state->datagram, (size_t)size, &verdicts[count], &reply)) {
 			result = (int)size;
+			break;
 		}
+		if (reply.packet_bytes && !send_reply(raw_socket, &reply))
+			state->lost++;
 	}
-	if (count && sendmsg(state->descriptor, &(struct msghdr){ .msg_iov = vectors, .msg_iovlen = count }, MSG_DONTWAIT) < 0)
+	if (count && send(queue_socket, verdicts, count * sizeof *verdicts, MSG_DONTWAIT) < 0)
 		return -errno;
-	return result;
-}
-
-/* Answer the queries of the sockets in an epoll set, until Python is needed. Return the length of a datagram that is
- * not answered, or a negative errno, or 0 if `interrupt` has become readable. */
-int serve_queues(struct table *table, struct state *state, int epoll, int interrupt)
-{
-	int result = 0;
-	while (!result) {
-		struct epoll_event event;
-		state->descriptor = epoll;
-		if (epoll_wait(epoll, &event, 1, -1) < 0)
-			return errno == EINTR ? 0 : -errno;
-		state->descriptor = event.data.fd;
-		if (event.data.fd == interrupt)
-			return 0;
-		result = serve_burst(table, state);
-	}
 	return result;
 }

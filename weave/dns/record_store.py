@@ -29,7 +29,7 @@ containers named `web` on all hosts, and never a service IP. `replicas.web` also
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from struct import Struct
@@ -138,13 +138,13 @@ class RecordStore:
         """Returns whether a restarted router is still waiting for the names of other hosts or of joined clusters."""
         self._may_answer_wrongly = may_answer_wrongly
         """While this returns True, the names in the weave domain get SERVFAIL."""
-        self._local_cluster_dns_suffix: Labels = (cluster_name.encode(), *self.apex)
+        self.local_cluster_dns_suffix: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
-        self._local_peer = me
-        self._reverse_zone_cidrs = tuple(sorted(ranges, key=lambda net: (net.version, net)))
-        self._server_addresses: tuple[IPAddress, ...] = ()
-        self._reachable_peers: frozenset[PeerName] = frozenset((me,))
-        self._recently_reachable_peers: frozenset[PeerName] = frozenset()
+        self.local_peer = me
+        self.reverse_zone_cidrs = tuple(sorted(ranges, key=lambda net: (net.version, net)))
+        self.server_addresses: tuple[IPAddress, ...] = ()
+        self.reachable_peers: frozenset[PeerName] = frozenset((me,))
+        self.recently_reachable_peers: frozenset[PeerName] = frozenset()
         self._entries: dict[_EntryKey, NameEntry] = {}
         self._local_entries: dict[str, dict[bytes, NameEntry]] = {}
         """The local entries, by container and key."""
@@ -174,11 +174,11 @@ class RecordStore:
 
     def reachable(self, peers: frozenset[PeerName], recent: frozenset[PeerName] = frozenset()) -> None:
         """Set the reachable and the recently reachable peers. The local peer is always reachable."""
-        peers |= {self._local_peer}
-        if (peers, recent) != (self._reachable_peers, self._recently_reachable_peers):
-            returned = peers - self._reachable_peers
-            self._reachable_peers = peers
-            self._recently_reachable_peers = recent
+        peers |= {self.local_peer}
+        if (peers, recent) != (self.reachable_peers, self.recently_reachable_peers):
+            returned = peers - self.reachable_peers
+            self.reachable_peers = peers
+            self.recently_reachable_peers = recent
             self._advance_generation()
             for (owner, _), entry in self._entries.items() if returned else ():
                 if owner in returned:
@@ -193,7 +193,7 @@ class RecordStore:
 
     def set_nameserver_ips(self, addresses: Sequence[IPAddress]) -> None:
         """Set the IP addresses to which the name of the local DNS server resolves."""
-        self._server_addresses = tuple(sorted(addresses, key=lambda a: (a.version, a)))
+        self.server_addresses = tuple(sorted(addresses, key=lambda a: (a.version, a)))
         self._advance_generation()
 
     def networks_changed(self) -> None:
@@ -253,8 +253,8 @@ class RecordStore:
                     del self._service_ip_refcounts[address]
             self.entries_changed(
                 [
-                    *((self._local_peer, old[address][0], None) for address in old if address not in new),
-                    *((self._local_peer, *new[address]) for address in new if address not in old),
+                    *((self.local_peer, old[address][0], None) for address in old if address not in new),
+                    *((self.local_peer, *new[address]) for address in new if address not in old),
                 ]
             )
 
@@ -278,7 +278,7 @@ class RecordStore:
             self.refused["outside our domain"] += 1
             return
         self._entries[entry_key] = entry
-        if entry_key[0] == self._local_peer:
+        if entry_key[0] == self.local_peer:
             self._local_entries.setdefault(entry.container, {})[entry_key[1]] = entry
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_name_of(entry.address)):
@@ -290,7 +290,7 @@ class RecordStore:
         entry = self._entries.pop(entry_key, None)
         if entry is None:
             return
-        if entry_key[0] == self._local_peer:
+        if entry_key[0] == self.local_peer:
             del self._local_entries[entry.container][entry_key[1]]
             if not self._local_entries[entry.container]:
                 del self._local_entries[entry.container]
@@ -401,7 +401,7 @@ class RecordStore:
                 return [ip_address(rdata) for result in results if result.rtype in _LOOPBACK for rdata in result.rdatas]
             if not full.endswith(f".{self.domain}") and (own := self.resolve_own_name(labels_of(full), ())):
                 return own
-        if self._local_cluster_dns_suffix[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
+        if self.local_cluster_dns_suffix[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
             fqdn = f"{fqdn.strip().rstrip('.')}.{self.domain}"  # `db.east`: the domain is optional
         try:
             name = labels_of(qualify_name(fqdn, self.domain))
@@ -451,7 +451,7 @@ class RecordStore:
             members = self._omit_previous_ips(candidates)
             return [ResolvedAddress(address, is_local=False, is_client=address in client_ips) for _, address in members]
         return [
-            ResolvedAddress(address, owner == self._local_peer) for owner, address in self._prefer_healthy(candidates)
+            ResolvedAddress(address, owner == self.local_peer) for owner, address in self._prefer_healthy(candidates)
         ]
 
     def _prefer_healthy(self, candidates: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
@@ -521,8 +521,8 @@ class RecordStore:
 
         Return None if the DNS name does not include the local cluster's name.
         """
-        length = len(self._local_cluster_dns_suffix)
-        return name[:-length] + self.apex if name[-length:] == self._local_cluster_dns_suffix else None
+        length = len(self.local_cluster_dns_suffix)
+        return name[:-length] + self.apex if name[-length:] == self.local_cluster_dns_suffix else None
 
     def names(self, address: IPAddress) -> list[str]:
         """Return the sorted DNS names that resolve to an address."""
@@ -540,17 +540,21 @@ class RecordStore:
                 entry.address,
                 entry.container,
                 self._origin_by_key.get(key, owner),
-                owner in self._reachable_peers,
+                owner in self.reachable_peers,
             )
             for (owner, key), entry in self._entries.items()
             if not entry.is_default_hostname
         ]
         return sorted(rows, key=lambda r: (r.fqdn, r.address.version, r.address, r.origin, r.container))
 
+    def list_entries(self) -> Iterator[tuple[PeerName, NameEntry]]:
+        """Yield all entries with their owners, in any order."""
+        return ((owner, entry) for (owner, _), entry in self._entries.items())
+
     def list_resolvable_entries(self) -> list[tuple[NameEntry, bool]]:
         """Return the entries that answers may contain, each with whether this host owns the entry."""
         names = sorted(name for name in self._entries_by_name if name[-len(self.apex) :] == self.apex)
-        return [(entry, owner == self._local_peer) for name in names for owner, entry in self._reachable_entries(name)]
+        return [(entry, owner == self.local_peer) for name in names for owner, entry in self._reachable_entries(name)]
 
     def _lookup_reverse(self, name: Labels, qtype: int) -> LookupResult:
         network = reverse_name_to_subnet(name)
@@ -571,7 +575,7 @@ class RecordStore:
         return FOREIGN
 
     def _containing_range(self, network: IPNetwork) -> IPNetwork | None:
-        for served in self._reverse_zone_cidrs:
+        for served in self.reverse_zone_cidrs:
             inside = served.version == network.version and network.prefixlen >= served.prefixlen
             if inside and network.network_address in served:
                 return served
@@ -611,9 +615,7 @@ class RecordStore:
             names = tuple(labels_to_wire(labels_of(fqdn)) for fqdn in sorted(self._ptr_names(name)))
             return {rtypes.PTR: names, **sets} if names else sets
         here = {resolved.address for resolved in self.resolve_in_networks(name, (COMMON,))}
-        live = sorted(here, key=lambda a: (a.version, a)) or (
-            self._server_addresses if name == self.name_server else ()
-        )
+        live = sorted(here, key=lambda a: (a.version, a)) or (self.server_addresses if name == self.name_server else ())
         for rtype, version in ((rtypes.A, 4), (rtypes.AAAA, 6)):
             packed = tuple(address.packed for address in live if address.version == version)
             if packed:
@@ -654,8 +656,8 @@ class RecordStore:
 
     def _reachable_entries(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
         node = self._entries_by_name.get(name, {})
-        live = [(owner, entry) for (owner, _), entry in node.items() if owner in self._reachable_peers]
-        return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self._recently_reachable_peers]
+        live = [(owner, entry) for (owner, _), entry in node.items() if owner in self.reachable_peers]
+        return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self.recently_reachable_peers]
 
 
 def address_result(addresses: Sequence[IPAddress], zone: Labels, qtype: int) -> LookupResult:

@@ -105,7 +105,7 @@ class Responder:
         Call `flush_cache_if_stale` first.
         """
         self.container_cache = container_cache
-        """The native cache's table for intercepted queries. `QueueCache` reads it on a thread, and flushes it."""
+        """The native cache's table for intercepted queries. `QueueCache` answers from it."""
         self._record_store = record_store
         self._store_generation_at_last_flush = record_store.generation
         self._reply_cache: dict[tuple[ContainerView | None, bytes], RoundRobinReplies] = {}
@@ -133,12 +133,12 @@ class Responder:
     def set_zones(self, zones: ZoneUpstreams) -> None:
         """Answer only for these domains outside the weave domain, as for the LAN, and refuse all others."""
         self._server_view = ServerView(lan_zones=zones)
-        self._flush_reply_cache()
+        self.flush_cache()
 
     def flush_cache_if_stale(self) -> None:
         """Flush the cache of encoded replies if any DNS record has changed."""
         if self._store_generation_at_last_flush != self._record_store.generation:
-            self._flush_reply_cache()
+            self.flush_cache()
 
     def handle_datagram(self, data: bytes, source: str) -> bytes | ForwardedQuery | None:
         """Handle one UDP query from `source`; return the reply, a query to forward upstream, or None to ignore it.
@@ -169,6 +169,15 @@ class Responder:
         cached.hits += 1
         reply = next(cached.rotation)
         return data[:2] + reply if reply else None
+
+    def counters(self) -> Counter[str]:
+        """Return the counts of answered and passed-on queries, under their names in the status report."""
+        totals = Counter(prebuilt=self.reply_cache_hits, passed_on=self.passed_on_count)
+        for (qtype, rcode), number in self.query_counts.items():
+            totals["queries"] += number
+            totals[f"queries_{qtype}"] += number
+            totals[f"replies_{rcode}"] += number
+        return totals
 
     @property
     def query_counts(self) -> Counter[Kind]:
@@ -365,10 +374,11 @@ class Responder:
         self._reply_cache.clear()
         self._reply_cache_bytes = 0
 
-    def _flush_reply_cache(self) -> None:
+    def flush_cache(self) -> None:
+        """Flush the caches of encoded replies."""
         self._evict_cached_replies()
-        if self.native_cache is not None:
-            self.native_cache.flush()
+        for table in filter(None, (self.native_cache, self.container_cache)):
+            table.flush()
         self._store_generation_at_last_flush = self._record_store.generation
 
 

@@ -68,10 +68,9 @@ class DnsServer:
         table = NativeReplyCache.create()
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
-        self.responder = Responder(
-            catalogue, clients=config.clients, native_cache=table, container_cache=NativeReplyCache.create()
-        )
-        """Also answers the intercepted queries of containers, so that they share the rotation and the counters."""
+        self.responder = Responder(catalogue, clients=config.clients, native_cache=table)
+        self.intercepted_counts: Counter[str] = Counter()
+        """The counters of the process that answers the intercepted queries of containers."""
         self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
         if config.is_authoritative_only:
             self.set_zones(())
@@ -147,14 +146,8 @@ class DnsServer:
 
     def counters(self) -> dict[str, int]:
         """Map the name of each DNS counter to its value."""
-        counts = self.responder.query_counts
-        totals: Counter[str] = Counter()
-        for (qtype, rcode), number in counts.items():
-            totals["queries"] += number
-            totals[f"queries_{qtype}"] += number
-            totals[f"replies_{rcode}"] += number
-        totals["prebuilt"] = self.responder.reply_cache_hits
-        totals["passed_on"] = self.responder.passed_on_count
+        totals = self.responder.counters()
+        totals.update(self.intercepted_counts)
         totals["ignored"] = self.responder.ignored_message_counts.total()
         totals["refused_entries"] = self._record_store.refused.total()
         totals["upstream_latency_ms"] = int(self._forwarder.total_latency_s * 1000)

@@ -191,9 +191,12 @@ def systemd_service_state() -> str:
 
 def uninstall_files(package: PackageLayout, root: Path) -> Iterator[str]:
     """Stop the services and remove the installed files, except edited files; yield a status line per file."""
+    from weave.controllers.networks.dns_process_client import end_orphaned_dns_process
+
     if has_systemd(root):
         _systemctl("disable", "--now", *UNITS)
     with _translating_os_errors("remove"):
+        end_orphaned_dns_process(_path_under_root(root, RUNTIME / "weave.sock"))
         for file in _list_files_to_install(package):
             path = _path_under_root(root, file.path)
             if os.path.lexists(path):

@@ -10,8 +10,6 @@ from dataclasses import astuple
 from functools import partial
 from pathlib import Path
 
-import trio
-
 from weave.controllers.networks.dns_intercept import open_dns_nfqueue
 from weave.errors import EnvironmentFailure
 from weave.install.kernel import FILTER_HOOK, KernelOption, find_missing_options, ruleset_probe
@@ -23,6 +21,7 @@ from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.nft.marks import CT_PROXIED
+from weave.nft.routing import STANDBY_QUEUE
 
 BRIDGE_SYSCTLS = Path("/proc/sys/net/bridge")
 TCP_MD5SIG = 14
@@ -94,9 +93,11 @@ def _has_tcp_md5(_namespace: int) -> bool:
 
 def _has_nfqueue(namespace: int) -> bool:
     try:
-        trio.run(open_dns_nfqueue, namespace, ip_address("127.0.0.11")).close()
+        sockets = run_in_netns(namespace, partial(open_dns_nfqueue, ip_address("127.0.0.11"), STANDBY_QUEUE))
     except EnvironmentFailure:
         return False
+    if sockets is not None:
+        sockets.close()
     return True
 
 

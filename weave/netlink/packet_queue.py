@@ -1,6 +1,6 @@
 """The NFQUEUE messages with which a process receives packets and returns verdicts. No I/O.
 
-A verdict either accepts the packet (NF_ACCEPT), or replaces the packet and runs the hook again (NF_REPEAT).
+A verdict accepts or drops the packet. It never replaces the packet, which current kernels forbid in a user namespace.
 
 Source: linux/netfilter/nfnetlink_queue.h.
 """
@@ -20,16 +20,13 @@ _CONFIG = _SUBSYSTEM | 2
 _CFG_CMD = 1
 _CFG_PARAMS = 2
 _CFG_MAX_LENGTH = 3
-_CFG_MASK = 4
-_CFG_FLAGS = 5
 _PACKET_HEADER = 1
 _VERDICT_HEADER = 2
 _PAYLOAD = 10
 _BIND = 1
 _COPY_PACKET = 2
-_FAIL_OPEN = 1
+NF_DROP = 0
 NF_ACCEPT = 1
-NF_REPEAT = 4
 _COMMAND = Struct(">BxH")
 _PARAMETERS = Struct(">IB")
 _U32 = Struct(">I")
@@ -39,13 +36,14 @@ _ID_BYTES = 4
 class QueuedPacket(NamedTuple):
     """A packet that waits for its verdict."""
 
+    queue: int
     packet_id: bytes
     data: bytes
     """The packet, starting at the IP header."""
 
 
 def bind_queue(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Message]:
-    """Bind to an NFQUEUE. The queue fails open: when `max_waiting` packets are queued, further packets are accepted."""
+    """Bind to an NFQUEUE. When `max_waiting` packets are queued, further packets are dropped."""
     head = GENERIC.pack(0, 0, queue)
     return [
         Message(_CONFIG, NLM_F_REQUEST, head + attribute(_CFG_CMD, _COMMAND.pack(_BIND, 0))),
@@ -56,11 +54,6 @@ def bind_queue(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Mess
             + attribute(_CFG_PARAMS, _PARAMETERS.pack(copied_bytes, _COPY_PACKET))
             + attribute(_CFG_MAX_LENGTH, _U32.pack(max_waiting)),
         ),
-        Message(
-            _CONFIG,
-            NLM_F_REQUEST,
-            head + attribute(_CFG_MASK, _U32.pack(_FAIL_OPEN)) + attribute(_CFG_FLAGS, _U32.pack(_FAIL_OPEN)),
-        ),
     ]
 
 
@@ -69,24 +62,11 @@ def read_queued_packets(datagram: bytes) -> Iterator[QueuedPacket]:
     for notification in split_datagram(datagram):
         if notification.message_type == _PACKET:
             parts = read_attributes(notification.body, GENERIC.size)
-            yield QueuedPacket(parts.get(_PACKET_HEADER, b"")[:_ID_BYTES], parts.get(_PAYLOAD, b""))
+            _, _, queue = GENERIC.unpack_from(notification.body)
+            yield QueuedPacket(queue, parts.get(_PACKET_HEADER, b"")[:_ID_BYTES], parts.get(_PAYLOAD, b""))
 
 
-def accept_packet(queue: int, packet: QueuedPacket) -> Message:
-    """Accept a packet unchanged."""
-    return _verdict_message(queue, packet, NF_ACCEPT)
-
-
-def replace_packet(queue: int, packet: QueuedPacket, data: bytes) -> Message:
-    """Replace a packet with `data`, which needs valid checksums, and run the netfilter hook again (NF_REPEAT)."""
-    return _verdict_message(queue, packet, NF_REPEAT, attribute(_PAYLOAD, data))
-
-
-def _verdict_message(queue: int, packet: QueuedPacket, verdict: int, extra_attributes: bytes = b"") -> Message:
-    return Message(
-        _VERDICT,
-        NLM_F_REQUEST,
-        GENERIC.pack(0, 0, queue)
-        + attribute(_VERDICT_HEADER, _U32.pack(verdict) + packet.packet_id)
-        + extra_attributes,
-    )
+def set_verdict(packet: QueuedPacket, verdict: int) -> Message:
+    """Accept (`NF_ACCEPT`) or drop (`NF_DROP`) a packet."""
+    header = attribute(_VERDICT_HEADER, _U32.pack(verdict) + packet.packet_id)
+    return Message(_VERDICT, NLM_F_REQUEST, GENERIC.pack(0, 0, packet.queue) + header)

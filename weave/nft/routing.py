@@ -78,6 +78,6 @@ FORMER_REPLY_PRIORITIES = tuple(
     for priority in (6786, 6787, 32787)
 )
 DNS_FALLBACK_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 40000, "DNS queries that have no route")
-DNS_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6783, "DNS queries, for the router")
-STANDBY_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6784, "DNS queries while the router restarts")
+DNS_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6783, "DNS queries while the DNS process is replaced")
+STANDBY_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6784, "DNS queries, for the DNS process")
 TPROXY_TABLE = _reserve(NumberKind.TABLE, Namespace.PROXY, 100, "local delivery of redirected connections")

@@ -166,6 +166,7 @@ class RouterComponents:
         core.notify_peers_changed()
         await start_component_tasks(nursery, others)
         nursery.start_soon(_schedule_stale_gossip_sweep, core, started_at)
+        nursery.start_soon(core.networks.dns_interceptor.replace_previous_state)
 
     def prepare_stop(self, *, is_restart: bool) -> None:
         """Announce the stop, and choose the VIPs and BGP routes that stay with this host while no router runs.
@@ -176,8 +177,6 @@ class RouterComponents:
         core = self.core
         is_in_pod = core.settings.is_in_pod
         core.presence.announce_stop(is_restart=is_restart or is_in_pod)  # Kubernetes starts the router again
-        if is_restart and core.name_servers is not None:
-            core.networks.dns_interceptor.enable_standby_handover()
         loses_sleeve = is_in_pod and not core.settings.standalone_sleeve
         if not (loses_sleeve and any(link.mode == MODE_SLEEVE for link in core.link_manager.links)):
             core.component_registry.prepare_stop(is_restart=is_restart)

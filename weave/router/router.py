@@ -21,7 +21,7 @@ from weave.config.open_ports import required_inbound_ports
 from weave.config.settings import Settings
 from weave.controllers.cni import spool
 from weave.controllers.containers.records import attachment_copies, read_assigned_addresses, read_attachments
-from weave.controllers.networks.dns_standby import StandbyDnsProcess
+from weave.controllers.networks.dns_process_client import end_dns_process
 from weave.controllers.peer_state import LocalPeerState, load_local_peer_state, record_stop
 from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import wipe_runtime_tables
@@ -101,6 +101,7 @@ async def _remove_kernel_state(
     settings: Settings, config: DatapathConfig, datapath: Datapath, containers: Sequence[ContainerAttachment]
 ) -> None:
     await end_sleeve(settings.sleeve_socket)
+    await end_dns_process(settings.socket)
     await remove_container_tables(containers)
     await keep_needed_rules(settings, datapath.host_firewall)
     try:
@@ -136,7 +137,6 @@ async def _roll_back_policy_change(settings: Settings) -> None:
 
 def _remove_runtime_files(settings: Settings) -> None:
     flow_snapshot_path(settings.socket).unlink(missing_ok=True)
-    StandbyDnsProcess(settings.socket).stop_serving_all()
     wipe_runtime_tables(settings.socket)
     spool.remove_cni_del_spool(settings.socket.parent)
 
@@ -292,10 +292,9 @@ class Router:
                 if not self.needs_restart:  # systemd would wait for the process to exit
                     notify(STOPPING)
                 components.set_ready(False)
+                is_restart = self._stop_may_be_restart and not await is_unit_stopping_without_restart()
                 if not self._should_wipe_on_stop:
-                    components.prepare_stop(
-                        is_restart=self._stop_may_be_restart and not await is_unit_stopping_without_restart()
-                    )
+                    components.prepare_stop(is_restart=is_restart)
                 with trio.move_on_after(LEAVE_S):
                     await core.component_registry.shut_down_gracefully()
                 if self._should_wipe_on_stop:
@@ -305,6 +304,8 @@ class Router:
                 nursery.cancel_scope.cancel()
             if self._should_wipe_on_stop:
                 await wipe(self._settings, config, datapath, await read_attachments(store))
+            elif not is_restart:
+                await end_dns_process(settings.socket)
         await record_stop(store, self._settings.database_path, state)
 
 

@@ -20,6 +20,11 @@ def _package_file_identity() -> tuple[int, int] | None:
 _PACKAGE_AT_START = _package_file_identity()
 
 
+def package_identity() -> str:
+    """Return a text that differs between two installations of weave, also if they have the same version."""
+    return f"{weave.__version__} {weave.__file__} {_PACKAGE_AT_START}"
+
+
 def is_package_replaced() -> bool:
     """Return whether weave was upgraded since this process started, so that an import would mix two versions."""
     return _package_file_identity() != _PACKAGE_AT_START

@@ -15,7 +15,8 @@ int copy_cached_reply(struct table *table, const uint8_t *query, uint32_t length
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
 	struct verdict verdict;
-	if (write_verdict(NULL, 0, data, size, &verdict) > sizeof verdict)
+	struct reply reply;
+	if (write_verdict(NULL, 0, data, size, &verdict, &reply) && reply.packet_bytes > sizeof reply.packet)
 		abort();
 	return 0;
 }

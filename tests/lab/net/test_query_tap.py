@@ -1,188 +1,350 @@
-"""A container's DNS queries come to the router first, and go on to Docker's resolver as if there were no router."""
+"""The DNS process answers a container's queries, whatever happens to the router. Other queries reach the resolver."""
 
+import json
 import os
+import re
+import signal
 import socket
-from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from pathlib import Path
 
 import pytest
 import trio
 
-from weave.controllers.networks.dns_intercept import (
-    bind_standby_nfqueues,
-    open_dns_nfqueue,
-    redirect_to_standby,
-    serve_queries,
-)
-from weave.controllers.networks.dns_queues import DnsQueueServer
-from weave.controllers.networks.dns_snapshot import take_snapshot
-from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
+from weave.controllers.networks import dns_process, dns_process_client, dns_standby
+from weave.controllers.networks.dns_intercept import InterceptedNamespace, open_dns_nfqueue
+from weave.controllers.networks.dns_process_client import DnsProcessFiles, end_dns_process
+from weave.controllers.networks.dns_supervisor import DnsProcessSupervisor
 from weave.dns.answer import ContainerView
 from weave.dns.record_store import RecordStore
-from weave.dns.reply_cache import NativeReplyCache
-from weave.dns.responder import Responder
 from weave.dns.rtypes import SERVFAIL
 from weave.features.runtimes.docker.names import RESOLVER
 from weave.model.names import PeerName
+from weave.model.networks import NetworkMap
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import set_link_up
-from weave.nft.routing import STANDBY_QUEUE
+from weave.nft.routing import DNS_QUEUE, STANDBY_QUEUE
+from weave.system.sockets import set_buffer_size
 
-from .hosts import DEADLINE_S, LAB
+from .hosts import LAB
 
 pytestmark = LAB
 LOOPBACK = 1
+DEADLINE_S = 90
 QUERY = bytes.fromhex("0007 0100 0001 0000 0000 0000 03776562 00 0001 0001")
-PLACE = (str(RESOLVER), 53)
+PUBLIC_QUERY = QUERY.replace(b"\3web", b"\3www\3org")
+WEB = bytes([10, 32, 0, 9])
+SHARED = ContainerView(frozenset({""}))
 
 
-@pytest.fixture
-def container() -> Iterator[int]:
-    descriptor = new_namespace()
-    yield descriptor
-    os.close(descriptor)
+@dataclass
+class Container:
+    """A network namespace with Docker's resolver and a client."""
+
+    netns_fd: int
+    netns: Path
+    files: DnsProcessFiles
+    view: ContainerView = SHARED
+    counters: Counter = field(default_factory=Counter)
+
+    def __post_init__(self) -> None:
+        self.netns.symlink_to(f"/proc/{os.getpid()}/fd/{self.netns_fd}")
+        self.marker = self.files.marker(os.fstat(self.netns_fd).st_ino)
+        self.resolver, self.client = map(trio.socket.from_stdlib_socket, run_in_netns(self.netns_fd, open_sockets))
+
+    async def ask(self, query: bytes = QUERY) -> bytes:
+        """Return weave's reply, or b"passed on"."""
+        await self.client.send(query)
+        replies = []
+
+        async def receive(receiver: trio.socket.SocketType) -> None:
+            reply = await receiver.recv(512)
+            replies.append(reply if receiver is self.client else b"passed on")
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive, self.client)
+            nursery.start_soon(receive, self.resolver)
+        return replies[0]
+
+    async def resolves(self) -> bool:
+        return (await self.ask()).endswith(WEB)
+
+    def list_queues(self) -> list[int]:
+        table = run_in_netns(self.netns_fd, Path("/proc/thread-self/net/netfilter/nfnetlink_queue").read_text)
+        return [int(line.split()[0]) for line in table.splitlines()]
+
+    def process_pid(self) -> int:
+        (pid,) = self.list_pids()
+        return pid
+
+    def list_pids(self) -> list[int]:
+        pids = []
+        for command in Path("/proc").glob("[0-9]*/cmdline"):
+            with suppress(OSError):
+                if bytes(self.files.socket) in command.read_bytes():
+                    pids.append(int(command.parent.name))
+        return pids
+
+    @asynccontextmanager
+    async def router(self, *, ttl=1, knows_web=True, name_server=RESOLVER) -> AsyncIterator[DnsProcessSupervisor]:
+        """Run the router's side. A router that does not know `web` is not synced."""
+        store = RecordStore(me=PeerName("02:00:00:00:00:07"), ttl=ttl)
+        store.set_service_ips("web", [IPv4Address(WEB)] if knows_web else [])
+        supervisor = DnsProcessSupervisor(
+            files=self.files,
+            record_store=store,
+            network_map=NetworkMap,
+            build_views=lambda: dict.fromkeys(supervisor.namespaces, self.view),
+            counters=self.counters,
+        )
+        with closing(InterceptedNamespace(self.netns, name_server, trio.Lock())) as self.namespace:
+            async with trio.open_nursery() as nursery:
+                await nursery.start(supervisor.run)
+                supervisor.add(self.namespace)
+                await self.namespace.open_queue(STANDBY_QUEUE)
+                if knows_web:
+                    supervisor.mark_synced()
+                yield supervisor
+                nursery.cancel_scope.cancel()
 
 
 def open_sockets() -> tuple[socket.socket, socket.socket]:
-    """Return Docker's resolver and a client, in a network namespace that has only its loopback device."""
     with Netlink() as netlink:
         netlink.run([set_link_up(LOOPBACK)], "bring the loopback device up")
     resolver, client = (socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(2))
-    resolver.bind(PLACE)
-    client.connect(PLACE)
-    for opened in (resolver, client):
-        opened.setblocking(False)
+    resolver.bind((str(RESOLVER), 53))
+    client.connect((str(RESOLVER), 53))
     return resolver, client
 
 
-def test_unanswered_queries_reach_docker_from_the_same_port(container: int) -> None:
-    async def main() -> None:
-        opened = run_in_netns(container, open_sockets)
-        resolver, client = map(trio.socket.from_stdlib_socket, opened)
+@pytest.fixture
+def container(tmp_path: Path, monkeypatch) -> Iterator[Container]:
+    children = []
+    open_process = trio.lowlevel.open_process
 
-        async def serve_docker() -> None:
-            while True:
-                query, source = await resolver.recvfrom(512)
-                await resolver.sendto(b"docker: " + query, source)
+    async def record_child(*args, **options) -> trio.Process:
+        children.append(await open_process(*args, **options))
+        return children[-1]
 
-        async def ask(query: bytes) -> bytes:
-            await client.send(query)
-            return await client.recv(512)
-
-        async def conversation() -> list[bytes]:
-            return [await ask(query) for query in (b"ours", b"other", b"ours", b"other")]
-
-        with resolver, client, trio.fail_after(DEADLINE_S):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(serve_docker)
-                for _ in range(2):  # a second router finds the rules of the first
-                    with await open_dns_nfqueue(container, RESOLVER) as queue:
-                        async with trio.open_nursery() as router:
-                            router.start_soon(serve_queries, queue, {b"ours": b"weave"}.get)
-                            assert await conversation() == [b"weave", b"docker: other"] * 2
-                            router.cancel_scope.cancel()
-                    assert await conversation() == [b"docker: ours", b"docker: other"] * 2
-                nursery.cancel_scope.cancel()
-
-    trio.run(main)
+    monkeypatch.setattr(trio.lowlevel, "open_process", record_child)
+    container = Container(new_namespace(), tmp_path / "netns", DnsProcessFiles(tmp_path / "w.sock"))
+    with container.resolver, container.client:
+        yield container
+    container.files.remove_markers()
+    for child in children:
+        child.kill()
+        trio.run(child.wait)
+    os.close(container.netns_fd)
 
 
-@pytest.mark.exhaustive
-def test_repeated_queries_are_answered_or_passed_on_by_the_thread(container: int) -> None:
-    store = RecordStore(me=PeerName("02:00:00:00:00:07"))
-    store.set_service_ips("web", [IPv4Address("10.32.0.9")])
-    responder = Responder(store, container_cache=NativeReplyCache.create())
-    server = DnsQueueServer(responder)
-    external_query = QUERY.replace(b"web", b"org")
+async def wait_until(condition) -> None:
+    while not condition():  # noqa: ASYNC110 - polls the kernel
+        await trio.sleep(0.02)
 
-    async def main() -> None:
-        resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
-        with resolver, client, await open_dns_nfqueue(container, RESOLVER) as queue, trio.fail_after(DEADLINE_S):
-            async with server.open_nursery() as router:
-                router.start_soon(server.serve, queue, lambda: ContainerView(frozenset({""})))
-                for _ in range(3):
+
+def scenario(test):
+    """Run an async test with a deadline."""
+
+    def run(container: Container) -> None:
+        async def main() -> None:
+            with trio.fail_after(DEADLINE_S):
+                await test(container)
+
+        trio.run(main)
+
+    return run
+
+
+@scenario
+async def test_weave_names_are_answered_and_other_queries_reach_docker_from_the_same_port(container: Container):
+    async with container.router():
+        for _ in range(3):  # in Python, then in C
+            assert await container.resolves()
+            assert await container.ask(PUBLIC_QUERY) == b"passed on"
+        await wait_until(lambda: container.counters["passed_on"] == 3)
+        assert (container.counters["queries_A"], container.counters["prebuilt"]) == (3, 2)
+        memory = Path(f"/proc/{container.process_pid()}/smaps_rollup").read_text()
+        assert int(re.search(r"Private_Dirty: +(\d+)", memory)[1]) < 20 << 10
+
+
+@scenario
+async def test_the_process_keeps_its_records_until_the_next_router_is_synced(container: Container):
+    async with container.router():
+        assert await container.resolves()
+    pid = container.process_pid()
+    assert await container.resolves()
+    async with container.router(knows_web=False) as supervisor:
+        await wait_until(lambda: container.counters["queries"] == 2)
+        assert await container.resolves()
+        supervisor.mark_synced()
+        while await container.resolves():  # noqa: ASYNC110 - polls the process
+            await trio.sleep(0.02)
+        assert (await container.ask(), container.process_pid()) == (b"passed on", pid)
+
+
+@scenario
+async def test_a_first_router_without_its_peers_state_answers_servfail(container: Container):
+    async with container.router(knows_web=False):
+        assert (await container.ask())[3] & 0xF == SERVFAIL
+        assert await container.ask(PUBLIC_QUERY) == b"passed on"
+
+
+@scenario
+async def test_a_changed_view_ends_the_cached_replies(container: Container):
+    async with container.router() as supervisor:
+        assert await container.resolves()
+        container.view = ContainerView(frozenset({"shop"}))
+        supervisor.invalidate_views()
+        while await container.resolves():  # noqa: ASYNC110 - polls the process
+            await trio.sleep(0.02)
+        assert await container.ask() == b"passed on"
+
+
+@scenario
+async def test_a_burst_is_queued_and_an_overflow_is_dropped(container: Container):
+    for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
+        set_buffer_size(container.client, option, 16 << 20)
+    async with container.router():
+        assert await container.resolves()
+    os.kill(container.process_pid(), signal.SIGSTOP)
+    for _ in range(4500):
+        await container.client.send(QUERY)
+    os.kill(container.process_pid(), signal.SIGCONT)
+    for _ in range(2000):
+        assert (await container.client.recv(512)).endswith(WEB)
+    await container.client.send(PUBLIC_QUERY)
+    assert await container.resolver.recv(512) == PUBLIC_QUERY  # and no query for `web` before it
+
+
+@scenario
+async def test_a_dead_or_hung_process_is_replaced(container: Container):
+    async with container.router():
+        assert await container.resolves()
+        for signal_number in (signal.SIGKILL, signal.SIGSTOP):
+            await wait_until(lambda: container.counters.pop("queries", 0))  # the process has served
+            pid = container.process_pid()
+            os.kill(pid, signal_number)
+            await wait_until(lambda pid=pid: set(container.list_pids()) - {pid})
+            assert await container.resolves()
+            assert container.process_pid() != pid
+
+
+def test_queries_bypass_the_queue_if_the_process_cannot_start(container: Container, monkeypatch) -> None:
+    monkeypatch.setattr(dns_process_client, "MODULE", "weave.missing")
+
+    async def test(container: Container) -> None:
+        async with container.router():
+            await wait_until(lambda: not container.list_queues())
+            assert await container.ask(PUBLIC_QUERY) == b"passed on"
+
+    scenario(test)(container)
+
+
+async def resolve_until(container: Container, condition) -> None:
+    while not condition():
+        assert await container.resolves()
+    assert await container.resolves()
+
+
+@scenario
+async def test_a_process_of_another_version_is_replaced_without_losing_a_query(container: Container):
+    async with container.router():
+        assert await container.resolves()
+    old_pid = container.process_pid()
+    async with container.router(ttl=2):
+        await resolve_until(container, lambda: old_pid not in container.list_pids())
+        await resolve_until(container, lambda: container.list_queues() == [STANDBY_QUEUE])
+    assert container.marker.exists()
+    assert container.files.socket.exists()
+
+
+@scenario
+async def test_the_upgrade_from_3_0_0_and_its_rollback_lose_no_query(container: Container):
+    record = {"fqdn": "web.weave.local.", "address": "10.32.0.9", "container": "c", "network": ""}
+    records = [record | {"is_local": False, "is_healthy": True}]
+    sockets = run_in_netns(container.netns_fd, lambda: open_dns_nfqueue(RESOLVER, STANDBY_QUEUE))
+    with closing(sockets), container.marker.open("wb") as marker:
+        descriptors = {"socket_fd": sockets.queue.fileno(), "marker_fd": marker.fileno()}
+        queue = descriptors | {"marker": str(container.marker), "networks": [""]}
+        handover = {"snapshot": {"domain": "weave.local.", "ttl": 1, "records": records}, "queues": [queue]}
+        command = [sys.executable, "-P", "-m", dns_standby.__name__]
+        subprocess.run(command, input=json.dumps(handover).encode(), pass_fds=descriptors.values(), check=True)  # noqa: ASYNC221
+    assert await container.resolves()
+    async with container.router():
+        await resolve_until(container, lambda: DNS_QUEUE in container.list_queues())
+        await resolve_until(container, lambda: container.list_queues() == [STANDBY_QUEUE] and container.marker.exists())
+    assert await container.resolves()
+    run_in_netns(container.netns_fd, lambda: open_dns_nfqueue(RESOLVER, DNS_QUEUE)).close()  # as 3.0.0 takes over
+    container.marker.unlink()
+    await wait_until(lambda: not container.list_pids())
+    assert not container.files.socket.exists()
+
+
+@scenario
+async def test_the_process_ends_after_the_last_container(container: Container):
+    async with container.router() as supervisor:
+        assert await container.resolves()
+        supervisor.remove(container.namespace)
+        await wait_until(lambda: not container.list_pids() and not container.files.socket.exists())
+        assert (await container.ask(), container.marker.exists()) == (b"passed on", False)
+
+
+@scenario
+async def test_without_a_router_the_process_releases_a_removed_container(container: Container):
+    async with container.router():
+        assert await container.resolves()
+    container.netns.unlink()
+    await wait_until(lambda: not container.list_pids())
+    assert list(container.netns.parent.iterdir()) == []
+
+
+@scenario
+async def test_a_stop_ends_a_hung_process(container: Container):
+    async with container.router():
+        assert await container.resolves()
+    os.kill(container.process_pid(), signal.SIGSTOP)
+    await end_dns_process(container.files.api_socket)
+    assert (container.list_pids(), list(container.netns.parent.iterdir())) == ([], [container.netns])
+    assert await container.ask() == b"passed on"
+
+
+def test_the_process_ends_if_no_router_returns(container: Container, monkeypatch) -> None:
+    monkeypatch.setattr(dns_process, "ORPHAN_LIFETIME_S", 0.0)
+    process = dns_process.DnsProcess(dns_process.StoreSettings("weave.local.", 1))
+    container.marker.touch()
+    request = dns_process.OpenQueue(0, STANDBY_QUEUE, 3, "", str(container.marker), SHARED)
+    process.open_queue(request, run_in_netns(container.netns_fd, lambda: open_dns_nfqueue(RESOLVER, STANDBY_QUEUE)))
+    process.run()
+    assert (container.list_queues(), container.marker.exists()) == ([], False)
+
+
+@scenario
+async def test_the_next_router_unblocks_the_resolver_if_the_policy_has_changed(container: Container):
+    for is_blocked, query in ((True, b"blocked"), (False, b"admitted")):
+        with closing(InterceptedNamespace(container.netns, RESOLVER, trio.Lock())) as namespace:
+            await namespace.block_resolver(is_blocked=is_blocked)
+        await container.client.send(query)
+    assert await container.resolver.recv(512) == b"admitted"
+
+
+@scenario
+async def test_a_query_to_an_unroutable_server_is_answered_or_refused(container: Container):
+    async with container.router(name_server=None):
+        for family, server in ((socket.AF_INET, "192.0.2.53"), (socket.AF_INET6, "2001:db8::53")):
+            opened = run_in_netns(container.netns_fd, lambda family=family: socket.socket(family, socket.SOCK_DGRAM))
+            with trio.socket.from_stdlib_socket(opened) as client:
+                await client.connect((server, 53))
+                for _ in range(2):
                     await client.send(QUERY)
-                    await client.send(external_query)
-                    assert (await client.recv(512)).endswith(bytes([10, 32, 0, 9]))
-                    assert await resolver.recv(512) == external_query
-                router.cancel_scope.cancel()
-
-    trio.run(main)
-    assert responder.container_cache.hits.total() == 4
-
-
-def test_the_standby_answers_until_it_is_released(container: int, tmp_path: Path) -> None:
-    store = RecordStore(me=PeerName("02:00:00:00:00:07"))
-    store.set_service_ips("web", [IPv4Address("10.32.0.9")])
-    standby = StandbyDnsProcess(tmp_path / "weave.sock")
-    external_query = QUERY.replace(b"web", b"org")
-
-    async def main() -> None:
-        resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
-        with resolver, client, trio.fail_after(DEADLINE_S):
-            with await open_dns_nfqueue(container, RESOLVER):
-                view = ContainerView(frozenset({""}))
-                await standby.start([InterceptedContainer(container, RESOLVER, view)], take_snapshot(store))
-            await client.send(QUERY)
-            assert (await client.recv(512)).endswith(bytes([10, 32, 0, 9]))
-            await client.send(external_query)
-            assert await resolver.recv(512) == external_query
-            standby.stop_serving_all()
-            with ExitStack() as stack:
-                await bind_standby_nfqueues([container], stack)  # waits until the standby has closed its queue
-            await client.send(QUERY)
-            assert await resolver.recv(512) == QUERY
-
-    trio.run(main)
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_a_query_that_is_queued_during_the_handover_is_answered(container: int) -> None:
-    async def main() -> None:
-        resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
-        with resolver, client, ExitStack() as stack, trio.fail_after(DEADLINE_S):
-            (standby_queue,) = await bind_standby_nfqueues([container], stack)
-            await redirect_to_standby(container, RESOLVER)
-            await client.send(b"ours")
-            stack.enter_context(await open_dns_nfqueue(container, RESOLVER, is_handover=True))
-            async with trio.open_nursery() as standby:
-                standby.start_soon(serve_queries, standby_queue, {b"ours": b"weave"}.get, STANDBY_QUEUE)
-                assert await client.recv(512) == b"weave"
-                standby.cancel_scope.cancel()
-
-    trio.run(main)
-
-
-def test_the_handover_unblocks_the_resolver_if_the_policy_has_changed(container: int) -> None:
-    async def main() -> None:
-        resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
-        with resolver, client, trio.fail_after(DEADLINE_S):
-            (await open_dns_nfqueue(container, RESOLVER, is_blocked=True)).close()
-            await client.send(b"blocked")
-            (await open_dns_nfqueue(container, RESOLVER, is_handover=True)).close()
-            await client.send(b"admitted")
-            assert await resolver.recv(512) == b"admitted"
-
-    trio.run(main)
-
-
-@pytest.mark.parametrize(("family", "server"), [(socket.AF_INET, "192.0.2.53"), (socket.AF_INET6, "2001:db8::53")])
-def test_a_query_to_an_unroutable_server_is_answered_or_refused(container: int, family: int, server: str) -> None:
-    async def main() -> None:
-        with await open_dns_nfqueue(container, None) as queue, trio.fail_after(DEADLINE_S):
-            opened = run_in_netns(container, lambda: socket.socket(family, socket.SOCK_DGRAM))
-            async with trio.open_nursery() as router:
-                router.start_soon(serve_queries, queue, {b"ours": b"weave"}.get)
-                with trio.socket.from_stdlib_socket(opened) as client:
-                    await client.connect((server, 53))
-                    await client.send(b"ours")
-                    assert await client.recv(512) == b"weave"
-                    await client.send(QUERY)
-                    with suppress(ConnectionRefusedError):
-                        assert (await client.recv(512))[3] & 0xF == SERVFAIL
-                router.cancel_scope.cancel()
-
-    trio.run(main)
+                    assert (await client.recv(512)).endswith(WEB)
+                await client.send(PUBLIC_QUERY)
+                with suppress(ConnectionRefusedError):
+                    assert (await client.recv(512))[3] & 0xF == SERVFAIL

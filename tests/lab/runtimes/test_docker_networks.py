@@ -100,15 +100,20 @@ def test_a_replica_gets_its_own_ip_first_and_its_queries_are_counted(hosts: Dock
     for web, own_ip in webs.items():
         addresses = re.findall(r"Address: (10\.\S+)", docker.run("exec", web, "nslookup", "-type=a", "web."))
         assert (addresses[0], set(addresses)) == (own_ip, set(webs.values()))
-    assert hosts.net.report("h2")["DNS"]["Counters"]["queries_A"] >= before + len(webs)
+    probes.wait_for(
+        lambda: hosts.net.report("h2")["DNS"]["Counters"].get("queries_A", 0),
+        lambda count: count >= before + len(webs),
+        "the queries are not counted",
+        30.0,
+    )
 
 
-def list_standby_markers(hosts: DockerHosts, host: str) -> list[Path]:
-    return list(hosts.net.lab.socket(host).parent.glob("*-dns-standby.*"))
-
-
-@pytest.mark.parametrize("host", ["h1", "h2"], ids=["client's host", "server's host"])
-def test_names_resolve_while_a_router_restarts(hosts: DockerHosts, host: str) -> None:
+@pytest.mark.parametrize(
+    ("host", "signal_number"),
+    [("h1", signal.SIGTERM), ("h1", signal.SIGKILL), ("h2", signal.SIGTERM)],
+    ids=["client's host", "client's host crashes", "server's host"],
+)
+def test_names_resolve_while_a_router_restarts(hosts: DockerHosts, host: str, signal_number: int) -> None:
     docker, lab = hosts.docker["h1"], hosts.net.lab
     client = docker.service("one", "client")
 
@@ -117,20 +122,14 @@ def test_names_resolve_while_a_router_restarts(hosts: DockerHosts, host: str) ->
         return sorted(re.findall(r"Address: (10\.\S+)", output))
 
     webs = probes.wait_for(resolve, lambda addresses: len(addresses) == 3, "web does not resolve", 30.0)
-    lab.kill(host, signal.SIGTERM)
-    assert list_standby_markers(hosts, host)
+    lab.kill(host, signal_number)
     assert resolve() == webs  # no router runs
     lab.cut("h1", "h2")
     lab.start(host)
     assert resolve() == webs  # the router runs, and has not synced
     lab.heal()
     hosts.net.agreed("h1", "h2")
-    probes.wait_for(
-        lambda: (resolve(), list_standby_markers(hosts, host)),
-        lambda state: state == (webs, []),
-        "the router does not take over from the standby",
-        30.0,
-    )
+    assert resolve() == webs
 
 
 def test_a_static_ip_stays_reserved_for_its_container(hosts: DockerHosts) -> None:

@@ -11,8 +11,10 @@ import dns.rdatatype
 
 from weave.dns import RecordStore
 from weave.dns.answer import ContainerView
+from weave.dns.replica import StoreReplica, export_rows, export_settings
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.model.names import PeerName
+from weave.model.networks import NetworkMap
 
 ME = PeerName("7a:00:00:00:00:01")
 OTHER = PeerName("7a:00:00:00:00:02")
@@ -99,3 +101,10 @@ def rcode(message: dns.message.Message) -> str:
 
 def has_flag(message: dns.message.Message, flag: dns.flags.Flag) -> bool:
     return bool(message.flags & flag)
+
+
+def replicate(record_store: RecordStore, networks: NetworkMap | None = None) -> RecordStore:
+    """Return the copy of a store that the DNS process has."""
+    replica = StoreReplica(export_settings(record_store))
+    replica.replace_rows(export_rows(record_store, networks or NetworkMap(), is_synced=True))
+    return replica.store

@@ -4,8 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from tests.unit.dns.support import OTHER, intercept, make_query, rcode, read, records, small_catalogue
-from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
+from tests.unit.dns.support import OTHER, intercept, make_query, rcode, read, records, replicate, small_catalogue
 from weave.dns import RecordStore
 from weave.dns.labels import labels_of
 from weave.dns.own_domains import qualify_own_name
@@ -55,8 +54,8 @@ def test_answers(store: RecordStore, name: str, qtype: str, for_containers: str,
     assert ask(lan, name, qtype, "198.51.100.1") == "REFUSED"
 
 
-def test_the_standby_of_a_restarting_router_answers_containers(store: RecordStore) -> None:
-    restored = restore_snapshot(take_snapshot(store))
+def test_the_dns_process_answers_containers(store: RecordStore) -> None:
+    restored = replicate(store)
     query = make_query("x.apps.home.arpa", "A")
     assert records(read(intercept(restored, query.to_wire(), ""), query)) == ["A 10.32.0.5"]
     assert intercept(restored, make_query("other.home.arpa", "A").to_wire(), "") is None

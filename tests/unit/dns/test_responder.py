@@ -331,7 +331,7 @@ def large_responder(addresses: int = 120) -> Responder:
     record_store = small_catalogue()
     for number in range(addresses):
         register(record_store, PeerName("7a:00:00:00:00:01"), "big.weave.local.", f"10.40.{number}.1")
-    return Responder(record_store, clients=small_catalogue()._reverse_zone_cidrs)
+    return Responder(record_store, clients=small_catalogue().reverse_zone_cidrs)
 
 
 @pytest.mark.slow

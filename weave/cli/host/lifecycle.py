@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from weave.api.client import Client, Refused, Unreachable
+from weave.api.client import Client, NotRunning, Refused, Unreachable
 from weave.cli.common import print_json, router_client, socket_path, with_output_options
 from weave.cli.diagnosis.liveness import candidate_log_paths
 from weave.cli.removed_commands import removed_option_message
@@ -259,7 +259,13 @@ def _read_last_log_line(log: Path, start: int) -> str:
 @click.command(epilog="Example: weave stop")
 def stop() -> None:
     """Stop the router. Containers stay attached, and their traffic continues."""
-    _stop_router(wipe=False)
+    try:
+        _stop_router(wipe=False)
+    except NotRunning:
+        from weave.controllers.networks.dns_process_client import end_orphaned_dns_process
+
+        end_orphaned_dns_process(Path(router_client().socket_path))
+        raise
 
 
 def _stop_router(*, wipe: bool) -> None:

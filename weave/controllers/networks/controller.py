@@ -1,6 +1,7 @@
 """The networks of a host, as the Docker driver and the Podman driver use them."""
 
 from collections.abc import Callable, Collection, Iterable
+from pathlib import Path
 
 from store import Store
 from weave.api.findings import Finding
@@ -12,14 +13,13 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.allocation_timeouts import AllocationTimeouts
 from weave.controllers.networks.compose import duplicate_volume_findings
-from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.dns_views import DnsInterceptor
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.responder import Responder
+from weave.dns import DnsServer
 from weave.model.addresses import IPInterface, IPNetwork
 from weave.net import Endpoint
 
@@ -40,8 +40,8 @@ class NetworkController:
         ranges: tuple[IPNetwork, ...],
         used_addresses: Callable[[], Collection[IPInterface]],
         remote_endpoints: Callable[[], Iterable[Endpoint]],
-        dns_responder: Responder | None,
-        dns_standby: StandbyDnsProcess,
+        dns_server: DnsServer | None,
+        api_socket: Path,
         synced: InitialGossipSync,
     ) -> None:
         """`used_addresses` returns the addresses that are in use on any host.
@@ -54,7 +54,12 @@ class NetworkController:
         self.allocation_timeouts = AllocationTimeouts(registry, address_manager)
         self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnet_allocator)
         self.dns_interceptor = DnsInterceptor(
-            name_registrar, registry, endpoint_publisher, dns_standby, synced, dns_responder
+            name_registrar=name_registrar,
+            registry=registry,
+            endpoint_publisher=endpoint_publisher,
+            api_socket=api_socket,
+            synced=synced,
+            server=dns_server,
         )
         self._endpoint_publisher = endpoint_publisher
         self._list_remote_endpoints = remote_endpoints
@@ -70,7 +75,6 @@ class NetworkController:
             name="networks",
             restore_state=self.previous_addresses.load_stored_addresses,
             tasks=(self.dns_interceptor.run,),
-            on_graceful_shutdown=self.dns_interceptor.hand_over_to_standby,
             warnings=self._list_warnings,
             on_containers_changed=self._handle_containers_changed,
         )

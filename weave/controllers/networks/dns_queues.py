@@ -1,111 +1,151 @@
-"""Serve the DNS queues of all containers: repeated queries in C on one thread, and the others on the event loop.
+"""Answer the DNS queries in the containers' NFQUEUEs. This module runs in the DNS process, and imports little.
 
-    NFQUEUE sockets ──► thread ── cached ──► verdict
-                          └── not cached ──► event loop: `Responder` answers and caches, and starts the thread again
+    NFQUEUE socket ──► cached in C, or else `Responder` ──► a reply through a raw socket, and the verdict NF_DROP
+                                                       └──► not weave's name: the verdict NF_ACCEPT
 
-A wake-up of the event loop costs more than Docker's whole answer, and a public name would wait for it too.
-Without the C library, each queue is served on the event loop.
+Without the C library, `Responder` answers every query.
 """
 
-import select
+import errno
+import os
 import socket
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing, nullcontext
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from select import POLLIN, poll
 
-import trio
-
-from weave.controllers.networks.dns_intercept import Answer, answer_burst, check_queue_error, serve_queries
+from weave.controllers.networks.dns_ruleset import build_reply_packet, extract_query, is_from_loopback_to_remote_ip
 from weave.dns.answer import ContainerView
+from weave.dns.limits import MAX_QUEUED_QUERIES, QUEUE_BURST, QUEUE_DATAGRAM_BYTES
+from weave.dns.message import BadQuery, NotAQuery, parse_query
 from weave.dns.queue_cache import QueueCache, cache_key_suffix
+from weave.dns.relay import build_servfail
 from weave.dns.responder import Responder
-from weave.errors import EnvironmentFailure, WeaveError
+from weave.netlink.codec import encode_message, read_error, split_datagram
+from weave.netlink.constants import NLMSG_ERROR
+from weave.netlink.packet_queue import NF_ACCEPT, NF_DROP, QueuedPacket, read_queued_packets, set_verdict
+
+_FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
+_DESTINATION = {4: slice(16, 20), 6: slice(24, 40)}
 
 
-@dataclass(slots=True)
-class _Queue:
-    queue_socket: socket.socket
-    answer: Answer
-    failed: trio.Event = field(default_factory=trio.Event)
-    error: WeaveError | None = None
+@dataclass(frozen=True, slots=True)
+class QueueSockets:
+    """The sockets in one container's network namespace. They keep the namespace alive."""
+
+    queue: socket.socket
+    raw_ipv4: socket.socket
+    raw_ipv6: socket.socket | None = None
+
+    def __iter__(self) -> Iterator[socket.socket]:
+        return filter(None, (self.queue, self.raw_ipv4, self.raw_ipv6))
+
+    def close(self) -> None:
+        """Close the sockets."""
+        for opened in self:
+            opened.close()
+
+
+def open_raw_sockets(queue: socket.socket) -> QueueSockets:
+    """Open the sockets for the replies to a queue, in the current network namespace; raise `OSError` on failure."""
+    kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+    raw_ipv4 = socket.socket(socket.AF_INET, kind, socket.IPPROTO_RAW)
+    try:
+        return QueueSockets(queue, raw_ipv4, socket.socket(socket.AF_INET6, kind, socket.IPPROTO_RAW))
+    except OSError as exc:
+        if exc.errno == errno.EAFNOSUPPORT:
+            return QueueSockets(queue, raw_ipv4)
+        raw_ipv4.close()
+        raise
+
+
+def raise_netlink_error(datagram: bytes) -> None:
+    """Raise `OSError` if a netlink datagram of a queue reports an error."""
+    for notice in split_datagram(datagram):
+        if notice.message_type == NLMSG_ERROR and (code := read_error(notice)[0]) not in (0, errno.ENOENT):
+            raise OSError(code, os.strerror(code))  # ENOENT: a packet was removed before its verdict
 
 
 class DnsQueueServer:
-    """Answers the queries in the containers' NFQUEUEs."""
+    """Gives the verdicts and the replies for all queues."""
 
     def __init__(self, responder: Responder) -> None:
         self._responder = responder
-        self._cache: QueueCache | None = None
-        self._queues_by_descriptor: dict[int, _Queue] = {}
-        self._thread_lock = trio.StrictFIFOLock()
-        """Locked while the thread may use the sockets."""
-        self._queue_added = trio.Event()
+        self._cache = QueueCache.create(responder.container_cache)
+        self._lost_reply_count = 0
 
-    @asynccontextmanager
-    async def open_nursery(self) -> AsyncIterator[trio.Nursery]:
-        """Provide the nursery for the tasks that call `serve`. The thread stops when the last of them has ended."""
-        self._cache = QueueCache.create(self._responder.container_cache)
-        with nullcontext() if self._cache is None else closing(self._cache):
-            async with trio.open_nursery() as nursery:
-                if self._cache is not None:
-                    nursery.start_soon(self._run_thread, self._cache)
-                yield nursery
+    def counters(self) -> Counter[str]:
+        """Return the counts of queries, under their names in the status report."""
+        counters = self._responder.counters()
+        counters["dropped_udp_replies"] = self._lost_reply_count + (self._cache.lost_reply_count if self._cache else 0)
+        return counters
 
-    def invalidate(self) -> None:
-        """Drop the cached replies. Call this method with every change of the records, or of a container's view."""
-        if self._cache is not None:
-            self._cache.invalidate()
-
-    async def serve(self, queue_socket: socket.socket, find_view: Callable[[], ContainerView]) -> None:
-        """Answer one container's queries until cancelled; raise `EnvironmentFailure` if its queue fails."""
-        cache, descriptor = self._cache, queue_socket.fileno()
-        key_suffix = b"" if cache is None else cache_key_suffix(descriptor)
-
-        def answer(query: bytes) -> bytes | None:
-            return self._responder.handle_intercepted_query(query, find_view(), key_suffix)
-
-        if cache is None:
-            await serve_queries(queue_socket, answer)
-            return
+    def serve_burst(self, sockets: QueueSockets, view: ContainerView) -> None:
+        """Answer some of a container's queued queries; raise `OSError` if the queue fails."""
         try:
-            cache.epoll.register(descriptor, select.EPOLLIN)
-        except OSError as exc:
-            raise EnvironmentFailure(f"cannot watch a container's DNS queue: {exc.strerror}") from exc
-        queue = self._queues_by_descriptor[descriptor] = _Queue(queue_socket, answer)
-        self._queue_added.set()
-        try:
-            await queue.failed.wait()
-            assert queue.error is not None
-            raise queue.error
-        finally:
-            cache.epoll.unregister(descriptor)
-            cache.interrupt()
-            # No deadline: the thread returns within one burst, and must not read from a descriptor that is reused.
-            with trio.CancelScope(shield=True):
-                async with self._thread_lock:
-                    del self._queues_by_descriptor[descriptor]
-                    cache.invalidate()  # the next container may get the same descriptor
-
-    async def _run_thread(self, cache: QueueCache) -> None:
-        limiter = trio.CapacityLimiter(1)
-        while True:
-            if not self._queues_by_descriptor:
-                self._queue_added = trio.Event()
-                await self._queue_added.wait()
-            async with self._thread_lock:
-                if self._queues_by_descriptor:
-                    descriptor, datagram = await trio.to_thread.run_sync(cache.serve, limiter=limiter)
-                    cache.reset()
-                    if datagram:
-                        self._handle_miss(self._queues_by_descriptor[descriptor], datagram)
-
-    @staticmethod
-    def _handle_miss(queue: _Queue, datagram: bytes | OSError) -> None:
-        try:
-            if isinstance(datagram, OSError):
-                check_queue_error(datagram)
+            if self._cache is None:
+                datagram = _receive(sockets.queue)
             else:
-                answer_burst(queue.queue_socket, datagram, queue.answer)
-        except WeaveError as exc:
-            queue.error = exc
-            queue.failed.set()
+                datagram = self._cache.serve_burst(sockets.queue.fileno(), sockets.raw_ipv4.fileno())
+            if datagram:
+                self._answer_in_python(sockets, view, datagram)
+        except OSError as exc:
+            if exc.errno != errno.ENOBUFS:  # the kernel has dropped queries, which clients repeat
+                raise
+
+    def drain(self, sockets: QueueSockets, view: ContainerView) -> None:
+        """Answer all queued queries; raise `OSError` if the queue fails."""
+        readable = poll()
+        readable.register(sockets.queue, POLLIN)
+        for _ in range(MAX_QUEUED_QUERIES):
+            if not readable.poll(0):
+                return
+            self.serve_burst(sockets, view)
+
+    def _answer_in_python(self, sockets: QueueSockets, view: ContainerView, datagram: bytes) -> None:
+        """Answer a datagram and those that follow. A lookup's A and AAAA queries get their verdicts in one call."""
+        verdicts: list[bytes] = []
+        try:
+            while datagram:
+                raise_netlink_error(datagram)
+                verdicts += [self._answer_packet(sockets, view, packet) for packet in read_queued_packets(datagram)]
+                datagram = _receive(sockets.queue) if len(verdicts) < QUEUE_BURST else b""
+        finally:
+            if verdicts:
+                sockets.queue.send(b"".join(verdicts))
+
+    def _answer_packet(self, sockets: QueueSockets, view: ContainerView, packet: QueuedPacket) -> bytes:
+        """Send the reply if weave has one; return the verdict."""
+        query = extract_query(packet.data)
+        key_suffix = b"" if self._cache is None else cache_key_suffix(sockets.queue.fileno())
+        reply = self._responder.handle_intercepted_query(query, view, key_suffix) if query else None
+        if reply is None and query and is_from_loopback_to_remote_ip(packet.data):
+            reply = _build_servfail(query)
+        if reply is None:
+            return encode_message(set_verdict(packet, NF_ACCEPT), 0)
+        self._send_reply(sockets, build_reply_packet(packet.data, reply))
+        return encode_message(set_verdict(packet, NF_DROP), 0)
+
+    def _send_reply(self, sockets: QueueSockets, packet: bytes) -> None:
+        version = packet[0] >> 4
+        raw_socket = sockets.raw_ipv4 if version == 4 else sockets.raw_ipv6
+        assert raw_socket is not None, "a kernel without IPv6 queues no IPv6 packet"
+        try:
+            raw_socket.sendto(packet, (socket.inet_ntop(_FAMILIES[version], packet[_DESTINATION[version]]), 0))
+        except OSError:  # the container's own firewall or routes reject the reply
+            self._lost_reply_count += 1
+
+
+def _receive(queue_socket: socket.socket) -> bytes:
+    """Return the next netlink datagram; empty if there is none."""
+    try:
+        return queue_socket.recv(QUEUE_DATAGRAM_BYTES)
+    except BlockingIOError:
+        return b""
+
+
+def _build_servfail(query: bytes) -> bytes | None:
+    try:
+        return build_servfail(parse_query(query))
+    except (NotAQuery, BadQuery):
+        return None

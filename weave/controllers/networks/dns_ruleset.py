@@ -1,16 +1,16 @@
-"""The nftables rules that queue a container's DNS queries to the router, ahead of its name server. No I/O.
+"""The nftables rules that queue a container's DNS queries ahead of its name server, and the packets of replies. No I/O.
 
-    query to port 53 ──► queue ──► router ──► its reply, or the query continues to the name server
-                           └── no router ──► the name server
+    query to port 53 ──► queue ──► DNS process ──► its reply, or the query continues to the name server
+                           └── no reader ──► the name server
 
 With Docker, the rules match only Docker's resolver. It listens at 127.0.0.11 inside each container, and Docker DNATs
 port 53 of that address to another port, after weave's rules. With Podman, the rules match any name server.
 
-The router's replies are marked `notrack`. Otherwise conntrack would create an entry for a reply, match later queries
+weave's replies are marked `notrack`. Otherwise conntrack would create an entry for a reply, match later queries
 from the same port to that entry, and skip their DNAT to Docker's resolver.
 
 Docker's resolver forwards queries from the host's network, outside network policy. So in a container whose policies
-allow no DNS, a second chain drops all packets to that resolver. The router still answers for weave's names.
+allow no DNS, a second chain drops all packets to that resolver. weave still answers for weave's names.
 """
 
 from collections.abc import Sequence
@@ -33,14 +33,16 @@ from weave.netlink.nftables import (
     NFTA_RULE_CHAIN,
     NFTA_TABLE_NAME,
     NFTA_VERDICT_CODE,
+    get_chain,
     wrap_in_batch,
 )
 from weave.nft.hooks import QUERIES, lookup_base_chain
-from weave.nft.routing import DNS_QUEUE
 from weave.system.checksum import checksum, with_checksum
 
 CHAIN = "queries"
 BLOCK_CHAIN = "block_resolver"
+LEGACY_CHAIN = "source"
+"""Only the first releases had this chain. They redirected the queries by DNAT, in the same table."""
 _NFPROTO = {4: 2, 6: 10}
 _HOOK_NUMBERS = {"input": 1, "output": 3}
 _NFT_MSG_DELCHAIN = 5
@@ -67,13 +69,13 @@ _PORT = Struct(">H")
 
 
 def dns_intercept_transaction(
-    version: int, name_server: IPAddress | None, *, by_iptables: bool, queue: int = DNS_QUEUE, is_handover: bool = False
+    version: int, name_server: IPAddress | None, *, by_iptables: bool, queue: int, replaces_table: bool = False
 ) -> Sequence[Message]:
     """Return the nftables transaction that sends DNS queries to the NFQUEUE, replacing an earlier router's rules.
 
     The rules match the queries of one IP version to `name_server`, or to any server if it is None.
     Some kernels have only the NFQUEUE target of iptables. With `by_iptables`, the rules use that target.
-    A handover between the router and the standby keeps the chain, because deleting a chain drops the queued packets.
+    Without `replaces_table`, the chain is kept, because deleting a chain drops the queued packets.
     """
     table = _table_header(version)
     replies = [*_dns_match_expressions(name_server, _SOURCE_AT[version], 0), _pack_expression("notrack")]
@@ -86,7 +88,7 @@ def dns_intercept_transaction(
         Message(_nft_message_type(_NFT_MSG_DELTABLE), 0, table),
     ]
     return wrap_in_batch(
-        [*([] if is_handover else replace_table), *_chain_messages(version, CHAIN, [replies, queries])]
+        [*(replace_table if replaces_table else []), *_chain_messages(version, CHAIN, [replies, queries])]
     )
 
 
@@ -107,6 +109,11 @@ def resolver_unblock_transaction(resolver: IPAddress) -> Sequence[Message]:
     """
     chain = _table_header(resolver.version) + string_attribute(NFTA_CHAIN_NAME, BLOCK_CHAIN)
     return wrap_in_batch([Message(_nft_message_type(_NFT_MSG_DELCHAIN), 0, chain)])
+
+
+def get_dns_chain(version: int, name: str) -> Message:
+    """Return the request for a chain of the table. The request fails with ENOENT if there is none."""
+    return get_chain(_NFPROTO[version], QUERIES[version].name, name)
 
 
 def _table_header(version: int) -> bytes:

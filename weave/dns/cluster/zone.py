@@ -16,6 +16,7 @@ This module handles names and records, not DNS messages.
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import TypeAlias, TypeVar
 
 from weave.dns import rtypes
@@ -58,7 +59,7 @@ class ClusterZone:
             ((b"pod", *self.apex), 0, b""),
             ((b"dns-version", *self.apex), rtypes.TXT, bytes((len(version),)) + version),
         ):
-            self._add(record)
+            self.add_record(record)
 
     @property
     def service_count(self) -> int:
@@ -68,11 +69,11 @@ class ClusterZone:
     def set_service_records(self, key: str, service: ClusterService | None) -> None:
         """Replace the records of a service; None deletes them."""
         for record in self._records_by_service.pop(key, ()):
-            self._remove(record)
+            self.remove_record(record)
         if service is not None:
             self._records_by_service[key] = tuple(_records_of(service, self.apex, is_clusterset=self._is_clusterset))
             for record in self._records_by_service[key]:
-                self._add(record)
+                self.add_record(record)
 
     def lookup(self, name: Labels, qtype: int) -> LookupResult:
         """Look up a lower-case name and a record type. A CNAME matches every type."""
@@ -107,13 +108,19 @@ class ClusterZone:
             return LookupResult(LookupOutcome.NODATA, self.apex)
         return LookupResult(LookupOutcome.RECORDS, self.apex, _TYPE_OF[address.version], (address.packed,))
 
-    def _add(self, record: Record) -> None:
+    def list_service_records(self) -> Iterator[Record]:
+        """Yield the records of all services."""
+        return chain.from_iterable(self._records_by_service.values())
+
+    def add_record(self, record: Record) -> None:
+        """Add one record, or another reference to it."""
         name, rtype, data = record
         self._rrsets[name, rtype][data] += 1
         for depth in range(len(name)):
             self._subtree_record_counts[name[depth:]] += 1
 
-    def _remove(self, record: Record) -> None:
+    def remove_record(self, record: Record) -> None:
+        """Remove one reference to a record."""
         name, rtype, data = record
         _decrement(self._rrsets[name, rtype], data)
         if not self._rrsets[name, rtype]:

@@ -5,10 +5,9 @@ from pathlib import Path
 
 from tests.unit.controllers.host import ME, RANGE, FakeHost, FakeMesh
 from weave.controllers.networks.controller import NetworkController
-from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.responder import Responder
+from weave.dns import DnsConfig, DnsServer
 from weave.hooks import QueryHook
 from weave.model.addresses import IPNetwork
 
@@ -42,8 +41,8 @@ def build_networks(home: FakeHost, ranges: Sequence[IPNetwork] = (RANGE,)) -> Ne
         runtime_inventory=home.runtime_inventory,
         ranges=tuple(ranges),
         remote_endpoints=tuple,
-        dns_responder=Responder(home.record_store),
-        dns_standby=StandbyDnsProcess(Path("/nonexistent/weave.sock")),
+        dns_server=DnsServer(home.record_store, DnsConfig()),
+        api_socket=Path("/nonexistent/weave.sock"),
         synced=InitialGossipSync(ME, expects_peers=False),
         used_addresses=lambda: [
             *home.address_manager.allocated_interfaces(),

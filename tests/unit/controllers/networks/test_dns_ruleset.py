@@ -3,7 +3,7 @@
 from weave.controllers.networks.dns_ruleset import build_reply_packet, dns_intercept_transaction, extract_query
 from weave.netlink.codec import KernelReply, Message, encode_message
 from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table_name
-from weave.netlink.packet_queue import QueuedPacket, accept_packet, read_queued_packets
+from weave.netlink.packet_queue import NF_ACCEPT, QueuedPacket, read_queued_packets, set_verdict
 from weave.system.checksum import checksum
 
 # Captured in a container: `nslookup web` asks 127.0.0.11.
@@ -30,9 +30,9 @@ def test_what_is_no_udp_packet_carries_no_query() -> None:
 
 
 def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:
-    messages = dns_intercept_transaction(4, None, by_iptables=False)
+    messages = dns_intercept_transaction(4, None, by_iptables=False, queue=6783)
     assert NFT_QUEUE in messages[-2].body
-    assert b"NFQUEUE" in dns_intercept_transaction(4, None, by_iptables=True)[-2].body
+    assert b"NFQUEUE" in dns_intercept_transaction(4, None, by_iptables=True, queue=6783)[-2].body
     rules = [message for message in messages if message.message_type & 0xFF == NFT_MSG_NEWRULE]
     assert {changed_table_name(KernelReply(rule.message_type, 0, 0, rule.body)) for rule in rules} == {"weave_names"}
 
@@ -40,5 +40,5 @@ def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:
 def test_packets_are_read_from_what_the_kernel_sends() -> None:
     body = bytes.fromhex("0200 1a7f 0b000100 0000002a 080003 00 0d000a00") + b"the packet\0\0\0"[:9] + bytes(3)
     [packet] = read_queued_packets(encode_message(Message(3 << 8, 0, body), 0))
-    assert packet == QueuedPacket(bytes.fromhex("0000002a"), b"the packe")
-    assert bytes.fromhex("00000001 0000002a") in accept_packet(6783, packet).body
+    assert packet == QueuedPacket(6783, bytes.fromhex("0000002a"), b"the packe")
+    assert bytes.fromhex("00000001 0000002a") in set_verdict(packet, NF_ACCEPT).body

@@ -8,6 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
+from tests.unit.dns.support import replicate
 from tests.unit.dns.test_dns_service_names import found, record_store
 from tests.unit.features.traffic.services.definitions.test_definitions import VIA
 from tests.unit.features.traffic.services.host import Host
@@ -18,13 +19,13 @@ from weave.api.services import parse_service_label, service_add_command
 from weave.api.severity import BROKEN
 from weave.api.via import FORWARDER_LABEL
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
-from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
 from weave.errors import LocalError
 from weave.features.traffic.services.backends import local_backends
 from weave.features.traffic.services.definitions import commands
 from weave.features.traffic.services.findings import START_S
 from weave.features.traffic.services.gossip import BackendState
-from weave.model.addresses import parse_address, parse_ip_interface, parse_network
+from weave.model.addresses import ip_network, parse_address, parse_ip_interface, parse_network
+from weave.model.networks import NetworkMap
 
 
 @pytest.fixture
@@ -63,7 +64,7 @@ async def test_a_projects_own_container_keeps_its_name(host: Host, autojump_cloc
     common, project, container = map(parse_address, ("10.32.0.9", "10.40.1.9", "10.40.1.1"))
     names = record_store()
     names.set_service_ips("web", [common, project], is_fallback=True)
-    for store in (names, restore_snapshot(take_snapshot(names))):
+    for store in (names, replicate(names, NetworkMap({ip_network("10.40.1.0/24"): "back"}))):
         assert (found(store, ""), found(store, "back")) == ([str(common)], [str(container)])
 
 
