@@ -84,6 +84,17 @@ async def test_a_restarted_router_closes_and_then_identifies_a_stored_attachment
             assert only_container(host) == ("c0ffee", LABELS)
 
 
+async def test_a_further_interface_of_an_identified_container_gets_its_labels(autojump_clock: MockClock) -> None:
+    docker = SilentDocker(is_new=False)
+    async with fake_host() as host, running_driver(host, docker) as driver:
+        await join(driver)
+        docker.serve()
+        await trio.sleep(10)
+        docker.is_silent = True
+        await join(driver, ENDPOINT[:-1] + "f")  # the same sandbox
+        assert [(row.container, row.labels) for row in host.containers.attachments()] == [("c0ffee", LABELS)] * 2
+
+
 async def test_a_container_with_too_many_labels_is_closed_and_reported(autojump_clock: MockClock) -> None:
     docker = SilentDocker(is_new=True)
     async with fake_host() as host, running_driver(host, docker) as driver:

@@ -363,7 +363,6 @@ class DockerDriver:
         path = _read_string(request, "SandboxKey")
         joining = await self._daemon.find_joining_container(_read_string(request, "NetworkID"), endpoint)
         created = self._endpoints.get(endpoint) or self._rebuild_endpoint_from_docker(joining)
-        labels = await self._choose_labels(joining)
         sandbox = self._sandboxes.find_or_register(path, joining)
         present = [
             attachment
@@ -382,7 +381,7 @@ class DockerDriver:
             mac=created.mac,
             address_requests=tuple(map(StaticIpRequest, created.addresses)),
             fqdns=() if joining is None else self._network_controller.dns_interceptor.names_to_fqdns([joining.name]),
-            labels=labels,
+            labels=await self._choose_labels(joining, present),
             network=DOCKER_PREFIX + endpoint,
             network_name=self._find_network_name(_read_string(request, "NetworkID"), joining),
             multicast_route=False,
@@ -432,7 +431,10 @@ class DockerDriver:
         registered = self._network_controller.registry.docker_network_name(network_id)
         return registered or ("" if joining is None else joining.network_name)
 
-    async def _choose_labels(self, joining: JoiningContainer | None) -> Labels:
+    async def _choose_labels(self, joining: JoiningContainer | None, present: Sequence[ContainerAttachment]) -> Labels:
+        """Return the labels for a new interface of a container that has the interfaces `present`."""
+        if joining is None and present and not is_provisional(present[0]):
+            return present[0].all_labels
         if joining is None:
             return await self._policy_label_record.choose_provisional(is_docker_starting=self._daemon.is_starting)
         labels = await inherit_policy_labels(self._daemon.engine, joining.container_id, joining.labels)

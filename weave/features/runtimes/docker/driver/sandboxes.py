@@ -168,7 +168,7 @@ class SandboxTracker:
 
         An endpoint with a provisional container id stops at `LINK_UP`, until `identify` and `resume_start`.
         """
-        is_identified = bool(sandbox.container_name)
+        joined = sandbox.attach_specs.get(endpoint)
         with trio.fail_after(START_DEADLINE_S):
             await interface_names.wait_until_gone_from_host(temporary_ifname)
             while not await self._configure_if_up(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
@@ -178,7 +178,7 @@ class SandboxTracker:
         # A restarted container has its previous IP with a new MAC.
         await _run_in_netns(sandbox.netns, partial(_announce_addresses, sandbox.attach_specs[endpoint]))
         sandbox.advance(endpoint, StartPhase.LINK_UP)
-        if not is_identified:
+        if joined is None or joined.container.startswith(PROVISIONAL):
             return
         sandbox.advance(endpoint, StartPhase.IDENTIFIED)
         if spec := await self._wait_for_process(sandbox, endpoint):
