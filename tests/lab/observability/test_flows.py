@@ -7,6 +7,7 @@ web  scanner             db
 import json
 import signal
 import sys
+import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -14,6 +15,7 @@ import pytest
 
 from tests.lab.world import LAB, SECRET, World, names_of, sleeve_only, world
 from tests.scripts import read_script
+from weave.features.flows.collector import FRESH_S
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
@@ -109,6 +111,22 @@ def test_flows_keep_the_name_of_a_removed_container(net: World) -> None:
         net.python("brief", CONNECT, db[4], str(PORT), "2")
         expect(net, "h2", expected, "--from", "brief")
     assert counts(net, "h2", "--from", "brief") == expected
+
+
+def test_refused_connections_do_not_refresh_a_flow(net: World) -> None:
+    db, port = addresses(net, "db")[4], str(PORT + 1)
+    with probes.run_in_background(net.lab, "db", sys.executable, "-ISuc", SERVE, port) as server:
+        assert server.stdout is not None
+        assert server.stdout.readline() == "up\n"
+        net.python("web", CONNECT, db, port, "1")
+        expect(net, "h1", {("web", db, "tcp", PORT + 1): 1}, "--port", port)
+    time.sleep(2 * FRESH_S)  # the next poll has the end of the connection
+    [before] = flows(net, "h1", "--port", port)
+    assert "ConnectionRefusedError" in net.lab.execute("web", sys.executable, "-ISc", CONNECT, db, port, "1").stderr
+    time.sleep(2 * FRESH_S)
+    [after] = flows(net, "h1", "--port", port)
+    assert after["Bytes"] == before["Bytes"]
+    assert after["SecondsAgo"] > before["SecondsAgo"]
 
 
 def test_a_port_scan_affects_nothing_else(net: World) -> None:

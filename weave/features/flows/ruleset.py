@@ -7,7 +7,8 @@
         probes4, probes6              client . client port of the probes of `weave check`, which start no flow
         foreign_ports                 the ifindexes of the containers' ports on Docker's and Podman's bridges
 
-A TCP connection is counted when it is accepted (SYN and ACK), so attempts to reach a closed port do not count. A UDP
+A TCP connection is counted when it is accepted (SYN and ACK), so attempts to reach a closed port do not count. A SYN
+or an RST adds no bytes either: it would refresh a flow that policy now denies, or whose server has gone. A UDP
 flow is counted at its first packet. The client's host does the counting; for a client outside weave, the server's host
 does. New UDP flows are counted at a limited rate, so that a port scan does not fill the sets. A full set
 accepts no new elements; packets are not affected.
@@ -43,19 +44,27 @@ PROBE_TIMEOUT = "5s"
 PROTOCOLS = {IPPROTO_TCP: "tcp", IPPROTO_UDP: "udp"}
 
 _ACCEPTED = f"meta l4proto {IPPROTO_TCP} tcp flags & (syn | ack) == (syn | ack)"
+_IS_SYN_OR_RST = f"meta l4proto {IPPROTO_TCP} tcp flags & (syn | rst) != 0"
 _IS_UDP = f"meta l4proto {IPPROTO_UDP}"
 _TOO_MANY = "limit rate over 300/second burst 3000 packets accept"
 _PROBE = "{probe_ttl} update @probes{version} {{ {sender} }} accept"
 _PROBE_REPLY = "{receiver} @probes{version} accept"
-_ARRIVING = (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept", _PROBE, f"{_IS_UDP} goto served_udp")
+_ARRIVING = (
+    f"{_IS_SYN_OR_RST} goto opening_tcp",
+    "{reply} @carried{version} accept",
+    _PROBE,
+    f"{_IS_UDP} goto served_udp",
+)
 _BETWEEN_CONTAINERS = (
-    f"{_ACCEPTED} goto opened_tcp",
+    f"{_IS_SYN_OR_RST} goto opening_tcp",
     "{request} @carried{version} accept",
     "{reply} @carried{version} accept",
     _PROBE,
     f"{_IS_UDP} goto opened_udp",
 )
 _CHAINS = {
+    "opening_tcp": (f"{_ACCEPTED} goto opened_tcp", _PROBE),
+    "serving_tcp": (f"{_ACCEPTED} goto served_tcp", _PROBE),
     "opened_tcp": (
         _PROBE_REPLY,
         "update @opened{version} {{ {reply} counter }} update @carried{version} {{ {reply} counter }}",
@@ -75,12 +84,12 @@ _CHAINS = {
     ),
     "sent_udp": ("{reply} @served{version} accept", "goto opened_udp"),
     "outbound": (
+        f"{_IS_SYN_OR_RST} goto serving_tcp",
         "{request} @carried{version} accept",
         _PROBE,
-        f"{_ACCEPTED} goto served_tcp",
         f"{_IS_UDP} goto sent_udp",
     ),
-    "from_proxy": (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept"),
+    "from_proxy": (f"{_IS_SYN_OR_RST} goto opening_tcp", "{reply} @carried{version} accept"),
     "same_host": (
         f"meta iifgroup {HTTP_PROXY_GROUP} goto from_proxy",
         f'iifname != "{HOST_PREFIX}*" goto foreign_bridge',
