@@ -1,7 +1,7 @@
 """Flows: the recent connections between endpoints, as the JSON of `GET /flows`; filters and merging."""
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from math import inf
@@ -39,6 +39,8 @@ class FlowEndpointReport(TypedDict):
     NickName: str
     """The nickname of the endpoint's host; empty for an external address."""
     ContainerID: str
+    Workload: NotRequired[str]
+    """PROJECT/SERVICE, for a container of Compose. `Name` may be an alias, which other projects use too."""
 
 
 class FlowReport(TypedDict):
@@ -94,7 +96,7 @@ class FlowQuery:
     """A filter for flows. An empty field matches all flows."""
 
     source: str = ""
-    """An address, a subnet, a name, a pod, a host, or the beginning of a container's id."""
+    """An address, a subnet, a name, a pod, a workload, a host, or the beginning of a container's id."""
     destination: str = ""
     port: str = ""
     """The server port: `5432`, `tcp/5432` or `5432/tcp`."""
@@ -136,6 +138,8 @@ def _matches_service_or_endpoint(
 
 def _matches_endpoint(selector: str, endpoint: FlowEndpointReport) -> bool:
     if not selector or selector in (endpoint["Name"], endpoint["NickName"], endpoint["Address"]):
+        return True
+    if selector in (endpoint["ContainerID"], endpoint.get("Workload")):
         return True
     if len(selector) >= MIN_PREFIX_CHARACTERS and endpoint["ContainerID"].startswith(selector):
         return True
@@ -192,16 +196,32 @@ def merge_flows(
     }
 
 
+def collect_workloads(endpoints: Iterable[FlowEndpointReport]) -> dict[str, str]:
+    """Map container ids to workloads. The encoded endpoints have no such field, so that older routers can read them."""
+    return {endpoint["ContainerID"]: endpoint["Workload"] for endpoint in endpoints if "Workload" in endpoint}
+
+
+def build_flow_endpoint(columns: Sequence[str], workloads: Mapping[str, str]) -> FlowEndpointReport:
+    """Return the endpoint with an encoded name, address, nickname and container id."""
+    name, address, nickname, container = columns
+    endpoint: FlowEndpointReport = {"Name": name, "Address": address, "NickName": nickname, "ContainerID": container}
+    if workload := workloads.get(container):
+        endpoint["Workload"] = workload
+    return endpoint
+
+
 def flow_group_key(client: FlowEndpointReport, server: FlowEndpointReport, protocol: str, port: int) -> PairKey:
     """Return a key for grouping flows by client, server, protocol, port and address family.
 
-    All pods of one workload count as one client or server.
+    All containers of one workload count as one client or server.
     """
     return _workload_or_address(client), _workload_or_address(server), protocol, port, ":" in server["Address"]
 
 
 def _workload_or_address(endpoint: FlowEndpointReport) -> str:
-    return workload_name_of(endpoint["Name"]) if endpoint["ContainerID"] else endpoint["Address"]
+    if not endpoint["ContainerID"]:
+        return endpoint["Address"]
+    return endpoint.get("Workload") or workload_name_of(endpoint["Name"])
 
 
 def _connection_key(flow: FlowReport) -> tuple[str, str, str, int]:

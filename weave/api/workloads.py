@@ -63,6 +63,11 @@ def identify_workload(container: str, names: Sequence[str], labels: Labels) -> C
     return ContainerWorkload(name, f"{namespace}/{workload}" if namespace else workload, namespace)
 
 
+def compose_workload_of(labels: Labels) -> str:
+    """Return PROJECT/SERVICE; empty if Compose did not create the container."""
+    return "/".join(compose_service_of(labels) or ())
+
+
 def _identify_nomad_group(allocation: str, labels: Labels) -> ContainerWorkload:
     """Return the workload JOB/GROUP, or JOB.NAMESPACE/GROUP outside Nomad's default namespace."""
     namespace, job, group = (labels[key] for key in _NOMAD_LABELS)
@@ -150,6 +155,8 @@ def workloads_by_address(report: Report) -> dict[str, str]:
 
 def workload_of_flow_endpoint(endpoint: FlowEndpointReport, workloads: Mapping[str, str]) -> str:
     """Return the workload of a flow's client or server. A removed container is grouped by its name."""
+    if "Workload" in endpoint:
+        return endpoint["Workload"]
     if endpoint["Address"] in workloads:
         return workloads[endpoint["Address"]]
     if endpoint["ContainerID"] == EXPOSE:
@@ -191,11 +198,30 @@ def _merge_flow_group(flows: Sequence[FlowReport], workloads: Mapping[str, str])
 def _merge_endpoints(endpoints: Sequence[FlowEndpointReport], workloads: Mapping[str, str]) -> FlowEndpointReport:
     """Merge the flow endpoints of one workload into one endpoint.
 
-    The merged name includes the number of containers, as in `web (3)`. A single container keeps its own name.
+    The merged name has the number of containers and their host, as in `web (3) on h1`. Outside Compose, a single
+    container keeps its own name.
     """
-    count = len({(end["ContainerID"], end["NickName"]) for end in endpoints})
-    return (
-        endpoints[0]
+    first, count = endpoints[0], len({(end["ContainerID"], end["NickName"]) for end in endpoints})
+    name = (
+        first.get("Workload", first["Name"])
         if count == 1
-        else {**endpoints[0], "Name": f"{workload_of_flow_endpoint(endpoints[0], workloads)} ({count})"}
+        else f"{workload_of_flow_endpoint(first, workloads)} ({count})"
     )
+    if first["ContainerID"] in ("", EXPOSE):
+        return {**first, "Name": name}
+    hosts = {end["NickName"] for end in endpoints}
+    place = first["NickName"] if len(hosts) == 1 else f"{len(hosts)} hosts"
+    return {**first, "Name": f"{name} on {place}"}
+
+
+def name_flow_containers(report: FlowsReport) -> FlowsReport:
+    """Name each container by its workload and host. Its IP distinguishes the replicas of Compose."""
+
+    def rename(endpoint: FlowEndpointReport) -> FlowEndpointReport:
+        named = _merge_endpoints([endpoint], {})
+        return {**named, "Name": f"{named['Name']} ({named['Address']})"} if "Workload" in named else named
+
+    return {
+        **report,
+        "Flows": [{**row, "From": rename(row["From"]), "To": rename(row["To"])} for row in report["Flows"]],
+    }

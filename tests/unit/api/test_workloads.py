@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.page.networks import Network
-from weave.api.workloads import group_flows_by_workload, identify_workload, workloads_by_address
+from weave.api.workloads import group_flows_by_workload, identify_workload, name_flow_containers, workloads_by_address
 from weave.model.labels import NAMESPACE, POD_NAME, POD_NAMESPACE
 
 COMPOSE = {"com.docker.compose.project": "shop", "com.docker.compose.service": "web"}
@@ -38,7 +38,7 @@ def test_denied_and_allowed_flows_are_merged_separately():
     assert [
         (flow["From"]["Name"], flow["To"]["Name"], flow["Connections"], flow["Bytes"], flow["Verdict"])
         for flow in flows
-    ] == [("web (2)", "db-1", 25, 200, "allowed"), ("web-3", "db-1", 12, None, "denied")]
+    ] == [("web (2) on 2 hosts", "db-1 on h2", 25, 200, "allowed"), ("web-3 on h1", "db-1 on h2", 12, None, "denied")]
 
 
 def test_hosts_are_one_group():
@@ -49,4 +49,16 @@ def test_hosts_are_one_group():
     ]
     net.connect(net.add("web", 2), hosts, 53)
     [flow] = group_flows_by_workload(net.flows.reply, workloads_by_address(net.the_report))["Flows"]
-    assert (flow["From"]["Name"], flow["To"]["Name"]) == ("web (2)", "hosts (2)")
+    assert (flow["From"]["Name"], flow["To"]["Name"]) == ("web (2) on 2 hosts", "hosts (2)")
+
+
+def test_a_compose_container_is_named_by_its_workload_and_not_by_an_alias():
+    net = Network(2)
+    web, db = (
+        [{"Name": "alias", "Address": f"10.40.0.{number}", "NickName": "h2", "ContainerID": name, "Workload": name}]
+        for number, name in ((1, "blog/web"), (2, "blog/db"))
+    )
+    net.connect(web, db, 5432)
+    [grouped] = group_flows_by_workload(net.flows.reply, {})["Flows"]
+    [single] = name_flow_containers(net.flows.reply)["Flows"]
+    assert (grouped["To"]["Name"], single["To"]["Name"]) == ("blog/db on h2", "blog/db on h2 (10.40.0.2)")

@@ -62,8 +62,8 @@ def flows(
 ) -> None:
     """List the recent connections of all hosts, newest first.
 
-    On a terminal, containers are grouped by workload: `web (3)` is three containers of the workload web. BYTES is the
-    sum of both directions. Bytes are not counted for clients outside the container network.
+    On a terminal, containers are grouped by workload: `web (3) on h1` is three containers of the workload web. BYTES is
+    the sum of both directions. Bytes are not counted for clients outside the container network.
     """
     from weave.api.flows import parse_duration
     from weave.api.text.flows import render_flows
@@ -79,7 +79,8 @@ def flows(
     }
     fetch = partial(_fetch_flows, {name: word for name, word in given.items() if word})
 
-    render = render_flows if by_container or detect_terminal() is None else _render_by_workload
+    render_for_terminal = _render_by_container if by_container else _render_by_workload
+    render = render_flows if detect_terminal() is None else render_for_terminal
     if is_watching:
         watch_page("weave flows", lambda: format_ports_for_output(render(fetch())))
         return
@@ -117,6 +118,13 @@ def _workload_addresses(name: str) -> set[str]:
     return {address for endpoint in endpoints for address in endpoint_ips(endpoint)}
 
 
+def _render_by_container(flows_report: "FlowsReport") -> str:
+    from weave.api.text.flows import render_flows
+    from weave.api.workloads import name_flow_containers
+
+    return render_flows(name_flow_containers(flows_report))
+
+
 def _render_by_workload(flows_report: "FlowsReport") -> str:
     """Render flows with one row for each pair of workloads, port and verdict."""
     from weave.api.text.flows import render_flows
@@ -124,7 +132,7 @@ def _render_by_workload(flows_report: "FlowsReport") -> str:
 
     grouped = group_flows_by_workload(flows_report, workloads_by_address(router_client().report()))
     if len(grouped["Flows"]) == len(flows_report["Flows"]):
-        return render_flows(flows_report)
+        return render_flows(grouped)
     count = len(flows_report["Flows"])
     return f"{render_flows(grouped)}Grouped by workload. To list all {count} flows, add --containers.\n"
 

@@ -3,7 +3,7 @@
 The flow store counts the connections of one hour. The history keeps only the time of each flow's last connection, so
 that nightly and weekly traffic is also listed. It uses wall-clock times, because it survives reboots.
 
-The pods of one workload count as one client or server. Otherwise a job that runs every minute would fill the history.
+The containers of one workload count as one client or server. Otherwise a frequent job would fill the history.
 """
 
 import json
@@ -11,11 +11,21 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import nsmallest
 
-from weave.api.flows import MAX_SINCE_S, FlowEndpointReport, FlowReport, PairKey, flow_group_key
+from weave.api.flows import (
+    MAX_SINCE_S,
+    FlowEndpointReport,
+    FlowReport,
+    PairKey,
+    build_flow_endpoint,
+    collect_workloads,
+    flow_group_key,
+)
 from weave.features.flows.aggregation import CountedFlow
 from weave.features.flows.ruleset import PROTOCOLS, decode_flow_key
 
 FORMAT = "weave flows 1"
+WORKLOAD_ROW = "workload"
+"""The protocol of a row that has only a container's id and workload. Older routers read it as an expired flow."""
 MAX_PAIRS = 20_000
 """The maximum number of flows in the history: about 6 MB on disk and 15 MB of memory."""
 
@@ -93,7 +103,12 @@ class FlowHistory:
 def encode_history(flows: Iterable[HistoryEntry]) -> Iterator[str]:
     """Encode the history file line by line, so that other threads can run in between."""
     yield f"{FORMAT}\n"
+    written: set[str] = set()
     for flow in flows:
+        for container, workload in collect_workloads((flow.client, flow.server)).items():
+            if container not in written:
+                written.add(container)
+                yield _encode_row([workload, "", "", container, "", "", "", "", WORKLOAD_ROW, 0, 0])
         row = [
             *_encode_endpoint(flow.client),
             *_encode_endpoint(flow.server),
@@ -101,7 +116,11 @@ def encode_history(flows: Iterable[HistoryEntry]) -> Iterator[str]:
             flow.port,
             round(flow.last_seen_at),
         ]
-        yield f"{json.dumps(row, separators=(',', ':'))}\n"
+        yield _encode_row(row)
+
+
+def _encode_row(row: Sequence[object]) -> str:
+    return f"{json.dumps(row, separators=(',', ':'))}\n"
 
 
 def _encode_endpoint(endpoint: FlowEndpointReport) -> tuple[str, str, str, str]:
@@ -113,13 +132,13 @@ def decode_history(lines: Iterable[str]) -> Iterator[HistoryEntry]:
     rows = iter(lines)
     if next(rows, "").strip() != FORMAT:
         raise ValueError("invalid flow history: unsupported format in the first line")
+    workloads: dict[str, str] = {}
     for line in rows:
         row = json.loads(line)
         if not isinstance(row, list) or [type(value) for value in row] != [str] * 9 + [int] * 2:
             raise ValueError(f"invalid flow history: a line has unexpected fields: {line[:80]!r}")
-        yield HistoryEntry(_decode_endpoint(row[:4]), _decode_endpoint(row[4:8]), *row[8:])
-
-
-def _decode_endpoint(texts: Sequence[str]) -> FlowEndpointReport:
-    name, address, nickname, container = texts
-    return {"Name": name, "Address": address, "NickName": nickname, "ContainerID": container}
+        if row[8] == WORKLOAD_ROW:
+            workloads[row[3]] = row[0]
+            continue
+        client, server = build_flow_endpoint(row[:4], workloads), build_flow_endpoint(row[4:8], workloads)
+        yield HistoryEntry(client, server, *row[8:])

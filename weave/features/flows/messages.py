@@ -6,6 +6,7 @@
                    was denied, by which policy], ...]
               "r": HTTP requests [[policies, how many were allowed, how many refused], ...]
               "n": how many flows were left out; "w": why flows are missing, or empty
+              "k": optional: the workloads of Compose containers [[index into "e", workload], ...]
               "i": optional: denials that claim to be probes of `weave check` [[index into "f", probe id], ...]
               "p": optional: unanswered probes that this router has sent [[protocol, probe id, destination or empty,
                    port, tenths of a second ago], ...]
@@ -16,7 +17,14 @@ In a flow, the client and the server are indexes into the list "e". Unknown keys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from weave.api.flows import FlowEndpointReport, FlowQuery, FlowReport, HttpRequestCountReport
+from weave.api.flows import (
+    FlowEndpointReport,
+    FlowQuery,
+    FlowReport,
+    HttpRequestCountReport,
+    build_flow_endpoint,
+    collect_workloads,
+)
 from weave.features.flows.probes import MAX_PROBES, AgedProbe, Probe
 from weave.schema import BOOL, COUNT, PORT, Key, Record, integer, list_of, nullable, row, text
 from weave.wire import Plain, WireError, pack
@@ -45,6 +53,7 @@ QUERY = Record(
 _ENDPOINTS = list_of(row(_TEXT, _TEXT, _TEXT, _TEXT), 2 * MAX_FLOWS)
 _FLOWS = list_of(row(COUNT, COUNT, _TEXT, PORT, COUNT, nullable(COUNT), COUNT, BOOL, _TEXT), MAX_FLOWS)
 _REQUEST_COUNTS = list_of(row(_TEXT, COUNT, COUNT), MAX_REQUEST_COUNTS, truncates=True)
+_WORKLOADS = list_of(row(COUNT, _TEXT), 2 * MAX_FLOWS)
 _PROBE_IDS = list_of(row(COUNT, PORT), MAX_FLOWS)
 _PROBES = list_of(row(_TEXT, PORT, _TEXT, PORT, COUNT), MAX_PROBES)
 
@@ -82,6 +91,9 @@ def encode_flows(
             "n": len(flows) - len(included),
             "w": reason[:MAX_TEXT],
         }
+        if workloads := collect_workloads(endpoint for flow in included for endpoint in (flow["From"], flow["To"])):
+            named = ((index, workloads[key[-1]]) for key, index in endpoints.items() if key[-1] in workloads)
+            answer["k"] = _WORKLOADS.encode(tuple(named))
         if probe_ids := tuple((index, flow["ProbeID"]) for index, flow in enumerate(included) if "ProbeID" in flow):
             answer["i"] = _PROBE_IDS.encode(probe_ids)
         if probes:
@@ -115,10 +127,10 @@ def decode_probes(body: Mapping[str, object]) -> list[AgedProbe]:
 
 def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport], int, str]:
     """Decode a host's flows, the count of omitted flows, and any warning; raise `WireError` if invalid."""
-    endpoints: list[FlowEndpointReport] = [
-        {"Name": name, "Address": address, "NickName": nickname, "ContainerID": container}
-        for name, address, nickname, container in _ENDPOINTS.decode(body.get("e"), "endpoints")
-    ]
+    rows = _ENDPOINTS.decode(body.get("e"), "endpoints")
+    by_index = dict(_WORKLOADS.decode(body.get("k", []), "workloads"))
+    workloads = {columns[-1]: by_index[index] for index, columns in enumerate(rows) if index in by_index}
+    endpoints = [build_flow_endpoint(columns, workloads) for columns in rows]
     flows = [_build_flow(columns, endpoints, host) for columns in _FLOWS.decode(body.get("f"), "flows")]
     for index, probe_id in _PROBE_IDS.decode(body.get("i", []), "probe ids"):
         if index >= len(flows) or flows[index]["Verdict"] != "denied":

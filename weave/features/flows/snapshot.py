@@ -7,7 +7,7 @@ can compute their increase. Times are monotonic; a reboot resets both that clock
 import json
 from array import array
 
-from weave.api.flows import FlowEndpointReport
+from weave.api.flows import FlowEndpointReport, build_flow_endpoint, collect_workloads
 from weave.features.flows.aggregation import WIDTH, CountedFlow, FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.ruleset import PROTOCOLS, SETS, decode_flow_key
@@ -24,6 +24,7 @@ def encode_flow_store(store: FlowStore) -> str:
             (endpoint["Name"], endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"]), len(endpoints)
         )
 
+    counted = (*store.flows_of_removed_containers, *store.flows.values())
     flows = [
         [
             flow.key.hex(),
@@ -33,12 +34,13 @@ def encode_flow_store(store: FlowStore) -> str:
             flow.last_seen_at,
             flow.minute_buckets.tolist(),
         ]
-        for flow in (*store.flows_of_removed_containers, *store.flows.values())
+        for flow in counted
     ]
     seen = {
         name: {key.hex(): total for key, total in totals.items()} for name, totals in store.last_counter_totals.items()
     }
-    return json.dumps({"format": FORMAT, "seen": seen, "ends": list(endpoints), "flows": flows})
+    workloads = collect_workloads(endpoint for flow in counted for endpoint in (flow.client, flow.server))
+    return json.dumps({"format": FORMAT, "seen": seen, "ends": list(endpoints), "flows": flows, "workloads": workloads})
 
 
 def decode_flow_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
@@ -48,10 +50,8 @@ def decode_flow_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
         document = json.loads(text)
         if document["format"] != FORMAT:
             raise ValueError(f"flow snapshot format {document['format']!r} is not supported")
-        known: list[FlowEndpointReport] = [
-            {"Name": str(name), "Address": str(address), "NickName": str(nickname), "ContainerID": str(container)}
-            for name, address, nickname, container in document["ends"]
-        ]
+        workloads = {container: str(workload) for container, workload in document.get("workloads", {}).items()}
+        known = [build_flow_endpoint([*map(str, columns)], workloads) for columns in document["ends"]]
         for text_key, client, server, is_served, last, slots in document["flows"]:
             key = bytes.fromhex(text_key)
             if decode_flow_key(key).protocol not in PROTOCOLS or len(slots) % WIDTH:

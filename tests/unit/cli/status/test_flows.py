@@ -1,6 +1,7 @@
 """`weave flows`: the query to the router, and the output."""
 
 import json
+import re
 
 import pytest
 
@@ -58,10 +59,11 @@ def test_only_a_terminal_groups_flows_by_workload(
     assert len(for_scripts.splitlines()) == 81
     monkeypatch.setattr("weave.cli.status.flows.detect_terminal", Terminal)
     lines = [" ".join(line.split()) for line in run("flows").stdout.splitlines()]
-    assert "web (9) api (8) 8080/tcp 144 8.1 MB 1 s allowed" in lines
+    assert "web (9) on 3 hosts api (8) on 3 hosts 8080/tcp 144 8.1 MB 1 s allowed" in lines
     assert lines[-1] == "Grouped by workload. To list all 80 flows, add --containers."
     assert len(lines) == 24
-    assert run("flows", "--containers").stdout == for_scripts
+    by_container = run("flows", "--containers").stdout
+    assert re.sub(r" on h\d", "", by_container).split() == for_scripts.split() != by_container.split()
 
 
 def test_only_a_terminal_gets_the_protocol_first(

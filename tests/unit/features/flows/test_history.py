@@ -128,3 +128,8 @@ def test_a_disk_that_is_nearly_full_is_left_to_the_state_file(
         memory.save()
     assert len(caplog.records) == 1
     assert list(tmp_path.iterdir()) == []
+
+
+def test_projects_with_the_same_aliases_keep_their_own_flows_across_a_restart() -> None:
+    flows = [flow({**end("web", name), "Workload": f"{name}/web"}, DAY_S) for name in ("blog", "wiki")]
+    assert [*FlowHistory(decode_history(encode_history(flows))).flows.values()] == flows

@@ -79,3 +79,11 @@ def test_an_answer_that_makes_no_sense_is_refused(change: dict[str, object]) -> 
 def test_a_flow_with_an_unlisted_endpoint_is_refused() -> None:
     with pytest.raises(WireError, match="endpoint missing"):
         decode_flows({**encode_flows(FLOWS, ""), "e": []}, "h1")
+
+
+def test_workloads_travel_in_a_key_that_older_versions_skip() -> None:
+    flow = deepcopy(FLOWS[0])
+    flow["To"]["Workload"] = "blog/db"
+    body = expect_map(unpack(pack(dict(encode_flows([flow], "")))), "a reply")
+    assert decode_flows(body, flow["Host"])[0] == [flow]
+    assert body["e"] == encode_flows(FLOWS[:1], "")["e"]
