@@ -177,7 +177,7 @@ class TestUnderTraffic:
         warnings = [*assert_not_broken(lab, "home1"), *assert_not_broken(lab, "office1")]
         # The check sees the unanswered SYNs of the clients in `DENIED`, which a real deployment does not have. On a
         # busy machine, it also warns of the tests that have timed out.
-        denied = tuple(f"a process in {client.container} " for client in DENIED.values() if client.container)
+        denied = tuple(f"{start}{name} " for name in (INTRUDER, "feeds/reader") for start in ("", "a process in "))
         tested = [warning for warning in warnings if warning["Basis"] != Basis.NOT_TESTED]
         assert [warning["Text"] for warning in tested if not warning["Cause"].startswith(denied)] == []
 

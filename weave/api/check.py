@@ -36,6 +36,8 @@ class ContainerRefReport(TypedDict):
 
     ID: str
     Name: str
+    Workload: NotRequired[str]
+    """PROJECT/SERVICE, for a container of Compose."""
 
 
 class BreakdownReport(TypedDict):
@@ -69,7 +71,7 @@ class FindingReport(TypedDict):
     Safe: bool
     """`weave check --fix` may run the command on this host."""
     Container: NotRequired[ContainerRefReport]
-    """The container that has an ignored label, has lost its interface, or could not start."""
+    """The container that has an ignored label, has lost its interface, does not run, or fails its requests."""
     Breakdown: NotRequired[BreakdownReport]
     Basis: NotRequired[str]
     """How the finding is known: measured, reported, inferred or not-tested."""
@@ -77,6 +79,8 @@ class FindingReport(TypedDict):
     """The rule that has decided `State`; empty if the finding has the default severity of its code."""
     ExplainedBy: NotRequired[str]
     """The code of the finding that is the root cause of this finding; empty for a root cause."""
+    Starting: NotRequired[bool]
+    """Present and true if the finding is about something that is starting or restarting, for `weave check --wait`."""
 
 
 class ProbeHopReport(TypedDict):
@@ -150,6 +154,8 @@ def finding_to_json(finding: Finding) -> FindingReport:
     }
     if finding.container is not None:
         row["Container"] = {"ID": finding.container.container_id, "Name": finding.container.name}
+        if finding.container.workload:
+            row["Container"]["Workload"] = finding.container.workload
     if finding.breakdown is not None:
         row["Breakdown"] = {"Summary": finding.breakdown.summary, "Hosts": dict(finding.breakdown.text_by_host)}
     return row
@@ -168,7 +174,7 @@ def parse_finding(row: FindingReport) -> Finding:
         row["Host"],
         row["Other"],
         row["Safe"],
-        None if container is None else ContainerRef(container["ID"], container["Name"]),
+        None if container is None else ContainerRef(container["ID"], container["Name"], container.get("Workload", "")),
         breakdown=None if breakdown is None else Breakdown(breakdown["Summary"], tuple(breakdown["Hosts"].items())),
     )
     return as_reported(finding, row["State"])

@@ -71,6 +71,8 @@ class ContainerRef:
 
     container_id: str
     name: str
+    workload: str = ""
+    """PROJECT/SERVICE; empty if Compose did not create the container."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +107,7 @@ class Finding:
     is_safe_to_fix: bool = False
     """`weave check --fix` may run the command."""
     container: ContainerRef | None = None
-    """The container that has lost its interface or could not start, and so is not in the router's report."""
+    """The container that fails its requests, or that is not in the router's report because it has no interface."""
     qualifiers: frozenset[Qualifier] = frozenset()
     explained_by: str = ""
     """The code of another finding of the same result that is the root cause of this finding."""

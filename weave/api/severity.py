@@ -212,6 +212,7 @@ FAILURES: Final = {
     "path-flapping",
     "peer-cloned",
     "peer-left",
+    "peer-replaced",
     "peer-misrouted",
     "peer-unreachable",
     "peer-unroutable",
@@ -274,6 +275,8 @@ FAILURES: Final = {
     "router-hung",
     "router-not-running",
     "runtime-interface-lost",
+    "server-gone",
+    "server-moved",
     "server-not-accepting",
     "server-not-reading",
     "service-down",
@@ -340,6 +343,7 @@ NOTES: Final = {
     "site-not-probed",
     "site-object-renamed",
     "sources-partly-tested",
+    "still-starting",
     "too-many-addresses",
 }
 """The codes of harmless conditions, and of what no host can test."""

@@ -15,6 +15,7 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.virtual_servers import vip_without_backends_warnings
 from weave.controllers.component import ComponentRegistry
 from weave.diagnosis.address_check import AddressChecker, select_services_with_port
+from weave.diagnosis.findings.dependencies import CLIENT_SYMPTOMS
 from weave.diagnosis.findings.mesh import unreachable_hosts
 from weave.diagnosis.judge.path_findings import partly_tested_warnings
 from weave.diagnosis.judge.path_verdict import is_path_working
@@ -275,7 +276,7 @@ def _detached_container_findings(network: Sequence[Finding], args: Sequence[str]
     return [
         finding
         for finding in network
-        if not finding.has_code(codes.CONTAINER_START_FAILED)
+        if not finding.has_code(codes.CONTAINER_START_FAILED, *CLIENT_SYMPTOMS)
         and finding.container is not None
         and any(refers_to_container(arg, finding.container) for arg in args)
     ]

@@ -65,6 +65,24 @@ class ConnectionObservations:
 
 
 @dataclass(frozen=True, slots=True)
+class DependencyObservations:
+    """The connection from a container with symptoms to a server that it has used, or that has denied it."""
+
+    client_id: str
+    summary: str
+    """The start of the message about a failure, with the client and the server."""
+    server: str
+    """The workload, the name or the address of the server."""
+    connection: ConnectionObservations
+    findings: Sequence[Finding] = ()
+    """The faults that count only if new connections work."""
+    is_starting: bool = False
+    """The server is new, or in the start period of its health check."""
+    may_be_optional: bool = False
+    """The server is external, or only the client's predecessors have used it."""
+
+
+@dataclass(frozen=True, slots=True)
 class AddressObservations:
     """The probes that plain `weave check` has sent to a service IP or a VIP."""
 
@@ -112,6 +130,8 @@ class SiteObservations:
     """For `weave check HOSTNAME`, the probes of its proxies' external IPs."""
     unknown_hosts: Sequence[Finding] = ()
     """For `weave check HOSTNAME`, the unreachable hosts and the runtimes that do not respond."""
+    dependencies: Sequence[DependencyObservations] = ()
+    """For `weave check HOSTNAME`, the connections of the backends that fail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +160,7 @@ class NetworkObservations:
     usage: NetworkUsage = NetworkUsage()
     sites: Sequence[SiteObservations] = ()
     ingress: Sequence[IngressProbe] = ()
+    dependencies: Sequence[DependencyObservations] = ()
 
 
 Observations = ConnectionObservations | NetworkObservations | SiteObservations

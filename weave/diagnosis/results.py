@@ -14,12 +14,13 @@ from weave.api.check import (
     build_verdict,
     finding_to_json,
 )
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.api.severity import OK, deciding_rule, is_broken, severity_of
 from weave.api.trace import DIRECTIONS, TraceReport, step_to_json
 from weave.diagnosis.trace.endpoints import TraceEndpoint
 from weave.model.addresses import IPAddress
 
+STARTING_CODES = (codes.STILL_STARTING, codes.ROUTER_STARTING, codes.PEER_RESTARTING)
 HOP_TEMPLATES = {
     HopKind.VETH: "the veth of {}",
     HopKind.BRIDGE: "the bridge",
@@ -183,12 +184,22 @@ def check_result_to_json(result: CheckResult) -> CheckReport:
 
 def _judged_finding_to_json(finding: Finding) -> FindingReport:
     rule = deciding_rule(finding)
-    return {
+    row: FindingReport = {
         **finding_to_json(finding),
         "Basis": codes.basis_of(finding),
         "Rule": "" if rule is None else rule.qualifier,
         "ExplainedBy": finding.explained_by,
     }
+    if _is_starting(finding):
+        row["Starting"] = True
+    return row
+
+
+def _is_starting(finding: Finding) -> bool:
+    """Return whether a finding is about something that is starting, or that its restart policy starts again."""
+    if finding.has_code(codes.CONTAINER_NOT_RUNNING):
+        return finding.container is not None and Qualifier.UNUSED not in finding.qualifiers
+    return Qualifier.STARTING in finding.qualifiers or finding.has_code(*STARTING_CODES)
 
 
 def _verdict_to_json(result: CheckResult, findings: Sequence[FindingReport]) -> VerdictReport:

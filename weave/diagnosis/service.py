@@ -6,6 +6,7 @@ A request of another router names its operation in the key "o". The module that 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 import trio
 
@@ -28,15 +29,17 @@ from weave.diagnosis.address_check import AddressChecker, Flows
 from weave.diagnosis.bundles import BundleCollector
 from weave.diagnosis.capture import CaptureServer
 from weave.diagnosis.connection_check import ConnectionChecker
+from weave.diagnosis.dependencies import observe_dependencies
 from weave.diagnosis.dns_intercept_check import DnsInterceptChecker
 from weave.diagnosis.docker_resolver_check import DockerResolverChecker
 from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
+from weave.diagnosis.findings.sites import backend_findings, list_backends_by_site
 from weave.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.diagnosis.host_check import HostChecker
 from weave.diagnosis.ingress.checker import IngressChecker
 from weave.diagnosis.ingress.ports import handle_connect_request
-from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.judge.verdict import build_report, judge
 from weave.diagnosis.kubernetes.cluster_check import ClusterChecker
 from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
 from weave.diagnosis.lan_check import LanPathChecker
@@ -150,6 +153,14 @@ class DiagnosisService:
         self._connection_checker = ConnectionChecker(
             addresses, names, queries, kube_services, self._network_checker, components, status
         )
+        self._observe_dependencies = partial(
+            observe_dependencies,
+            status=status,
+            flows=flows,
+            connections=self._connection_checker,
+            network=self._network_checker,
+            startup=self._startup_checker,
+        )
         self._address_checker, self._components = addresses, components
         self._ingress_checker = IngressChecker(
             mesh=mesh,
@@ -228,6 +239,7 @@ class DiagnosisService:
     async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
         """Request a site through each proxy, and probe the proxies' ports and external IPs."""
         self._cached_status.invalidate()
+        started_at = trio.current_time()
         ingress: list[IngressProbe] = []
         unknown_hosts: list[Finding] = []
 
@@ -240,7 +252,13 @@ class DiagnosisService:
             servers = self._components.virtual_servers()
             site = await observe_proxy_vips(self._cached_status(), self._address_checker, servers, name)
         summary = f"{name}: {pluralise(sum(probe.is_served for probe in ingress), 'request')} answered"
-        return build_report(replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts), record=record)
+        symptoms = [
+            *(probe.fault for probe in ingress if probe.fault),
+            *backend_findings(name, list_backends_by_site(self._cached_status()).get(name, ())),
+        ]
+        dependencies = await self._observe_dependencies(symptoms, started_at=started_at)
+        site = replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts, dependencies=dependencies)
+        return build_report(site, record=record)
 
     async def _probe_ingress(self, results: list[IngressProbe], site: str = "") -> None:
         results.extend(await self._ingress_checker.probe_all_hosts(site))
@@ -279,6 +297,7 @@ class DiagnosisService:
         return await self._connection_checker.observe_connection(source, destination, flow)
 
     async def _observe_network_and_sites(self, *, probes_workloads: bool) -> NetworkObservations:
+        started_at = trio.current_time()
         sites: list[SiteObservations] = []
         ingress: list[IngressProbe] = []
 
@@ -290,7 +309,11 @@ class DiagnosisService:
             if probes_workloads:
                 nursery.start_soon(self._probe_ingress, ingress)
             network = await self._network_checker.observe_network(probes_workloads=probes_workloads)
-        return replace(network, sites=sites, ingress=ingress)
+        network = replace(network, sites=sites, ingress=ingress)
+        dependencies = await self._observe_dependencies(
+            judge(network).findings, started_at=started_at, sends_probes=probes_workloads
+        )
+        return replace(network, dependencies=dependencies)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         operation = str(request.get("o"))

@@ -17,7 +17,7 @@ from weave.diagnosis.address_check import AddressChecker
 from weave.diagnosis.findings.sites import (
     SitePath,
     backend_findings,
-    group_backends_by_site,
+    list_backends_by_site,
     list_proxy_ips,
     list_site_paths,
     qualify_site_outage,
@@ -45,7 +45,7 @@ DEADLINE_S = 16.0
 
 async def observe_sites(status: RouterStatus, checker: PathChecker, startup: StartupChecker) -> list[SiteObservations]:
     """Return the observations of each site."""
-    backends = group_backends_by_site(() if status.raw_report is None else status.raw_report.get("Sites", ()))
+    backends = list_backends_by_site(status)
     paths = {name: list_site_paths(rows) for name, rows in backends.items()}
     ordered = list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(*paths.values())))))
     outcomes = await _probe_paths(status, checker, ordered)

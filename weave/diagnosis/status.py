@@ -24,6 +24,7 @@ from weave.api.report import (
     Report,
 )
 from weave.api.text.hosts import EXPOSE
+from weave.api.workloads import compose_workload_of
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, ip_network, parse_host_ip
 from weave.model.connection_failures import ConnectionFailure
 from weave.model.networks import Siblings
@@ -108,6 +109,11 @@ class Endpoint:
     def is_host(self) -> bool:
         """Return whether the endpoint is the bridge of a host."""
         return self.container_id == EXPOSE
+
+    @property
+    def workload(self) -> str:
+        """Return PROJECT/SERVICE; empty if Compose did not create the container."""
+        return compose_workload_of(self.labels)
 
     @property
     def ips(self) -> list[str]:

@@ -103,11 +103,12 @@ class TrafficChecker:
         self, status: RouterStatus, src: TraceEndpoint, connections: Sequence[WaitingConnection]
     ) -> list[Finding]:
         is_unassigned = cache(partial(self._is_unassigned, status))
-        findings = [
+        waiting = [
             *unassigned_destination_findings(src.display_name, connections, is_unassigned),
             *unanswered_connection_findings(src.display_name, connections, is_unassigned),
-            *await self.check_drop_counters(src),
         ]
+        findings = [replace(finding, container=src.container) for finding in waiting]
+        findings += await self.check_drop_counters(src)
         try:
             return [*findings, *await self._check_forwarding(status, src)]
         except WeaveError as exc:

@@ -147,6 +147,7 @@ NOT_RUNNABLE = {
     "router-not-running": "the command starts the machine's own router, by systemctl or `weave launch`",
     "router-exited": "the command starts the machine's own router, by systemctl or `weave launch`",
     "router-hung": "the command starts the machine's own router, by systemctl or `weave launch`",
+    "peer-replaced": "no traffic fails; `weave rmpeer` is tested with ipam-owners-unreachable",
     "range-owner-revoked": "no traffic fails; `weave rmpeer` is tested with ipam-owners-unreachable",
     "subnet-owners-unreachable": "it needs a runtime; `weave rmpeer` is tested with ipam-owners-unreachable",
     "bridge-address-missing": "the router restores the address before a check can report it",

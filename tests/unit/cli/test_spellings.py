@@ -1,6 +1,8 @@
 """The grouped help, the older spellings of commands, and the names and ports that commands accept."""
 
 import json
+import re
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +13,7 @@ from weave.api.services import parse_port
 from weave.api.text.formatting import put_protocol_first
 from weave.cli.app import COMMANDS, OLDER_SPELLINGS
 from weave.cli.containers.resolve import resolve_container_or_raw_id
+from weave.cli.diagnosis.explanations import EXPLANATIONS
 from weave.cli.diagnosis.finding_help import explain_code
 from weave.cli.lab import _parse_host_count
 from weave.diagnosis.status import parse_status
@@ -64,14 +67,30 @@ def test_the_help_fits_one_screen_with_the_next_prompt(run: Run) -> None:
 
 
 def test_the_help_explains_each_code(run: Run) -> None:
-    assert run("help", "process-stopped").stdout.splitlines()[:4] == [
-        "process-stopped",
-        "  meaning:   the NAME process PID is stopped (state T), for example by SIGSTOP",
-        "  fix:       `kill -CONT PID` resumes it",
-        "  severity:  BROKEN, unless `weave check --verbose` names a rule",
+    assert run("help", "peer-stopped").stdout.splitlines()[:3] == [
+        "peer-stopped",
+        "  meaning:   the router of the peer was stopped",
+        "  severity:  a note, unless `weave check --verbose` names a rule",
     ]
     assert "Only older routers" in run("help", "only-probes-fail").stdout
     assert [code for code in finding_types_by_code() if code in COMMANDS or not explain_code(code)] == []
+
+
+def test_the_help_of_a_code_has_no_placeholder() -> None:
+    for code, kind in finding_types_by_code().items():
+        template = f"{kind.cause} {kind.remedy} {kind.meaning}"
+        placeholders = {field.upper() for field in re.findall(r"\{(\w+)", template)} - set(re.findall(r"\w+", template))
+        words = set(re.findall(r"[\w{]+", explain_code(code)))
+        assert not placeholders & words - {"IP", "MAC", "MTU", "URL", "VIP"}, code
+        assert "{" not in explain_code(code), code
+
+
+@pytest.mark.parametrize("code", EXPLANATIONS)
+def test_a_frequent_code_links_to_a_section_of_the_manual(code: str) -> None:
+    page, _, anchor = EXPLANATIONS[code][1].partition("#")
+    headings = re.findall(r"^#+ (.*)", (Path(__file__).parents[3] / "docs" / page).read_text(), re.MULTILINE)
+    assert anchor in [heading.lower().replace(" ", "-") for heading in headings]
+    assert f"docs/{page}#{anchor}" in explain_code(code)
 
 
 @pytest.mark.parametrize(

@@ -339,9 +339,13 @@ async def _read_packet_counters(_table: object) -> dict[str, int]:
     return {}
 
 
-async def _send_head_request(_socket: None, address: IPAddress, port: int, _name: str, **_tls: bool) -> HttpResponse:
+async def _send_request(
+    _socket: None, address: IPAddress, port: int, _name: str, *, method: str, **_tls: bool
+) -> HttpResponse:
+    """Return the response of a server. The key `HEAD ADDRESS:PORT` has a response that differs from that to GET."""
     refused = HttpResponse(error="connection refused", is_connected=False)
-    return read("http_responses").get(f"{address}:{port}", refused)
+    responses = read("http_responses")
+    return responses.get(f"{method} {address}:{port}", responses.get(f"{address}:{port}", refused))
 
 
 COLLECTORS: Mapping[str, Any] = {
@@ -403,7 +407,7 @@ COLLECTORS: Mapping[str, Any] = {
     "run_command": "",
     "run_in_netns": _run_in_container,
     "run_in_netns_async": _run_in_container_async,
-    "send_head_request": _send_head_request,
+    "send_request": _send_request,
 }
 """The functions that do I/O. Each is replaced in all modules of the diagnosis that have its name."""
 DEFAULT_READINGS: Mapping[str, Any] = {
@@ -433,6 +437,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "component": Component(name="none"),
     "edit_report": lambda _report: None,
     "features": (CHECKS_FEATURE, INGRESS_PROBES_FEATURE, LAN_PROBES_FEATURE),
+    "flows": (),
     "foreign_interfaces": (),
     "further_interfaces": (),
     "inspect": _inspect_container,
@@ -517,7 +522,7 @@ class _Router:
             "is_gateway": lambda: True,
             "last_answered_name": str,
             "last_unanswered_query": partial(read, "last_unanswered_query"),
-            "flows": lambda _query: _run_without_thread(list),
+            "flows": lambda query: _run_without_thread(lambda: [*filter(query.matches, read("flows"))]),
             "secondary_interfaces": tuple,
             "components": ComponentRegistry([read("component")]),
             "inventory": inventory_of(*read("runtime_containers")),

@@ -92,6 +92,11 @@ def proxy(
     )
 
 
+def fail_head(site: Change, *addresses: str) -> Change:
+    failures = {f"HEAD {address}:80": HttpResponse(500) for address in addresses}
+    return h1(**{**site.readings, "http_responses": {**site.readings["http_responses"], **failures}})
+
+
 def check(*changes: Change) -> CheckReport:
     return run_check("", *changes, h2(rpc_responses={"host": {"g": []}}))
 
@@ -165,6 +170,8 @@ def check(*changes: Change) -> CheckReport:
         case("site-not-routed", BROKEN, "", proxy({80: LANDING_PAGE}, site=BESIDE_CATCH_ALL)),
         case("site-not-routed", BROKEN, "", proxy({80: HttpResponse(404)}, site=BESIDE_CATCH_ALL)),
         case("site-application-error", BROKEN, "", proxy({80: HttpResponse(503)}, HttpResponse(503))),
+        case("site-application-error", BROKEN, "", proxy({80: HttpResponse(500)}, HttpResponse(500))),
+        case("site-application-error", WARNING, "", proxy({80: TO_LOGIN}, HttpResponse(500))),
     ],
 )
 def test_a_failed_probe_names_its_hop(code: str, verdict: Severity, changes: Sequence[Any]) -> None:
@@ -179,7 +186,8 @@ def test_a_failed_probe_names_its_hop(code: str, verdict: Severity, changes: Seq
     [
         *([proxy({80: HttpResponse(status)})] for status in (200, 302, 401, 403, 404, 405, 501)),
         [proxy({80: NOT_FOUND}, NOT_FOUND)],
-        [proxy({80: TO_LOGIN}, HttpResponse(500))],
+        [fail_head(proxy({80: PAGE}), H1.underlay_ip, H2.container_ip)],
+        [fail_head(proxy({80: TO_LOGIN}), H2.container_ip)],
         [proxy({80: LANDING_PAGE}, LANDING_PAGE, BESIDE_CATCH_ALL)],
         [proxy({80: HttpResponse(404)}, NOT_FOUND, BESIDE_CATCH_ALL)],
         [proxy({80: HttpResponse(401)}, site=BESIDE_CATCH_ALL)],

@@ -75,6 +75,17 @@ def third_host(state: str, **router: Any) -> Change:
     return h1(edit_report=edit)
 
 
+def rebuild_h2(report: Report) -> None:
+    test_mesh.unreachable(report)
+    report["Router"]["Peers"][-1].update(NickName="h2", State="unreachable")
+
+
+@pytest.mark.parametrize("places", [h1, everywhere])
+def test_the_former_peer_of_a_rebuilt_host_is_not_reported_as_off(places: Any) -> None:
+    [finding] = run_check("", places(edit_report=rebuild_h2))["Findings"]
+    assert (finding["Code"], finding["Command"]) == ("peer-replaced", "weave rmpeer x")
+
+
 def forward_queries(report: Report) -> None:
     assert report["DNS"] is not None
     report["DNS"]["Counters"] = {"upstream_address_queries": 3, "upstream_failed": 3}
@@ -133,6 +144,8 @@ MESH = [
     case("peer-restarting", BROKEN, third_host("restarting")),
     case("peer-stopped", BROKEN, third_host("stopped")),
     case("peer-tunnel-only", BROKEN, third_host("up")),
+    case("peer-replaced", BROKEN, h1(edit_report=rebuild_h2)),
+    case("still-starting", OK, service(Backends=[{**SERVICE["Backends"][0], "State": "starting"}])),
     case("nickname-duplicate", WARNING, h1(edit_report=test_mesh.same_names)),
     case("range-owner-unreachable", WARNING, h1(edit_report=test_mesh.forgotten)),
     case("range-owner-revoked", WARNING, h1(edit_report=test_mesh.revoked_owner)),

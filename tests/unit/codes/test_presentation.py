@@ -63,3 +63,14 @@ def test_a_connection_check_omits_the_other_connections_of_the_client(port: int,
     waiting = WaitingConnection(1, ip_address("10.47.0.8"), port, is_established=False, retransmissions=2)
     report = run_check("c1 c2 80", c1(read_waiting_connections=[waiting]))
     assert [row["Code"] for row in report["Findings"]] == expected
+
+
+def test_each_line_ends_with_its_code() -> None:
+    assert print_lines(codes.HOST_DRAINED.finding("h2"))[0].endswith(" [host-drained]")
+
+
+def test_a_lost_host_is_not_also_called_connected() -> None:
+    kinds = (codes.PEER_UNREACHABLE, codes.PEER_DOWN, codes.PEER_TUNNEL_ONLY)
+    findings = [kind.finding("h1", other_host="h2", peer="h2") for kind in kinds]
+    lines = print_lines(*findings, codes.ROUTER_UNRESPONSIVE.finding("h2", other_host="h1", host="h2"))
+    assert [line.split()[-1] for line in lines] == ["[peer-down]", "[peer-unreachable]"]

@@ -24,7 +24,11 @@ DENIED = (
 
 def site(*states: str, proxies: Sequence[str] = (H1.container_ip,)) -> Change:
     row = {"Container": "c2", "NickName": "h2", "Address": H2.container_ip, "Port": "tcp/80", "ProxyAddresses": proxies}
-    return h1(report_rows={"Sites": [{"Name": NAME, "Backends": [{**row, "State": state} for state in states]}]})
+    return h1(
+        report_rows={
+            "Sites": [{"Name": NAME, "Backends": [{**row, "ContainerID": "c2", "State": state} for state in states]}]
+        }
+    )
 
 
 def check(*changes: Change) -> CheckReport:

@@ -32,8 +32,8 @@ async def request(nursery: trio.Nursery, answer: bytes, tls: ssl.SSLContext | No
     listeners = await trio.open_tcp_listeners(0, host=str(LOOPBACK))
     await nursery.start(trio.serve_listeners, serve, listeners)
     port = listeners[0].socket.getsockname()[1]
-    return await http.send_head_request(
-        http.open_http_socket(LOOPBACK), LOOPBACK, port, "a.example.com", uses_tls=bool(tls)
+    return await http.send_request(
+        http.open_http_socket(LOOPBACK), LOOPBACK, port, "a.example.com", uses_tls=bool(tls), method="HEAD"
     )
 
 

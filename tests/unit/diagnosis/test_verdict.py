@@ -105,7 +105,7 @@ def test_a_finding_is_one_line_with_place_cause_and_command() -> None:
         "broken", "container", "h2", "ethwe is down in db", "", "ip link set ethwe up", seen="0 of 3 arrived"
     )
     assert render_check(check_report([found], hosts=[], unresponsive=[], summary="")) == (
-        "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`; seen: 0 of 3 arrived\n"
+        "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`; seen: 0 of 3 arrived [unclassified]\n"
     )
 
 

@@ -38,6 +38,29 @@ CONTAINER_NOT_RUNNING = FindingType(
     "the container {container} is stopped or restarting: {status}",
     remedy="start the container; if it keeps exiting, read `docker logs {container}`",
 )
+STILL_STARTING = FindingType(
+    "still-starting",
+    "container",
+    "{target} is still starting: its health check has not passed yet",
+    basis=Basis.NOT_TESTED,
+    meaning="a container or a service is starting, and its health check has not passed yet",
+)
+SERVER_GONE = FindingType(
+    "server-gone",
+    "container",
+    "no reachable host has that server, whose last IP was {address}",
+    remedy="start the server again; if the client no longer needs the server, read the client's log",
+    basis=Basis.INFERRED,
+    meaning="a failing container has used a server that no reachable host has",
+)
+SERVER_MOVED = FindingType(
+    "server-moved",
+    "container",
+    "the server has moved from {address} to {current}, and the client has not connected to the new IP",
+    remedy="restart or reload the client, which may have cached the old IP; to keep the IP stable, use a service",
+    basis=Basis.INFERRED,
+    meaning="a failing container has only ever connected to a former IP of its server",
+)
 CONTAINER_OUTSIDE_WEAVE = FindingType(
     "container-outside-weave",
     "container",

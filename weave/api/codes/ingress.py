@@ -98,6 +98,6 @@ SITE_APPLICATION_ERROR = FindingType(
     "site-application-error",
     "sites",
     "the application in {backend} answers the requests for {name} with the status {status}",
-    remedy="read the log of that container; the network and the proxy work",
+    remedy="read the log of that container",
     basis=Basis.MEASURED,
 )

@@ -42,6 +42,14 @@ PEER_DOWN = FindingType(
     remedy="check that {peer} is powered on and connected",
     explains=ABSENT_HOST_SYMPTOMS,
 )
+PEER_REPLACED = FindingType(
+    "peer-replaced",
+    "mesh",
+    "{peer} is connected with a new identity, and its former peer {name} has not been removed",
+    remedy="if you have rebuilt {peer}, remove the former peer; if that is another machine, start it instead",
+    fix_command="weave rmpeer {name}",
+    explains=UNREACHABLE_ROUTER_SYMPTOMS,
+)
 PEER_RESTARTING = FindingType(
     "peer-restarting",
     "mesh",

@@ -14,6 +14,7 @@ UNREACHABLE_ROUTER_SYMPTOMS = (
     "dns-host-unreachable",
     "link-without-router",
     "ipam-owners-unreachable",
+    "server-gone",
 )
 ABSENT_ROUTER_SYMPTOMS = (
     *UNREACHABLE_ROUTER_SYMPTOMS,

@@ -24,10 +24,10 @@ def render_check(report: CheckReport) -> str:
 
 
 def format_finding(finding: FindingReport) -> str:
-    """Return a finding as one line."""
+    """Return a finding as one line. The code comes last, because scripts match the start of the line."""
     where = f" on {finding['Host']}" if finding["Host"] else ""
     seen = f"; seen: {finding['Seen']}" if finding["Seen"] else ""
-    return f"{LABELS[finding['State']]} {finding['Subject']}{where}: {finding['Text']}{seen}"
+    return f"{LABELS[finding['State']]} {finding['Subject']}{where}: {finding['Text']}{seen} [{finding['Code']}]"
 
 
 def format_probe_results(path: PathCheckReport, quoted: Collection[str] = ()) -> Iterable[str]:

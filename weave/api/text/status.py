@@ -56,7 +56,9 @@ def render_overview(report: Report) -> str:
         _bridge_status_fields(report),
     ]
     text = "\n".join("".join(f"{key:>15}: {value}\n" for key, value in block) for block in blocks if block)
-    return text + "".join(f"\n        WARNING: {warning}\n" for warning in report["Router"]["Warnings"])
+    codes = {row["Text"]: f" [{row['Code']}]" for row in report["Router"].get("Findings", ())}
+    warnings = (warning + codes.get(warning, "") for warning in report["Router"]["Warnings"])
+    return text + "".join(f"\n        WARNING: {warning}\n" for warning in warnings)
 
 
 def _router_status_fields(report: Report) -> list[tuple[str, str]]:

@@ -17,7 +17,7 @@ import click
 from weave.api.check import CheckReport, is_healthy
 from weave.api.client import Refused
 from weave.api.codes import advised_router_option
-from weave.api.findings import join_cause_and_fix
+from weave.api.findings import Qualifier, join_cause_and_fix
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.severity import WARNING
 from weave.api.text.check import render_check
@@ -30,6 +30,8 @@ from weave.cli.watch import watch_page
 from weave.errors import LocalError
 
 DEADLINE_S = 30.0
+WAIT_INTERVAL_S = 1.0
+"""The delay before each check of `--wait`. The first delay lets gossip spread the containers that have just started."""
 BUNDLE_DIRECTORY = "weave-check"
 OBSERVATIONS_FILE = "observations.json"
 MAX_OBSERVATIONS_BYTES = 64 << 20
@@ -84,7 +86,8 @@ def prompt_and_run_fixes(report: CheckReport) -> int:
     for item in report["Findings"]:
         if item["State"] not in ("broken", WARNING) or item.get("ExplainedBy"):
             continue
-        click.echo(f"{item['Cause']}" + (f" (on {item['Host']})" if item["Host"] else ""))
+        where = f" (on {item['Host']})" if item["Host"] else ""
+        click.echo(f"{item['Cause']}{where} [{item['Code']}]")
         if not item["Safe"]:
             click.echo(
                 f"  fix this manually: {join_cause_and_fix('', item['Remedy'], item['Command']) or 'no fix is known'}"
@@ -122,6 +125,11 @@ _VERBOSE = click.option(
 @click.argument("port", metavar="[PROTOCOL/PORT]]", required=False)
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Repeat the check every 2 s, until ctrl-c.")
 @click.option(
+    "--wait",
+    metavar="DURATION",
+    help="Repeat the check until nothing is starting, such as for 60s; with FROM, until the check passes.",
+)
+@click.option(
     "--save",
     "archive",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -148,6 +156,7 @@ def check(
     destination: str | None,
     port: str | None,
     is_watching: bool,
+    wait: str | None,
     archive: Path | None,
     is_fixing: bool,
     bundle: Path | None,
@@ -159,7 +168,7 @@ def check(
     FROM and TO are endpoints, as for `weave trace`. TO can also be a service or a VIP, and FROM can be `lan` or the
     address of an external client. The check sends probes, counts them at each hop, and resolves the name of TO with
     the resolver of FROM. Without a port, the check probes the ports on which TO listens. The exit status is 1 if
-    something is broken, or if a known host does not respond.
+    something is broken, if a known host does not respond, or if something is still starting at the end of --wait.
 
     With one argument, a host name of `weave sites`, the check requests the site through each proxy.
     """
@@ -167,6 +176,11 @@ def check(
         raise click.UsageError("--watch cannot be combined with JSON output or --save")
     if is_fixing and (as_json or is_watching or archive is not None):
         raise click.UsageError("--fix is interactive, and cannot be combined with other options")
+    if wait is not None:
+        if is_watching or is_fixing or archive is not None or bundle is not None:
+            raise click.UsageError("--wait cannot be combined with --watch, --fix, --save or --replay")
+        _check_until_started(source, destination, port, wait, as_json=as_json, is_verbose=is_verbose)
+        return
     if bundle is not None:
         if source is not None or is_watching or is_fixing or archive is not None:
             raise click.UsageError("--replay cannot be combined with FROM and TO, --watch, --fix or --save")
@@ -206,6 +220,32 @@ def ping(endpoints: tuple[str, ...], is_verbose: bool, as_json: bool) -> None:
         raise click.UsageError("specify TO, or FROM and TO; to probe a port, run `weave check FROM TO PORT`")
     source, destination = ("host", *endpoints)[-2:]
     _print_check_report(_run_check_with_progress(source, destination, "icmp"), as_json=as_json, is_verbose=is_verbose)
+
+
+def _check_until_started(
+    source: str | None, destination: str | None, port: str | None, wait: str, *, as_json: bool, is_verbose: bool
+) -> None:
+    """Repeat a check until nothing is starting, and print its last result. At the deadline, exit with status 1."""
+    from weave.api.flows import parse_duration
+
+    deadline = time.monotonic() + parse_duration(wait)
+    with show_progress("waiting"):
+        while True:
+            time.sleep(WAIT_INTERVAL_S)
+            report = _run_check(source, destination, port)
+            starting = [
+                row for row in report["Findings"] if row.get("Starting") or row.get("Rule") == Qualifier.STARTING
+            ]
+            # A check of one target does not excuse what is starting, so any failure may end.
+            is_pending = bool(starting) or (source is not None and not is_healthy(report))
+            if not is_pending or time.monotonic() >= deadline:
+                break
+    for row in starting:
+        where = f" on {row['Host']}" if row["Host"] else ""
+        click.echo(f"still starting after {wait}{where}: {row['Cause']} [{row['Code']}]", err=True)
+    _print_check_report(report, as_json=as_json, is_verbose=is_verbose)
+    if starting:
+        raise click.exceptions.Exit(1)
 
 
 def _print_check_report(report: CheckReport, *, as_json: bool, is_verbose: bool) -> None:

@@ -60,12 +60,20 @@ def _path_headline(report: CheckReport) -> str:
     return report["Summary"] if report["Paths"] else ""
 
 
+def _describe_place(finding: FindingReport) -> str:
+    """Return the host of a finding, with its container's workload if the message has only the container's name."""
+    if not finding["Host"]:
+        return finding["Subject"]
+    workload = finding["Container"].get("Workload", "") if "Container" in finding else ""
+    return f"on {finding['Host']}" if workload in finding["Cause"] else f"{workload} on {finding['Host']}"
+
+
 def _finding_lines(finding: FindingReport, screen: Terminal, headline: str, *, is_verbose: bool) -> Iterator[str]:
     """Yield the lines of one finding. The command is not wrapped, so that users can copy it."""
     host, command, state = finding["Host"], finding["Command"], finding["State"]
     breakdown = finding.get("Breakdown") or BreakdownReport(Summary=finding["Cause"], Hosts={})
     label = f"{NOTE if state == NOTE else LABELS[state]}[{finding['Code']}]"
-    place = put_protocol_first(headline) or (f"on {host}" if host else finding["Subject"])
+    place = put_protocol_first(headline) or _describe_place(finding)
     yield f"{screen.colourise(label, COLOURS[state])} {place}: {put_protocol_first(breakdown['Summary'])}"
     remedy = finding["Remedy"].replace(f"`{command}`", "the command below") if command else finding["Remedy"]
     is_about_peer = finding["Subject"] == "mesh" and bool(finding["Other"])

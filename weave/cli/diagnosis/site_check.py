@@ -11,11 +11,11 @@ from weave.api.check import parse_finding, pluralise
 from weave.api.client import Refused
 from weave.api.findings import Finding, Qualifier
 from weave.api.legacy_text import upgrade_legacy_check_report
-from weave.api.sites import NO_PROXY, NO_SITES, BackendState, SitesReport, normalise_host_name
+from weave.api.sites import NO_PROXY, NO_SITES, BackendState, SiteBackendReport, SitesReport, normalise_host_name
 from weave.cli.common import router_client, suggest_similar_name
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
-from weave.diagnosis.findings.sites import backend_findings, list_site_paths
+from weave.diagnosis.findings.sites import FAILING_STATES, backend_findings, list_site_paths
 from weave.diagnosis.observations import ConnectionObservations, SiteObservations
 from weave.diagnosis.recording import parse_observations
 
@@ -51,9 +51,18 @@ def observe_site(argument: str) -> SiteObservations:
     results = [_observe_path(*path) for path in list_site_paths(backends)[:MAX_PATHS]]
     up = sum(row["State"] == BackendState.UP for row in backends)
     summary = f"{name}: {up} of {pluralise(len(backends), 'container')} up, {pluralise(len(results), 'path')} probed"
-    front = _request_site(name) if up else SiteObservations(name, (), unknown_hosts=unreachable)
+    front = _request_site(name) if up else _observe_outage(name, backends, unreachable)
     summary += f", {pluralise(sum(probe.is_served for probe in front.ingress), 'request')} answered"
     return replace(front, findings=[*findings, *front.findings], connections=results, summary=summary)
+
+
+def _observe_outage(
+    name: str, backends: Sequence[SiteBackendReport], unreachable: Sequence[Finding]
+) -> SiteObservations:
+    """Observe a site without a container that is up. No proxy has a route, so only the backends' connections count."""
+    is_failing = any(row["State"] in FAILING_STATES for row in backends)
+    dependencies = _request_site(name).dependencies if is_failing else ()
+    return SiteObservations(name, (), unknown_hosts=unreachable, dependencies=dependencies)
 
 
 def _explain_unknown_site(name: str, report: SitesReport, related: Sequence[Finding]) -> str:

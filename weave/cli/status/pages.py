@@ -88,9 +88,8 @@ def render_hosts_table(report: Report, screen: Terminal) -> list[str]:
 def finding_lines(finding: Finding, screen: Terminal) -> list[str]:
     """Return the wrapped lines of a finding, with its label in colour."""
     label = LABELS[severity_of(finding)]
-    first, *others = screen.wrap_paragraph(
-        f"{label} {finding.subject}" + (f" on {finding.host}" if finding.host else "") + f": {finding.text}", "  "
-    )
+    where = f" on {finding.host}" if finding.host else ""
+    first, *others = screen.wrap_paragraph(f"{label} {finding.subject}{where}: {finding.text} [{finding.code}]", "  ")
     return [screen.colourise(label, _SEVERITY_COLOURS[severity_of(finding)]) + first[len(label) :], *others]
 
 

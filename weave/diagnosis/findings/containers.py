@@ -67,11 +67,14 @@ def containers_by_ip(status: RouterStatus) -> dict[str, str]:
 
 
 def dns_names_by_container(status: RouterStatus, peer: str = "") -> dict[str, str]:
-    """Map the id of each container to its preferred DNS name, without the domain. With `peer`, only its containers."""
-    return {
+    """Map the id of each container to its Compose workload, or else a DNS name. With `peer`, only its containers."""
+    names = {
         record.container_id: record.hostname.partition(".")[0]
         for record in reversed(sort_aliases_last(status.dns_records))
         if peer in ("", record.peer)
+    }
+    return names | {
+        row.container_id: row.workload for row in status.endpoints if peer in ("", row.peer) and row.workload
     }
 
 
@@ -83,7 +86,7 @@ def sort_aliases_last(records: Iterable[DnsRecord]) -> list[DnsRecord]:
 
 
 def container_display_name(container: str, names: Mapping[str, str]) -> str:
-    """Return a container's DNS name from `names`, or else its short id."""
+    """Return a container's name from `names`, or else its short id."""
     short = container if container.startswith(FORWARDER_PREFIX) else container.rpartition(".")[2][:SHORT_CHARACTERS]
     return names.get(container) or short
 

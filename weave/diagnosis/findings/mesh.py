@@ -153,6 +153,9 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
             (connection, failure) for connection, failure in failing if remote_ip and connection.remote_ip == remote_ip
         ]
         failing = [pair for pair in failing if pair not in causes]
+        if _is_replaced(status, peer):
+            yield _replaced_peer_finding(peer.nickname, peer.name, unused)
+            continue
         unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name).qualified_if(
             peer.display_name in unused, Qualifier.UNUSED
         )
@@ -160,12 +163,28 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
     for owner in _range_owners_not_in_topology(status):
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
+        elif _is_nickname_reachable(status, owner.display_name):
+            yield _replaced_peer_finding(owner.display_name, owner.peer, unused)
         else:
             yield codes.RANGE_OWNER_UNREACHABLE.finding(
                 other_host=owner.display_name, peer=owner.display_name, ips=owner.ip_count
             ).qualified_if(owner.display_name in unused, Qualifier.UNUSED)
     for connection, failure in failing:
         yield _connection_finding(status, connection, failure)
+
+
+def _is_replaced(status: RouterStatus, peer: Peer) -> bool:
+    """Return whether an unreachable peer is the former identity of a rebuilt host."""
+    return peer.state not in (HostState.UP, HostState.RESTARTING) and _is_nickname_reachable(status, peer.nickname)
+
+
+def _is_nickname_reachable(status: RouterStatus, nickname: str) -> bool:
+    return bool(nickname) and any(peer.is_reachable and peer.nickname == nickname for peer in status.peers)
+
+
+def _replaced_peer_finding(nickname: str, name: str, unused_hosts: Collection[str]) -> Finding:
+    finding = codes.PEER_REPLACED.finding(other_host=nickname, peer=nickname, name=name)
+    return finding.qualified_if(nickname in unused_hosts, Qualifier.UNUSED)
 
 
 def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
@@ -175,7 +194,7 @@ def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
     for peer in peers_excluding_removed(status):
         if peer.is_reachable or peer.state not in FINDING_TYPE_BY_STATE:
             continue
-        if not _is_presence_refuted(status, peer):
+        if not (_is_replaced(status, peer) or _is_presence_refuted(status, peer)):
             yield FINDING_TYPE_BY_STATE[peer.state].finding(other_host=peer.display_name, peer=peer.display_name)
 
 

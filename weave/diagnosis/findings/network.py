@@ -41,7 +41,7 @@ def policy_denial_findings(flows: Sequence[FlowReport]) -> Iterator[Finding]:
         return
     pairs = {(flow["From"]["Address"], flow["To"]["Address"]) for flow in denied}
     first = denied[0]
-    pair = " -> ".join(end["Name"] or end["Address"] for end in (first["From"], first["To"]))
+    pair = " -> ".join(end.get("Workload") or end["Name"] or end["Address"] for end in (first["From"], first["To"]))
     reason = f" by {first['Policy']}" if first["Policy"] else ""
     yield codes.CONNECTIONS_DENIED.finding(
         pairs=pluralise(len(pairs), "pair"), pair=pair, protocol=first["Protocol"], port=first["Port"], reason=reason

@@ -3,17 +3,18 @@
 weave does not know a proxy's entry points, so a site is requested at each port that clients can reach, and the most
 conclusive response counts. A proxy's error looks like that of an application. So after an error, the same request goes
 directly to a backend: if the backend answers alike, the response was the application's. A login or a catch-all
-router answers in place of the application, so their responses need the direct request too.
+router answers in place of the application, so their responses need the direct request too. Some applications fail
+only for HEAD, so a failed request is repeated with GET.
 """
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum, auto
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.site_proxies import LocalProxy, ProxiedSite
 from weave.api.sites import PROVIDER_URL
 from weave.model.addresses import IPAddress
@@ -100,6 +101,7 @@ class DirectResponse(NamedTuple):
     backend: str
     host: str
     response: HttpResponse
+    container: ContainerRef | None = None
 
 
 def plan_requests(ports: Sequence[EntryPoint]) -> tuple[list[EntryPoint], list[EntryPoint]]:
@@ -192,12 +194,12 @@ def find_fault_behind_login(
     proxy: LocalProxy, name: str, exchange: Exchange, direct: DirectResponse | None
 ) -> Finding | None:
     """Return the fault of a backend. The backend may also reject a request that lacks what the proxy would add."""
-    if direct is None or direct.response.status == 500 or direct.response.needs_client_certificate:
+    if direct is None or direct.response.needs_client_certificate:
         return None
     response = direct.response
     is_rejected = response.is_connected and not (response.status or response.is_timed_out)
     fault = _find_backend_fault(proxy, name, exchange.entry_point.url(name), direct)
-    return fault and fault.qualified_if(is_rejected, Qualifier.UNCONFIRMED)
+    return fault and fault.qualified_if(is_rejected or response.status == 500, Qualifier.UNCONFIRMED)
 
 
 def choose_unknown_name(name: str) -> str:
@@ -223,14 +225,15 @@ def find_https_warning(proxy: LocalProxy, site: ProxiedSite, exchanges: Sequence
 
 
 def _find_backend_fault(proxy: LocalProxy, name: str, url: str, direct: DirectResponse) -> Finding | None:
-    backend, host, response = direct
+    backend, host, response, container = direct
     if response.status in SERVER_ERRORS:
         error = codes.SITE_APPLICATION_ERROR.finding(host, backend=backend, name=name, status=response.status)
-        return error.qualified_if(response.status == 500, Qualifier.UNCONFIRMED)  # only HEAD may fail
+        return replace(error, container=container)
     if response.status:
         return None
     fault = codes.SITE_BACKEND_UNRESPONSIVE.finding(proxy=proxy.name, url=url, backend=backend, error=response)
-    return fault.qualified_if(response.is_closed_by_server, Qualifier.UNCONFIRMED)  # other paths may work
+    fault = fault.qualified_if(response.is_closed_by_server, Qualifier.UNCONFIRMED)  # other paths may work
+    return replace(fault, container=container)
 
 
 def _describe_proxy_fault(proxy: str, url: str, exchange: Exchange, direct: DirectResponse | None) -> Finding:

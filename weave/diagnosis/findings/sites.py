@@ -5,11 +5,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.sites import BackendState, SiteBackendReport, SiteReport, SitesReport
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import IPAddress, ip_address
 
+FAILING_STATES = (BackendState.UNHEALTHY, BackendState.RESTARTING)
 REMEDY_BY_STATE: Mapping[str, str] = {
     BackendState.RESTARTING: "to see why the container exits, read its log with `docker logs`",
     BackendState.ISOLATED: codes.SITE_NO_SHARED_NETWORK.remedy,
@@ -42,15 +43,21 @@ def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_pr
         states = ", ".join(f"{row['Container']} on {row['NickName']} is {row['State']}" for row in backends)
         outage = codes.SITE_DOWN.finding(name=name, states=states)
         remedies = dict.fromkeys(REMEDY_BY_STATE.get(row["State"], outage.remedy) for row in backends)
-        yield replace(outage, remedy="; ".join(remedies))
+        failing = (_container_of(row) for row in backends if row["State"] in FAILING_STATES)
+        yield replace(outage, remedy="; ".join(remedies), container=next(failing, None))
         return
     if not has_proxy or all(row["Port"] and not row["ProxyAddresses"] for row in up):
         yield codes.SITE_WITHOUT_PROXY.finding(name=name)
     for row in backends:
-        if row["State"] in (BackendState.UNHEALTHY, BackendState.RESTARTING, BackendState.UNREACHABLE):
-            yield codes.SITE_BACKEND_DOWN.finding(
+        if row["State"] in (*FAILING_STATES, BackendState.UNREACHABLE):
+            down = codes.SITE_BACKEND_DOWN.finding(
                 row["NickName"], container=row["Container"], name=name, state=row["State"]
             )
+            yield replace(down, container=_container_of(row) if row["State"] in FAILING_STATES else None)
+
+
+def _container_of(row: SiteBackendReport) -> ContainerRef:
+    return ContainerRef(row["ContainerID"], row["Container"])
 
 
 def group_backends_by_site(sites: Iterable[SiteReport]) -> dict[str, list[SiteBackendReport]]:
@@ -59,6 +66,11 @@ def group_backends_by_site(sites: Iterable[SiteReport]) -> dict[str, list[SiteBa
     for site in sites:
         backends.setdefault(site["Name"], []).extend(site["Backends"])
     return backends
+
+
+def list_backends_by_site(status: RouterStatus) -> dict[str, list[SiteBackendReport]]:
+    """Return the backends of each host name that a router knows."""
+    return group_backends_by_site(() if status.raw_report is None else status.raw_report.get("Sites", ()))
 
 
 def listed_site_findings(report: SitesReport) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""Send one `HEAD /`, without credentials, and follow no redirect.
+"""Send one `HEAD /` or `GET /`, without credentials, and follow no redirect.
 
 The certificate's names and dates are checked, but not its issuer: the host need not trust the CA of the clients.
 """
@@ -35,10 +35,10 @@ def open_http_socket(address: IPAddress) -> socket.socket:
     return opened
 
 
-async def send_head_request(
-    opened: socket.socket, address: IPAddress, port: int, host_name: str, *, uses_tls: bool
+async def send_request(
+    opened: socket.socket, address: IPAddress, port: int, host_name: str, *, uses_tls: bool, method: str
 ) -> HttpResponse:
-    """Request a site from a server, and close the socket."""
+    """Request a site from a server, and close the socket after the response's headers."""
     with trio.socket.from_stdlib_socket(opened) as connection:
         try:
             with trio.fail_after(CONNECT_TIMEOUT_S):
@@ -49,7 +49,8 @@ async def send_head_request(
             return HttpResponse(error=describe_error(exc, uses_tls=False), is_connected=False)
         with trio.move_on_after(RESPONSE_TIMEOUT_S):
             try:
-                return await (_request_with_tls if uses_tls else _request)(trio.SocketStream(connection), host_name)
+                request = _request_with_tls if uses_tls else _request
+                return await request(trio.SocketStream(connection), host_name, method)
             except h11.RemoteProtocolError:
                 return HttpResponse(error="no HTTP response")
             except trio.BrokenResourceError as exc:
@@ -57,10 +58,10 @@ async def send_head_request(
     return HttpResponse(error=f"no response in {RESPONSE_TIMEOUT_S:g} s", is_timed_out=True)
 
 
-async def _request(stream: trio.abc.Stream, host_name: str) -> HttpResponse:
+async def _request(stream: trio.abc.Stream, host_name: str, method: str) -> HttpResponse:
     http = h11.Connection(h11.CLIENT)
     headers = [("Host", host_name), ("User-Agent", "weave-check"), ("Connection", "close")]
-    await stream.send_all(http.send(h11.Request(method="HEAD", target="/", headers=headers)))
+    await stream.send_all(http.send(h11.Request(method=method, target="/", headers=headers)))
     if not (first := await stream.receive_some()):
         return HttpResponse(error="the connection was closed without a response", is_closed_by_server=True)
     http.receive_data(bytes(first))
@@ -70,9 +71,9 @@ async def _request(stream: trio.abc.Stream, host_name: str) -> HttpResponse:
     return HttpResponse(event.status_code, {name.decode(): value.decode("latin-1") for name, value in event.headers})
 
 
-async def _request_with_tls(stream: trio.abc.Stream, host_name: str) -> HttpResponse:
+async def _request_with_tls(stream: trio.abc.Stream, host_name: str, method: str) -> HttpResponse:
     tls = trio.SSLStream(stream, tls_context(), server_hostname=host_name, https_compatible=True)
-    response = await _request(tls, host_name)
+    response = await _request(tls, host_name, method)
     return replace(response, certificate_error=_find_certificate_error(tls.getpeercert(True) or b"", host_name))
 
 

@@ -8,6 +8,7 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.site_proxies import LocalProxy, ProxiedSite
 from weave.diagnosis.findings.site_responses import (
     HTTPS_PORT,
+    SERVER_ERRORS,
     DirectResponse,
     EntryPoint,
     Exchange,
@@ -24,7 +25,7 @@ from weave.diagnosis.findings.site_responses import (
     select_exchange,
 )
 from weave.diagnosis.gather import kernel
-from weave.diagnosis.gather.http import open_http_socket, send_head_request
+from weave.diagnosis.gather.http import open_http_socket, send_request
 from weave.diagnosis.observations import IngressProbe
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import endpoint_at, named_endpoint_at
@@ -68,10 +69,12 @@ class SiteProber:
         )
         if exchange.kind is ResponseKind.UNROUTED and not site.is_root_routed:
             return result(untested_reason="the router's rule may not match `HEAD /`")
-        if exchange.kind in (ResponseKind.FAILED, ResponseKind.UNROUTED):
+        if exchange.kind is ResponseKind.UNROUTED:
             direct = await self._request_from_backends(site)
-            if exchange.kind is ResponseKind.FAILED and (direct is None or direct.response.status):
-                exchange = await request(exchange.entry_point)  # the application may have been slow only once
+        elif exchange.kind is ResponseKind.FAILED:
+            direct = await self._request_from_backends(site, "GET")
+            if direct is None or direct.response.status not in (0, *SERVER_ERRORS):
+                exchange = await request(exchange.entry_point, "GET")  # only HEAD, or only one request, may have failed
         fault = find_site_fault(self._proxy, site, exchange, direct)
         if fault is not None and fault.has_code(codes.SITE_HTTPS_CLOSED):
             inside = await request(EntryPoint(HTTPS_PORT, HTTPS_PORT, uses_tls=True))
@@ -80,19 +83,22 @@ class SiteProber:
             fault = await self._find_unpublished_route(site) or fault
         elif fault is None and site.is_root_routed and may_be_login(site.name, exchange.response):
             probe_backends = partial(self._probe_behind_login, site, exchange)
-            fault = await probe_backends() and await probe_backends()  # the application may have been slow only once
+            fault = await probe_backends("HEAD") and await probe_backends("GET")
         return result(fault=fault or find_https_warning(self._proxy, site, exchanges))
 
-    async def _probe_behind_login(self, site: ProxiedSite, exchange: Exchange) -> Finding | None:
-        return find_fault_behind_login(self._proxy, site.name, exchange, await self._request_from_backends(site))
+    async def _probe_behind_login(self, site: ProxiedSite, exchange: Exchange, method: str) -> Finding | None:
+        direct = await self._request_from_backends(site, method)
+        return find_fault_behind_login(self._proxy, site.name, exchange, direct)
 
-    async def _request_site(self, site: ProxiedSite, entry_point: EntryPoint) -> Exchange:
+    async def _request_site(self, site: ProxiedSite, entry_point: EntryPoint, method: str = "HEAD") -> Exchange:
         """Request a site from the proxy. A page that an unknown name gets too, and no backend sends, is no route."""
-        exchange = await self._request_from_proxy(site.name, entry_point)
+        exchange = await self._request_from_proxy(site.name, entry_point, method)
         if not (site.has_catch_all and exchange.is_routed):
             return exchange
-        unknown = await self._request_from_proxy(choose_unknown_name(site.name), entry_point)
-        direct = await self._request_from_backends(site) if is_same_page(exchange.response, unknown.response) else None
+        unknown = await self._request_from_proxy(choose_unknown_name(site.name), entry_point, method)
+        if not is_same_page(exchange.response, unknown.response):
+            return exchange
+        direct = await self._request_from_backends(site, method)
         if direct is None or not direct.response.status or is_same_page(exchange.response, direct.response):
             return exchange
         return exchange._replace(kind=ResponseKind.UNROUTED)
@@ -111,31 +117,38 @@ class SiteProber:
                 return fault.qualified_if(self._may_have_tunnel, Qualifier.UNCONFIRMED)
         return None
 
-    async def _request_from_proxy(self, name: str, entry_point: EntryPoint) -> Exchange:
+    async def _request_from_proxy(self, name: str, entry_point: EntryPoint, method: str) -> Exchange:
         """Use the host's port if it accepts the connection. Otherwise the probe of that port reports the cause."""
         client_port, container_port, host_ip, uses_tls = entry_point
         response = None
         if host_ip is not None:
-            response = await send_head_request(open_http_socket(host_ip), host_ip, client_port, name, uses_tls=uses_tls)
+            opened = open_http_socket(host_ip)
+            response = await send_request(opened, host_ip, client_port, name, uses_tls=uses_tls, method=method)
         if response is None or not response.is_connected:
-            response = await self._request_in_proxy(self._proxy.addresses[0], container_port, name, uses_tls=uses_tls)
+            own_ip = self._proxy.addresses[0]
+            response = await self._request_in_proxy(own_ip, container_port, name, uses_tls=uses_tls, method=method)
         return Exchange(classify_response(self._proxy, name, entry_point, response), entry_point, response)
 
-    async def _request_from_backends(self, site: ProxiedSite) -> DirectResponse | None:
+    async def _request_from_backends(self, site: ProxiedSite, method: str = "HEAD") -> DirectResponse | None:
         """Return the worst response of the site's backends."""
 
         async def request(address: IPAddress, port: int, uses_tls: bool) -> DirectResponse:
             backend = named_endpoint_at(self._status, address)
-            response = await self._request_in_proxy(address, port, site.name, uses_tls=uses_tls)
+            send = partial(self._request_in_proxy, address, port, site.name, method=method)
+            response = await send(uses_tls=uses_tls)
             may_need_tls = response.is_closed_by_server and not uses_tls
-            if may_need_tls and (await self._request_in_proxy(address, port, site.name, uses_tls=True)).status:
+            if may_need_tls and (await send(uses_tls=True)).status:
                 response = HttpResponse(error="the port needs HTTPS")
-            return DirectResponse(f"{backend.display_name} on {backend.host}", backend.host, response)
+            return DirectResponse(
+                f"{backend.display_name} on {backend.host}", backend.host, response, backend.container
+            )
 
         responses = await gather(lambda backend: request(*backend), site.backends[:MAX_BACKENDS])
         return max(responses, key=lambda direct: (not direct.response.status, direct.response.status), default=None)
 
-    async def _request_in_proxy(self, address: IPAddress, port: int, name: str, *, uses_tls: bool) -> HttpResponse:
+    async def _request_in_proxy(
+        self, address: IPAddress, port: int, name: str, *, uses_tls: bool, method: str
+    ) -> HttpResponse:
         proxy = endpoint_at(self._status, self._proxy.addresses[0])
         opened = await self._reader.run_in_endpoint_netns(proxy, partial(open_http_socket, address))
-        return await send_head_request(opened, address, port, name, uses_tls=uses_tls)
+        return await send_request(opened, address, port, name, uses_tls=uses_tls, method=method)

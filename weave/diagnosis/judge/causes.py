@@ -24,6 +24,7 @@ TIMEOUTS = (codes.ADDRESS_TIMED_OUT, codes.HOST_CHECK_TIMED_OUT, codes.NPC_TIMED
 UNREACHABLE_HOSTS = (codes.MESH_ISOLATED, codes.PEER_UNREACHABLE, codes.RANGE_OWNER_UNREACHABLE)
 _HIDING_CONTAINERS = (*UNREACHABLE_HOSTS, codes.ROUTER_UNRESPONSIVE, codes.RUNTIME_UNRESPONSIVE)
 """The findings about a host whose containers are unknown."""
+_DEAD_TUNNEL = (codes.PEER_DOWN, codes.LINK_DOWN, codes.LINK_NO_REPLY)
 _ORDER = tuple(LABELS)
 _RANKS = {LINK: 0, "mesh": 1, "router": 1, "sleeve": 1, "firewall": 2, "route": 2, "underlay": 2}
 """The root-cause rank of each finding category for a host pair. A finding explains findings of a lower rank."""
@@ -52,9 +53,22 @@ def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
 
     A possible cause of packet loss, such as a qdisc, is dropped if no loss was traced to it.
     """
-    linked = _link_causes(_drop_link_symptoms(link_unknown_hosts([*findings])), _is_about_same_host)
+    findings = link_unknown_hosts(_drop_outdated_host_states([*findings]))
+    linked = _link_causes(_drop_link_symptoms(findings), _is_about_same_host)
     kept = [finding for finding in linked if finding.subject not in _EXPLAINS or _explains_symptom(finding)]
     return sorted(_merge_identical_findings(_merge_timeouts(kept)), key=_importance)
+
+
+def _drop_outdated_host_states(findings: Sequence[Finding]) -> list[Finding]:
+    """Drop the findings that call a host connected, if other findings show that the host has been lost since."""
+    absent = {finding.other_host for finding in findings if finding.has_code(codes.PEER_UNREACHABLE, codes.PEER_DOWN)}
+    dead = {finding.other_host for finding in findings if finding.has_code(*_DEAD_TUNNEL)}
+    return [
+        finding
+        for finding in findings
+        if not (finding.has_code(codes.ROUTER_UNRESPONSIVE) and finding.host in absent)
+        and not (finding.has_code(codes.PEER_TUNNEL_ONLY) and finding.other_host in dead)
+    ]
 
 
 def link_unknown_hosts(findings: Sequence[Finding], suspects: Sequence[Finding] = ()) -> list[Finding]:

@@ -28,6 +28,7 @@ def site_findings(site: SiteObservations, paths: Sequence[CheckResult], reported
         if not result.errors:
             continue
         fault = codes.SITE_PROBE_FAILED.finding(result.errors[0].host, name=site.name).with_root_cause(result.errors[0])
+        fault = replace(fault, container=result.errors[0].container)
         is_starting = any(path.trace.destination.address in site.starting_ips for path in result.path_results)
         findings.append(fault.qualified_if(is_starting, Qualifier.STARTING))
     return findings

@@ -10,13 +10,20 @@ from weave.api.severity import NOTE, is_broken, severity_of
 from weave.diagnosis.judge.addresses import address_findings, untested_address_notes
 from weave.diagnosis.judge.causes import link_path_causes, link_unknown_hosts, merge_host_findings, sort_by_severity
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
+from weave.diagnosis.judge.dependencies import attribute_to_server, link_dependencies, report_crashed_sites
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.judge.host_names import name_remote_hosts
 from weave.diagnosis.judge.ingress import ingress_findings, site_findings
 from weave.diagnosis.judge.path_findings import hosts_by_loss
 from weave.diagnosis.judge.queries import explain_failed_lookup
 from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
-from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
+from weave.diagnosis.observations import (
+    ConnectionObservations,
+    DependencyObservations,
+    NetworkObservations,
+    Observations,
+    SiteObservations,
+)
 from weave.diagnosis.recording import observations_to_json
 from weave.diagnosis.results import CheckResult, check_result_to_json
 
@@ -58,7 +65,7 @@ def judge(observations: Observations) -> CheckResult:
 
 
 def _judge_network(observed: NetworkObservations) -> CheckResult:
-    site_paths = {site.name: [*map(judge, site.connections)] for site in observed.sites}
+    site_paths = {site.name: _judge_site_paths(site) for site in observed.sites}
     findings = [
         *observed.findings,
         *(finding for address in observed.addresses for finding in address_findings(address)),
@@ -73,16 +80,18 @@ def _judge_network(observed: NetworkObservations) -> CheckResult:
     repeated = [REPEATED_BY[finding.code] for finding in findings if finding.code in REPEATED_BY]
     findings = [finding for finding in findings if not finding.has_code(*repeated)]
     findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
+    findings = _link_dependencies(report_crashed_sites(findings), observed.dependencies)
     return CheckResult(
         merge_host_findings(findings), observed.checked_hosts, observed.summary, observed.unresponsive_hosts
     )
 
 
 def _judge_site(observed: SiteObservations) -> CheckResult:
-    results = [*map(judge, observed.connections)]
+    results = _judge_site_paths(observed)
     findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
     findings += ingress_findings(observed.ingress, {observed.name: results})
     findings += [finding for address in observed.addresses for finding in address_findings(address)]
+    findings = _link_dependencies(findings, observed.dependencies)
     if any(severity_of(finding) != NOTE for finding in findings):  # a site that works needs no other host
         findings = link_unknown_hosts(findings, observed.unknown_hosts)
     distinct = {(finding.host, finding.cause, severity_of(finding)): finding for finding in findings}
@@ -92,6 +101,14 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
         observed.summary,
         path_results=[path for result in results for path in result.path_results],
     )
+
+
+def _judge_site_paths(site: SiteObservations) -> list[CheckResult]:
+    return [attribute_to_server(judge(connection)) for connection in site.connections]
+
+
+def _link_dependencies(findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]) -> list[Finding]:
+    return link_dependencies(findings, [(dependency, judge(dependency.connection)) for dependency in dependencies])
 
 
 def _judge_paths(observed: ConnectionObservations) -> CheckResult:

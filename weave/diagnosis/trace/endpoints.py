@@ -7,7 +7,7 @@ An argument may match several addresses. Pairs in a common subnet are preferred,
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from weave.api import codes
@@ -124,6 +124,13 @@ class TraceEndpoint:
         return self.user_argument if self.overlay_endpoint or self.virtual_server else str(self.address)
 
     @property
+    def container(self) -> ContainerRef | None:
+        """Return the endpoint's container; None for a host, or an address that no container has."""
+        if self.overlay_endpoint is None or self.is_host:
+            return None
+        return ContainerRef(self.overlay_endpoint.container_id, self.display_name, self.overlay_endpoint.workload)
+
+    @property
     def peer(self) -> str:
         """Return the peer name of the endpoint's host; empty if there is no endpoint."""
         return "" if self.overlay_endpoint is None else self.overlay_endpoint.peer
@@ -153,7 +160,7 @@ EndpointPairs = list[tuple[TraceEndpoint, TraceEndpoint]]
 def find_endpoints(status: RouterStatus, source: str, destination: str) -> tuple[TraceEndpoint, TraceEndpoint]:
     """Resolve source and destination. Raise `LocalError` if no address pair is usable or the source is unknown."""
     return _choose_endpoint_pairs(
-        status, _find_source_endpoints(status, source), _find_matching_endpoints(status, destination)
+        status, _find_source_endpoints(status, source), find_matching_endpoints(status, destination)
     )[0]
 
 
@@ -176,7 +183,7 @@ def find_endpoint_pairs(
     )
     receivers = [
         TraceEndpoint(destination, server.address, None, server) for server in matching_servers
-    ] or _find_matching_endpoints(status, destination)
+    ] or find_matching_endpoints(status, destination)
     if is_external_client and receivers[0].overlay_endpoint is None and not matching_servers:
         if not is_external(status, receivers[0]):
             raise NotFound(
@@ -282,7 +289,7 @@ def untested_source_notes(status: RouterStatus, source: str, senders: Sequence[T
 def _find_source_endpoints(status: RouterStatus, source: str) -> list[TraceEndpoint]:
     if not (
         senders := [
-            endpoint for endpoint in _find_matching_endpoints(status, source) if endpoint.overlay_endpoint is not None
+            endpoint for endpoint in find_matching_endpoints(status, source) if endpoint.overlay_endpoint is not None
         ]
     ):
         raise NotFound(
@@ -392,7 +399,10 @@ def endpoint_at(status: RouterStatus, address: IPAddress, arg: str = "") -> Trac
 
 
 def named_endpoint_at(status: RouterStatus, address: IPAddress) -> TraceEndpoint:
-    """Return the trace endpoint with this address, titled with a DNS name of its own, or else with its short id."""
+    """Return the trace endpoint with this address, titled with its Compose workload, a DNS name or its short id."""
+    endpoint = endpoint_at(status, address)
+    if endpoint.overlay_endpoint is not None and endpoint.overlay_endpoint.workload:
+        return replace(endpoint, user_argument=endpoint.overlay_endpoint.workload)
     rows = status.dns_records
     own = sort_aliases_last(record for record in rows if record.ip == str(address))
     shared = {record.hostname for record in rows if own and record.container_id != own[0].container_id}
@@ -458,12 +468,12 @@ def is_group_address(address: IPAddress, sender: TraceEndpoint) -> bool:
 def matches_any_endpoint(status: RouterStatus, arg: str) -> bool:
     """Return whether an argument matches anything on the weave network."""
     try:
-        return bool(_find_matching_endpoints(status, arg))
+        return bool(find_matching_endpoints(status, arg))
     except NotFound:
         return False
 
 
-def _find_matching_endpoints(status: RouterStatus, arg: str) -> list[TraceEndpoint]:
+def find_matching_endpoints(status: RouterStatus, arg: str) -> list[TraceEndpoint]:
     """Return all matches for an argument, the best first. Raise `NotFound` if there is no match."""
     for candidates in (
         _endpoints_by_service,

@@ -4,6 +4,7 @@
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
               "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
               "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP;
+              "c": list of [index of a finding, container id, name]; "cw": the workload of each such container;
               "j": for each step nil, or its lookup: [client IP, name, IPs, unresponsive nameservers, whether TCP]
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
@@ -223,16 +224,17 @@ def encode_findings(
         if sum(len(part) for columns in rows for part in columns) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
             break
-    return {
+    sent = known[: len(rows)]
+    containers = {number: finding.container for number, finding in enumerate(sent) if finding.container is not None}
+    body: dict[str, Plain] = {
         "g": rows,
-        "k": [finding.code for finding in known[: len(rows)]],
-        "u": [[*sorted(map(str, finding.qualifiers))] for finding in known[: len(rows)]],
-        "c": [
-            [number, finding.container.container_id, finding.container.name]
-            for number, finding in enumerate(known[: len(rows)])
-            if finding.container is not None
-        ],
+        "k": [finding.code for finding in sent],
+        "u": [[*sorted(map(str, finding.qualifiers))] for finding in sent],
+        "c": [[number, container.container_id, container.name] for number, container in containers.items()],
     }
+    if any(container.workload for container in containers.values()):
+        body["cw"] = [container.workload[:MAX_TEXT] for container in containers.values()]
+    return body
 
 
 def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
@@ -260,8 +262,11 @@ def _decode_structured_findings(body: Mapping[str, object], host: str) -> list[F
         for columns in zip(rows, _decode_finding_codes(body, len(rows)), qualifiers, strict=True)
     ]
     containers = list_of(row(integer(0, len(findings) - 1), _LONG_TEXT, _LONG_TEXT), len(findings))
-    for index, container_id, name in containers.decode(body.get("c", []), "containers"):
-        findings[index] = replace(findings[index], container=ContainerRef(container_id, name))
+    named = containers.decode(body.get("c", []), "containers")
+    workloads = expect_list(body.get("cw", [""] * len(named)), "workloads", size=len(named))
+    for (index, container_id, name), workload in zip(named, workloads, strict=True):
+        container = ContainerRef(container_id, name, _LONG_TEXT.decode(workload, "a workload"))
+        findings[index] = replace(findings[index], container=container)
     return findings
 
 

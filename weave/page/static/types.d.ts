@@ -123,6 +123,7 @@ interface FlowsReport {
 }
 
 interface Finding {
+  Code?: string;
   State: "broken" | "doubt" | "repaired" | "note";
   Subject: string;
   Host: string;

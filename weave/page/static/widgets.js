@@ -100,6 +100,7 @@ export function finding(found) {
     found.Seen && hint("Evidence: ", prose(found.Seen)),
     (remedy || fix) && h("p", {}, h("b", {}, fixLabel), prose(advice)),
     fix && command(fix),
+    found.Code && hint("Code: ", h("code", {}, found.Code)),
   );
 }
 

@@ -8,14 +8,19 @@ import subprocess
 import sys
 import tarfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from tests.scripts import read_script
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
+from weave.api import codes
+from weave.api.findings import Finding
 from weave.api.sites import NO_SITES
-from weave.cli.diagnosis import liveness, site_check
+from weave.cli.diagnosis import check, liveness, site_check
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.observations import NetworkObservations
 
 LISTENER = read_script("processes/unresponsive_router")
 
@@ -30,6 +35,34 @@ def test_a_broken_path_ends_with_1_and_shows_where_packets_were_seen(router: Fak
     assert result.exit_code == 1
     assert "BROKEN container on h2: eth0 it is" in result.stdout
     assert "the veth of c1 on h1       3        0" in result.stdout
+
+
+STARTING = [codes.STILL_STARTING.finding("h2", target="blog/db")]
+STOPPED = [codes.CONTAINER_NOT_RUNNING.finding("h2", container="db", status="Exited (0)")]
+
+
+@pytest.mark.parametrize(
+    ("results", "exit_code", "stderr"),
+    [
+        ([STARTING + STOPPED, STARTING, []], 0, ""),
+        ([STARTING, STOPPED], 1, ""),
+        ([STARTING] * 3, 1, "still starting after 3s on h2: blog/db"),
+    ],
+)
+def test_wait_repeats_until_nothing_is_starting(
+    results: list[list[Finding]],
+    exit_code: int,
+    stderr: str,
+    run: Run,
+    router: FakeControl,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    reports = (build_report(NetworkObservations(findings, ["h1"])) for findings in results)
+    delays: list[float] = []
+    monkeypatch.setattr(check, "_run_check", lambda *_: next(reports))
+    monkeypatch.setattr(check, "time", SimpleNamespace(sleep=delays.append, monotonic=lambda: sum(delays)))
+    result = run("check", "--wait", "3s")
+    assert (result.exit_code, result.stderr.partition(" is still")[0], len(delays)) == (exit_code, stderr, len(results))
 
 
 def test_json_has_everything(router: FakeControl, run: Run) -> None:
@@ -53,7 +86,7 @@ def test_an_archive_has_the_files_of_each_host(router: FakeControl, run: Run, tm
 def test_an_archive_about_a_site_that_is_down_has_the_files_of_each_host(
     router: FakeControl, run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backend = {"Container": "shop-1", "NickName": "h1", "State": "unhealthy", "ProxyAddresses": []}
+    backend = {"Container": "shop-1", "ContainerID": "c1", "NickName": "h1", "State": "unhealthy", "ProxyAddresses": []}
     sites = {**NO_SITES, "Sites": [{"Name": "a.example.com", "Backends": [backend]}]}
     monkeypatch.setattr(site_check, "fetch_sites", lambda: sites)
     path = tmp_path / "report.tar.gz"

@@ -115,11 +115,12 @@ def service_findings(services: Iterable[ServiceReport]) -> Iterator[Finding]:
     """Yield a finding for each service that has no healthy backend."""
     for service in services:
         has_failed = any(row["State"] in ("down", "unreachable") for row in service["Backends"])
-        if any(row["State"] == "up" for row in service["Backends"]) or (
-            service["SecondsDown"] < START_S and not has_failed
-        ):
+        if any(row["State"] == "up" for row in service["Backends"]):
             continue
-        yield _backends_down_finding(service) if service["Backends"] else _no_backends_finding(service)
+        if service["SecondsDown"] >= START_S or has_failed:
+            yield _backends_down_finding(service) if service["Backends"] else _no_backends_finding(service)
+        elif any(row["State"] == "starting" for row in service["Backends"]):
+            yield codes.STILL_STARTING.finding(target=f"the service {service['Name']}")
 
 
 def _no_backends_finding(service: ServiceReport) -> Finding:

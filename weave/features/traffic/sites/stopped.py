@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.sites import SiteReport
 from weave.api.text.formatting import abbreviate_list
 from weave.api.workloads import identify_workload
@@ -39,10 +39,15 @@ def stopped_site_warnings(unserved: Mapping[str, str], stopped: Sequence[Runtime
     """Yield a warning for each project that has both such names and stopped containers."""
     for project in sorted(set(unserved.values())):
         names = [name for name, owner in unserved.items() if owner == project]
-        if states := [f"{container.name} is stopped" for container in stopped if _project_of(container) == project]:
-            yield codes.SITE_DOWN.finding(
-                name=abbreviate_list(names, MAX_LISTED), states=abbreviate_list(sorted(states), MAX_LISTED)
-            ).qualified(Qualifier.STOPPED)
+        containers = [container for container in stopped if _project_of(container) == project]
+        if not containers:
+            continue
+        states = sorted(f"{container.name} is stopped" for container in containers)
+        outage = codes.SITE_DOWN.finding(
+            name=abbreviate_list(names, MAX_LISTED), states=abbreviate_list(states, MAX_LISTED)
+        )
+        backend = ContainerRef(containers[0].container_id, containers[0].name)
+        yield replace(outage, container=backend).qualified(Qualifier.STOPPED)
 
 
 def _project_of(container: RuntimeContainer) -> str:

@@ -1,0 +1,113 @@
+"""Find the servers of a failing container in its flows, and the faults that the flows alone show. No I/O.
+
+A TCP flow is counted at its SYN-ACK, so the flows have each server that has accepted the client, even if the server has
+stopped since. They also have the connections that policy has denied.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from weave.api import codes
+from weave.api.findings import ContainerRef, Finding
+from weave.api.flows import FlowReport
+from weave.api.text.formatting import abbreviate_list
+from weave.diagnosis.status import RouterStatus
+from weave.model.addresses import ip_address
+
+FAILURES = (
+    codes.CONTAINER_NOT_RUNNING,
+    codes.SITE_APPLICATION_ERROR,
+    codes.SITE_BACKEND_DOWN,
+    codes.SITE_BACKEND_UNRESPONSIVE,
+    codes.SITE_DOWN,
+    codes.SITE_PROBE_FAILED,
+    codes.LISTENER_MISSING,
+    codes.SERVER_NOT_ACCEPTING,
+    codes.CONNECTION_REFUSED,
+)
+"""The findings that `Finding.container` fails its requests, or keeps exiting."""
+WAITING = (codes.CONNECTIONS_UNANSWERED, codes.CONNECTS_TO_UNASSIGNED_IP)
+"""The findings that `Finding.container` waits for a server, which it need not depend on."""
+CLIENT_SYMPTOMS = (*FAILURES, *WAITING)
+MAX_DENIAL_AGE_S = 120.0
+"""The age at which a denial has ended. Docker's restart backoff is at most a minute."""
+MAX_LISTED = 3
+
+
+@dataclass(frozen=True, slots=True)
+class UsedServer:
+    """A TCP port of a workload, a container or an address that a client has connected to."""
+
+    name: str
+    flows: Sequence[FlowReport]
+    """The latest first."""
+    own_flows: Sequence[FlowReport]
+    """The flows of the client's current container, and not of a replica or a predecessor."""
+
+    @property
+    def port(self) -> str:
+        """Return the protocol and the port, such as `tcp/5432`."""
+        return f"tcp/{self.flows[0]['Port']}"
+
+    @property
+    def address(self) -> str:
+        """Return the IP that was last used."""
+        return self.flows[0]["To"]["Address"]
+
+    @property
+    def host(self) -> str:
+        """Return the host on which the server last ran; empty for an external server."""
+        return self.flows[0]["To"]["NickName"]
+
+    @property
+    def is_external(self) -> bool:
+        """Return whether the server is outside the weave network."""
+        return not self.flows[0]["To"]["ContainerID"]
+
+    @property
+    def is_denied(self) -> bool:
+        """Return whether policy has denied the client's latest connection."""
+        return bool(self.own_flows) and self.own_flows[0]["Verdict"] == "denied"
+
+
+def list_used_servers(status: RouterStatus, client: ContainerRef, flows: Iterable[FlowReport]) -> list[UsedServer]:
+    """Group the flows of a client by server, the latest first. A public IP may change, so only its denial counts."""
+    workloads = {row.container_id: row.workload for row in status.endpoints}
+    groups: dict[tuple[str, int], list[FlowReport]] = {}
+    for flow in sorted(filter(_shows_dependency, flows), key=lambda flow: flow["SecondsAgo"]):
+        server = flow["To"]
+        name = server.get("Workload") or workloads.get(server["ContainerID"]) or server["Name"]
+        if name != client.workload:
+            groups.setdefault((name, flow["Port"]), []).append(flow)
+    return [
+        UsedServer(name, group, [flow for flow in group if flow["From"]["ContainerID"] == client.container_id])
+        for (name, _), group in groups.items()
+    ]
+
+
+def _shows_dependency(flow: FlowReport) -> bool:
+    if flow["Protocol"] != "tcp" or flow.get("Probe"):
+        return False
+    if flow["Verdict"] == "denied":
+        return flow["SecondsAgo"] <= MAX_DENIAL_AGE_S
+    return bool(flow["To"]["ContainerID"]) or ip_address(flow["To"]["Address"]).is_private
+
+
+def denial_finding(server: UsedServer) -> Finding:
+    """Return the finding for a server that `is_denied`."""
+    flow = server.own_flows[0]
+    return codes.POLICY_DENIES.finding(
+        flow["Host"],
+        flow=server.port,
+        direction="the connection",
+        error=flow["Policy"] or "no policy allows it",
+        request=f"{flow['From']['Address']} {flow['To']['Address']} {server.port}",
+    )
+
+
+def moved_server_findings(server: UsedServer, current_ips: Collection[str]) -> list[Finding]:
+    """Return a finding if the client has connected only to IPs that the server no longer has."""
+    used = [flow["To"]["Address"] for flow in server.own_flows]
+    if server.is_external or not used or any(address in current_ips for address in used):
+        return []
+    return [codes.SERVER_MOVED.finding(address=used[0], current=abbreviate_list(sorted(current_ips), MAX_LISTED))]
