@@ -7,6 +7,7 @@ Docker 29 removes a network from a container that fails to join it, and the next
 Docker still names the container's first network. For the other networks, the incomplete joins are kept, in memory.
 """
 
+import re
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -20,6 +21,7 @@ from weave.api import codes
 from weave.api.findings import THIS_HOST, ContainerRef, Finding, FindingType, Qualifier
 from weave.api.networks import NetworkReport
 from weave.api.services import ONE_OFF_LABEL
+from weave.api.workloads import compose_workload_of
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
@@ -41,6 +43,10 @@ FINISHED = "Exited (0)"
 DATA_ROOT_REMEDY = "let all users traverse its parent directories (`chmod o+x`), or move Docker's `data-root`"
 COMMAND_FAILED = (126, 127)
 """The exit codes of a container whose command cannot be executed, which is no fault of its network."""
+MIN_RESTARTS = 2
+"""The number of restarts at which a container that has just started again is in a restart loop."""
+_JUST_STARTED = re.compile(r"Up (Less than a|[12]?\d) second")
+"""The status of a container that has run for less than 30 s."""
 RECREATE_REMEDY = "correct that error and recreate the container, because Docker has removed its network"
 REFUSAL_BY_METHOD = {
     "IpamDriver.RequestPool": codes.DOCKER_NETWORK_REFUSED,
@@ -136,6 +142,7 @@ class DockerFailures:
             and not (is_explained and kind is codes.DOCKER_JOIN_REFUSED)
         ]
         findings += self._find_other_drivers(containers, names.values())
+        findings += await self._find_starting_containers(containers, names.values())
         return findings + [
             codes.CONTAINER_NETWORK_MISSING.finding(THIS_HOST, container=container.name, network=network)
             for container in containers
@@ -155,6 +162,29 @@ class DockerFailures:
             finding = codes.ADDRESS_NOT_TESTED.finding(THIS_HOST, target=f"the container {failed[0].name}", error=error)
             findings.append(replace(finding, remedy="remove the stopped containers that you no longer need"))
         return findings
+
+    async def _find_starting_containers(
+        self, containers: Sequence[DockerContainerInfo], local_names: Collection[str]
+    ) -> list[Finding]:
+        """Return the containers that run only between two crashes, and those in their health check's start period."""
+        attached = [container for container in containers if not container.network_names.isdisjoint(local_names)]
+        new = [container for container in attached if _JUST_STARTED.match(container.status)]
+        return [*filter(None, await gather(self._find_restart_loop, new[:MAX_INSPECTED]))] + [
+            codes.STILL_STARTING.finding(THIS_HOST, target=compose_workload_of(container.labels) or container.name)
+            for container in attached
+            if container.status.endswith("(health: starting)")
+        ]
+
+    async def _find_restart_loop(self, container: DockerContainerInfo) -> Finding | None:
+        with suppress(NoSuchObject, EnvironmentFailure):  # Docker is removing or starting the container
+            description = await self._daemon.engine.inspect(
+                "containers", container.container_id, "json", deadline_s=INSPECT_TIMEOUT_S
+            )
+            with translate_parse_errors(f"container {container.name}"):
+                restarts = int(description.get("RestartCount") or 0)
+            if restarts >= MIN_RESTARTS:
+                return _crash_finding(container, f"{container.status}, after {restarts} restarts")
+        return None
 
     def _find_other_drivers(
         self, containers: Sequence[DockerContainerInfo], local_names: Collection[str]
@@ -181,8 +211,7 @@ class DockerFailures:
 
     async def _find_failure(self, container: DockerContainerInfo, names_by_id: Mapping[str, str]) -> Finding | None:
         """Return why a container does not run, unless it has finished or the operator has stopped it."""
-        crash = codes.CONTAINER_NOT_RUNNING.finding(THIS_HOST, container=container.name, status=container.status)
-        crash = crash.qualified(Qualifier.UNCONFIRMED)  # no client may need the container
+        crash = _crash_finding(container, container.status)
         if container.is_restarting:
             return crash
         lost = self._list_lost_networks(container, names_by_id)
@@ -196,11 +225,18 @@ class DockerFailures:
                     failure = _start_failure_finding(container, description, networks)
                     has_failed = _must_run(container, description) and description["State"].get("ExitCode")
                 if failure is None and has_failed and await self._daemon.has_exited_by_itself(container.container_id):
-                    return crash
+                    return crash.qualified(Qualifier.UNUSED)
                 return failure
         except EnvironmentFailure as exc:
             return codes.ADDRESS_NOT_TESTED.finding(THIS_HOST, target=f"the container {container.name}", error=exc)
         return None
+
+
+def _crash_finding(container: DockerContainerInfo, status: str) -> Finding:
+    """Return a warning, because no client may need the container."""
+    crash = codes.CONTAINER_NOT_RUNNING.finding(THIS_HOST, container=container.name, status=status)
+    reference = ContainerRef(container.container_id, container.name, compose_workload_of(container.labels))
+    return replace(crash, container=reference).qualified(Qualifier.UNCONFIRMED)
 
 
 def _start_failure_finding(

@@ -156,3 +156,18 @@ async def test_a_further_network_is_missing_until_its_join_succeeds() -> None:
     assert_replayed("container-network-missing", WARNING, await failures.list_findings())
     await failures.handle_event(ContainerEvent("network-connect", "c1", "n1"))
     assert await failures.list_findings() == []
+
+
+@pytest.mark.parametrize(
+    ("status", "restarts", "expected"),
+    [
+        ("Up Less than a second", 5, ["container-not-running"]),
+        ("Up 29 seconds", 2, ["container-not-running"]),
+        ("Up 3 seconds", 1, []),
+        ("Up 30 seconds", 5, []),
+        ("Up 2 minutes (health: starting)", 0, ["still-starting"]),
+    ],
+)
+async def test_a_running_container_may_be_in_a_restart_loop(status: str, restarts: int, expected: list[str]) -> None:
+    findings = await DockerFailures(docker(State="running", Status=status, RestartCount=restarts), {}).list_findings()
+    assert [finding.code for finding in findings] == expected
