@@ -323,11 +323,12 @@ test-install: release  ## install in each way that docs/install.md has, in fresh
 	@deploy/image.sh build/weave.tar && tests/install/containers.sh build/weave.tar
 
 test-release: setup  ## run the files of `make release` on two fresh hosts, in a cluster, and on emulated arm64 (needs root and micromamba)
-	@scripts/programs.sh release docker-26
+	@scripts/programs.sh release docker-26 podman-5
 	@lintian --fail-on error,warning dist/*.deb
 	@tests/install/publish.sh
 	@scripts/fresh.sh trixie tests/install/readme.sh
 	@tests/install/docker-container.sh dist/weave-image-*-amd64.docker.tar.gz build/programs/trixie/usr/sbin/dockerd
+	@for runtime in docker podman; do tests/install/wrapper.sh $$runtime dist/weave-image-*-amd64.docker.tar.gz || exit 1; done
 	@tests/install/arm64.sh
 	@$(CLUSTER_PYTEST) tests/kubernetes/test_release.py
 

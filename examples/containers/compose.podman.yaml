@@ -1,6 +1,7 @@
 # The router, policy controller and sleeve of one Podman host. Run `podman-compose -f compose.podman.yaml up -d` here.
 #
 #   WEAVE_PEERS="h2 h3"   other hosts to connect to
+#   WEAVE_DIR=/mnt/weave  a directory for etc/weave and var/lib/weave, in place of /
 #   WEAVE_IMAGE=...       a newer image: `up -d` again replaces router and policy controller. The sleeve keeps running,
 #                         so traffic continues. `weave status` reports when to update it too (WEAVE_SLEEVE_IMAGE).
 #
@@ -31,9 +32,10 @@ services:
     security_opt: ["label=disable", "apparmor=unconfined"]
     environment:
       XTABLES_LOCKFILE: /proc/1/root/run/xtables.lock
+      WEAVE_REQUIRE_PASSWORD: "1"  # never create a new network because the volumes are empty
     volumes:
-      - /etc/weave:/etc/weave
-      - /var/lib/weave:/var/lib/weave
+      - ${WEAVE_DIR:-}/etc/weave:/etc/weave
+      - ${WEAVE_DIR:-}/var/lib/weave:/var/lib/weave
       - /run/weave:/run/weave
       - /run/netns:/run/netns:rslave
       - /lib/modules:/lib/modules:ro

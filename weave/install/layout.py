@@ -22,6 +22,8 @@ PREVIOUS_PASSWORD = CONFIGURATION / "password.previous"
 """The password that a cluster had before it joined another cluster."""
 STARTED = CONFIGURATION / "started"
 """The router creates this file at its first start, to notice a later loss of the state directory."""
+CONTAINER_MARKER_VARIABLE = "WEAVE_CONTAINER_MARKER"
+"""`weave-host` sets this variable to a file in the container's own layer, which the router creates like `STARTED`."""
 POLICY = Path(DEFAULT_POLICY_DIR)
 STATE = Path("/var/lib/weave")
 RUNTIME = Path("/run/weave")

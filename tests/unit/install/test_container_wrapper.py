@@ -17,6 +17,7 @@ if [ "$1" = ps ]; then cat "${0%/*}/containers"; fi
 SYSTEM_DIRECTORIES = (
     "etc/systemd/system",
     "etc/containers/networks",
+    "etc/docker",
     "run/systemd/system",
     "run/netns",
     "run/podman",
@@ -39,8 +40,8 @@ class Host:
             re.sub(r"(?<![\w/])(?=/(etc|run|usr|var)/)", str(self.root), WRAPPER.read_text())
         )
 
-    def weave(self, *args: str, runtime: str = "podman") -> "subprocess.CompletedProcess[str]":
-        environment = {"PATH": f"{self.bin}:/usr/bin:/bin", "RUNTIME": str(self.bin / runtime)}
+    def weave(self, *args: str, runtime: str = "podman", **variables: str) -> "subprocess.CompletedProcess[str]":
+        environment = {"PATH": f"{self.bin}:/usr/bin:/bin", "RUNTIME": str(self.bin / runtime), **variables}
         return subprocess.run(
             ["sh", self.bin / "weave", *args], env=environment, capture_output=True, text=True, check=False
         )
@@ -66,6 +67,21 @@ def test_uninstall_leaves_nothing_behind(host: Host, runtime: str) -> None:
     assert (host.weave("uninstall", runtime=runtime).returncode, host.files()) == (0, before)
     assert [call for call in host.calls() if " rm " in call] == [f"{runtime} rm weave", f"{runtime} rm weave-sleeve"]
     assert ("systemctl daemon-reload" in host.calls()) == (runtime == "podman")
+
+
+@pytest.mark.parametrize("command", ["launch", "stop", "reset"])
+def test_help_changes_no_container(host: Host, command: str) -> None:
+    assert host.weave(command, "--help").returncode == 0
+    assert {call.split()[1] for call in host.calls()} == {"ps", "container", "image", "run"}
+    assert host.calls()[-1].endswith(f"weave {command} --help")
+
+
+def test_a_new_directory_does_not_replace_the_state(host: Host) -> None:
+    (host.bin / "containers").write_text("weave\n")
+    host.weave("prepare-host")
+    (host.root / "var/lib/weave/weave.db").touch()
+    done = host.weave("launch", WEAVE_DIR=str(host.root / "pool"))
+    assert (done.returncode, f"move {host.root}/etc/weave to" in done.stderr) == (1, True)
 
 
 def test_uninstall_does_nothing_on_a_host_without_weave(host: Host) -> None:

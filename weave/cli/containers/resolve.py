@@ -20,7 +20,11 @@ from weave.cli.containers.workloads import find_container_id
 from weave.errors import LocalError
 
 NAMED_NAMESPACES = ("/run/netns", "/var/run/netns")
-RUNTIME_SOCKETS = {"/var/run/docker.sock": "Docker", "/run/podman/podman.sock": "Podman"}
+RUNTIME_SOCKETS = {
+    "/run/host-docker/docker.sock": "Docker",  # in the router's container, where the next socket may be stale
+    "/var/run/docker.sock": "Docker",
+    "/run/podman/podman.sock": "Podman",
+}
 API_VERSION = "1.24"
 """The oldest API version of Docker and Podman. A newer Docker rejects this version, and names its own minimum."""
 PODMAN_STATE = "/run/libpod"
