@@ -57,6 +57,7 @@ NFTA_CHAIN_TABLE = 1
 NFTA_CHAIN_NAME = 3
 NFTA_CHAIN_HOOK = 4
 NFTA_HOOK_HOOKNUM = 1
+NFTA_HOOK_PRIORITY = 2
 NF_INET_LOCAL_IN = 1
 NF_INET_FORWARD = 2
 NFTA_SET_ELEM_LIST_TABLE = 1
@@ -163,6 +164,24 @@ def get_chain(family: int, table: str, name: str) -> Message:
     """Request one chain, without its rules."""
     attributes = string_attribute(NFTA_CHAIN_TABLE, table) + string_attribute(NFTA_CHAIN_NAME, name)
     return Message(_message_type(NFT_MSG_GETCHAIN), 0, GENERIC.pack(family, 0, 0) + attributes)
+
+
+def dump_chains() -> Message:
+    """Request the chains of all tables, without their rules."""
+    return Message(_message_type(NFT_MSG_GETCHAIN), 0, GENERIC.pack(0, 0, 0))
+
+
+def read_chain_table_and_priority(body: bytes) -> tuple[str, int | None]:
+    """Return the name of a chain's table, and the chain's priority (None unless it is a base chain)."""
+    attributes = read_attributes(body, GENERIC.size)
+    priority = read_attributes(attributes.get(NFTA_CHAIN_HOOK, b"")).get(NFTA_HOOK_PRIORITY)
+    table = read_text(attributes.get(NFTA_CHAIN_TABLE))
+    return table, None if priority is None else int.from_bytes(priority, signed=True)
+
+
+def is_new_chain(notification: KernelReply) -> bool:
+    """Return whether a notification announces a chain."""
+    return notification.message_type == _message_type(NFT_MSG_NEWCHAIN)
 
 
 def get_table(family: int, name: str) -> Message:

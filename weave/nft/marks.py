@@ -187,7 +187,7 @@ FROM_HOST = PacketMark(
         hooks.STEERING: ("entering",),
         hooks.GUARD: ("save_mark", "unmark_postrouting"),
         hooks.OWN: ("untracked", "restore_source"),
-        hooks.POLICY: ("stage-host", "stage-egress"),
+        hooks.POLICY: ("stage-host", "stage-egress", "stage-ingress"),
     },
 )
 FROM_EXTERNAL = PacketMark(
@@ -224,7 +224,7 @@ FROM_PROXY = PacketMark(
         hooks.STEERING: ("entering",),
         hooks.GUARD: ("save_mark", "unmark_postrouting"),
         hooks.OWN: ("untracked", "proxied", "unmark"),
-        hooks.POLICY: ("stage-host", "stage-egress"),
+        hooks.POLICY: ("stage-host", "stage-egress", "stage-ingress"),
     },
     cleared_by={hooks.OWN: ("unmark",)},
 )
@@ -320,7 +320,7 @@ RESENT = PacketMark(
     "RESENT",
     0x57E,
     "a DNS reply that weave-npc reinjects",
-    read_by={hooks.POLICY: ("resent",)},
+    read_by={hooks.POLICY: ("resent", "stage-proxied")},
     other_users="sockets of weave-npc",
     field_mask=ALL_BITS,
 )

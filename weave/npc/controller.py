@@ -55,6 +55,7 @@ from weave.npc.ruleset.foreign_ports import select_newly_restricted
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_nflog_probe, strip_log_rules
 from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules
+from weave.npc.ruleset.untracked import STRAY_REASONS, UNTRACKED_TAG
 from weave.npc.set_watch import NetworkSetWatcher
 from weave.npc.source.store import PolicySource, PolicyStore, SourceChange
 from weave.system.reconciler import Reconciler
@@ -500,8 +501,11 @@ class PolicyController:
         if where not in self.denied_packets_by_port and len(self.denied_packets_by_port) >= MAX_COUNTED_PORTS:
             where = (where[0], "other")
         self.denied_packets_by_port[where] = self.denied_packets_by_port.get(where, 0) + 1
+        if report.nflog_tag == UNTRACKED_TAG:  # legacy iptables and tc announce no chain
+            self.enforcer.require_header_rules()
         rules: PolicyRuleset | None = self.enforcer.loaded_ruleset
-        reason = None if rules is None else rules.denial_reasons.get(report.nflog_tag)
+        reasons = {} if rules is None else rules.denial_reasons
+        reason = reasons.get(report.nflog_tag) or STRAY_REASONS.get(report.nflog_tag)
         self.denial_log.add(
             DeniedAttempt(
                 report.source,
@@ -523,7 +527,7 @@ class PolicyController:
         log.warning(
             "refused by policy",
             extra=fields(
-                direction="?" if reason is None else reason.direction.value,
+                direction="?" if reason is None or reason.direction is None else reason.direction.value,
                 policy="?" if reason is None else reason.policy_names,
                 protocol=report.protocol,
                 source=report.source,

@@ -62,6 +62,7 @@ class KernelEngine:
     addresses: dict[str, str] = field(default_factory=dict)
     probers: dict[str, Talker] = field(default_factory=dict)
     agents: dict[str, Talker] = field(default_factory=dict)
+    is_untracked: bool = False
 
     def __call__(self, world: World, expected: Mapping[Probe, bool]) -> Mapping[Probe, bool]:
         self.enforce(world)
@@ -72,12 +73,27 @@ class KernelEngine:
             if all(seen[probe] for probe, is_allowed in expected.items() if is_allowed) or time.monotonic() > deadline:
                 return seen
 
+    @contextmanager
+    def without_conntrack(self) -> Iterator[None]:
+        """Exempt the packets between pods from conntrack on all hosts."""
+        chain = 'chain inet raw early { type filter hook prerouting priority raw; iifname "weave" notrack; }'
+        self.is_untracked = True
+        try:
+            for host in self.agents:
+                self.lab.inside(host, "nft", f"add table inet raw; add {chain}")
+            yield
+        finally:
+            self.is_untracked = False
+            for host in self.agents:
+                self.lab.inside(host, "nft", "delete table inet raw")
+
     def enforce(self, world: World) -> None:
         pods = {name: manifest for name, manifest in named(world, "Pod") if not manifest["spec"].get("hostNetwork")}
         for host, agent in self.agents.items():
             here = {name: self.addresses[name] for name in self.where if self.where[name] == host}
             agent.ask(
                 {
+                    "untracked": self.is_untracked,
                     "manifests": list(world.values()),
                     "pods": {name: address for name, address in here.items() if name in pods},
                     "others": [address for name, address in here.items() if name not in pods],

@@ -24,6 +24,8 @@ async def main() -> None:
         enforcer = RulesetEnforcer(RulesetEnforcerOptions(), kernel)
         async for line in trio.wrap_file(sys.stdin):
             asked = json.loads(line)
+            if asked["untracked"]:
+                enforcer.require_header_rules()
             reported = {read_object_key(manifest): manifest for manifest in asked["manifests"]}
             store.apply(
                 [

@@ -9,10 +9,11 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from functools import partial
+from typing import Any
 
 import pytest
 
-from tests.lab.policy import Controllers, as_in_kubernetes, controllers
+from tests.lab.policy import Controllers, as_in_kubernetes, controllers, policy
 from tests.lab.world import LAB
 from tests.scripts import read_script
 from weave.lab import kernel
@@ -22,14 +23,18 @@ from weave.npc.ruleset.nft_text import DELAYING
 
 pytestmark = LAB
 OUTSIDE = "198.18.0.0/15"
+CACHE = "198.19.0.53"
+"""The address of a name server on the host that stands for NodeLocal DNSCache."""
 
 SERVER = read_script("dns/numbered_names_server")
 CONNECT = read_script("dns/resolve_and_connect")
 QUERY_BY_TCP = read_script("dns/query_over_tcp")
+QUERY_ONCE = read_script("dns/query_once_and_connect")
+SEND_INVALID = read_script("tcp/send_invalid_segment")
 KEEP = read_script("tcp/echo_on_input")
 
 
-def names(*domains: str) -> dict[str, object]:
+def names(*domains: str) -> dict[str, Any]:
     """Return a policy that lets the app `web` reach name servers of the network, some names, and nothing else."""
     ports = [{kind: {"destinationPort": {"number": 53}}} for kind in ("udp", "tcp")]
     return {
@@ -64,7 +69,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
         gateway = bridge[0]["addr_info"][0]["local"]
         for name in ("web", "job"):
             execute(name, "ip", "route", "add", OUTSIDE, "via", gateway)
-        command = kernel.inside(namespace(made.world.lab.name, "h1"), sys.executable, "-c", SERVER)
+        command = kernel.inside(namespace(made.world.lab.name, "h1"), sys.executable, "-c", SERVER, CACHE)
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
             assert server.stdout is not None
             assert server.stdout.readline() == "ready\n"
@@ -191,3 +196,66 @@ def test_a_graceful_shutdown_ends_the_diversion_of_dns_replies(running: Controll
         assert connect(running, "web", "n60.example.org", "n61.example.org") == ["open", "shut"]
     finally:
         running.start("h1")
+
+
+@pytest.fixture
+def dns_cache(running: Controllers) -> Iterator[None]:
+    """Add the rules of NodeLocal DNSCache while the controller runs."""
+    raw = partial(running.world.inside, "h1", "iptables", "-t", "raw")
+    running.set()
+    raw("-A", "PREROUTING", "-d", CACHE, "-p", "udp", "--dport", "53", "-j", "NOTRACK")
+    raw("-A", "OUTPUT", "-s", CACHE, "-p", "udp", "--sport", "53", "-j", "NOTRACK")
+    running.world.until(
+        partial(running.world.inside, "h1", "nft", "list", "chains"),
+        lambda chains: "untracked-ingress" in chains,
+        "the controller has not noticed the rules",
+    )
+    yield
+    raw("-F")
+
+
+def ask_cache(running: Controllers, name: str) -> str:
+    done = running.world.lab.execute("web", sys.executable, "-c", QUERY_ONCE, CACHE, name)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+def wait_for_denial(running: Controllers, port: int) -> set[str]:
+    """Return the policies that have denied a packet to the port."""
+    arguments = ("flows", "--denied", "--port", str(port), "--json")
+    return running.world.until(
+        lambda: {flow["Policy"] for flow in json.loads(running.world.weave("h1", *arguments))["Flows"]},
+        bool,
+        "the drop is not recorded",
+    )
+
+
+@pytest.mark.usefixtures("dns_cache")
+def test_policies_apply_to_the_untracked_queries_of_a_node_local_cache(running: Controllers) -> None:
+    running.set(policy("shut", "web", ingress=[]))
+    assert ask_cache(running, "n21.example.org") == "open"
+    running.set(policy("dns", "web", ingress=[], egress=[{"ports": [{"protocol": "UDP", "port": 53}]}]))
+    assert ask_cache(running, "n21.example.org") == "shut"
+    running.set(policy("no-dns", "web", egress=[{"ports": [{"port": 8080}]}]))
+    assert ask_cache(running, "n21.example.org") == "unresolved"
+    assert "default/no-dns (egress)" in wait_for_denial(running, 53)
+
+
+@pytest.mark.usefixtures("dns_cache")
+def test_the_replies_of_a_node_local_cache_open_domain_name_rules(running: Controllers) -> None:
+    to_cache = names("n22.example.org")
+    to_cache["spec"]["egress"][0]["to"] = [{"networks": [f"{CACHE}/32"]}]
+    running.set(to_cache)
+    running.world.until(
+        partial(running.world.inside, "h1", "nft", "list", "set", *str(POLICY).split(), DELAYING),
+        lambda listed: "udp" in listed,
+        "the controller reads no DNS replies",
+    )
+    assert [ask_cache(running, name) for name in ("n22.example.org", "n23.example.org")] == ["open", "shut"]
+
+
+@pytest.mark.usefixtures("dns_cache")
+def test_an_invalid_packet_is_dropped_and_recorded(running: Controllers) -> None:
+    running.set(policy("open", "web", egress=[{}]))
+    running.world.python("web", SEND_INVALID, CACHE, "8099")
+    assert wait_for_denial(running, 8099) == {"weave:invalid-packet"}

@@ -1,7 +1,11 @@
-"""Resolve numbered names to addresses in 198.18.0.0/16, and run an echo server on port 8080."""
+"""Resolve numbered names to addresses in 198.18.0.0/16, and run an echo server on port 8080.
+
+Arguments: addresses to listen on besides 127.0.0.1.
+"""
 
 import ipaddress
 import socket
+import sys
 import threading
 
 from dnslib import CNAME, QTYPE, RR, A
@@ -28,8 +32,9 @@ class Names:
         return reply
 
 
-for tcp in (False, True):
-    DNSServer(Names(), address="127.0.0.1", port=53, tcp=tcp, logger=DNSLogger("-request,-reply")).start_thread()
+for address in ("127.0.0.1", *sys.argv[1:]):
+    for tcp in (False, True):
+        DNSServer(Names(), address=address, port=53, tcp=tcp, logger=DNSLogger("-request,-reply")).start_thread()
 listener = socket.create_server(("0.0.0.0", 8080), backlog=1000)
 print("ready", flush=True)
 while True:

@@ -171,7 +171,7 @@ POLICY = RulesetCompiler().compile(
 )
 TEXTS = {
     **{str(table.name): table_replacement_script(table) for table in TABLES if table is not None},
-    "policy": render_ruleset(POLICY, bridge="weave", port_prefix="vethwe", multicast=True),
+    "policy": render_ruleset(POLICY, bridge="weave", port_prefix="vethwe", multicast=True, has_header_rules=True),
 }
 REDIRECTS = ProxyRedirects(
     MAC,

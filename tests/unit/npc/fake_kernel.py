@@ -14,6 +14,7 @@ from weave.npc.source.store import SourceSynced
 class FakeKernel:
     port_id: int = 1
     loads: int = 0
+    script: str = ""
     is_flushed: bool = True
     error: str = ""
     http_tables: frozenset = frozenset()
@@ -31,12 +32,16 @@ class FakeKernel:
     async def remove(self, tables, _started):
         self.http_tables -= {*tables}
 
+    def can_packets_bypass_conntrack(self):
+        return False
+
     def table_fingerprints(self):
         return (None, None) if self.is_flushed else (self.loads, self.loads)
 
-    async def load(self, *_):
+    async def load(self, script, *_):
         if self.error:
             raise EnvironmentFailure(self.error)
+        self.script = script
         self.loads, self.is_flushed = self.loads + 1, False
 
 

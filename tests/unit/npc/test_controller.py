@@ -1,5 +1,6 @@
 """The controller's control loops, on a mock clock, with a kernel that can be made to fail."""
 
+from ipaddress import ip_address
 from types import SimpleNamespace
 from typing import cast
 
@@ -14,6 +15,7 @@ from weave.npc.controller import MAX_BACKOFF_S, STARTUP_S, PolicyController
 from weave.npc.kernel import enforcer as enforcer_module
 from weave.npc.kernel.enforcer import POLL_INTERVAL_S, RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
+from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.metrics import render_metrics
 from weave.npc.placement import PodSource
 
@@ -51,6 +53,20 @@ async def test_first_load_removes_the_http_tables_of_a_previous_process(kernel, 
     kernel.http_tables = frozenset({STEERING, OWN})
     await start(nursery, kernel, tmp_path).initial_policy_enforced.wait()
     assert not kernel.http_tables
+
+
+async def test_an_unexpected_untracked_packet_is_recorded_and_loads_the_header_rules(
+    kernel, nursery, tmp_path, autojump_clock
+):
+    controller = start(nursery, kernel, tmp_path)
+    await controller.initial_policy_enforced.wait()
+    assert "untracked-ingress" not in kernel.script
+    controller._log_denial(DeniedPacket("untracked", ip_address("10.32.0.2"), ip_address("10.96.0.10"), "UDP", 9, 53))
+    await trio.sleep(1)
+    assert "untracked-ingress" in kernel.script
+    assert controller.enforcer.update_counters.drift_repairs == 0
+    [denial] = controller.denial_log.recent_denials(trio.current_time(), 60)
+    assert denial["policy"] == "weave:untracked-packet"
 
 
 async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, tmp_path, autojump_clock):

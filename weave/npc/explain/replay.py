@@ -22,6 +22,7 @@ from weave.npc.policy.groups import collect_references
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Tier
 from weave.npc.policy.requests import NOT_HTTP
+from weave.npc.ruleset.untracked import INVALID_PACKET
 
 DENIED = "denied"
 _Governed = tuple[NamespacedName, Direction]
@@ -138,11 +139,13 @@ def flows_denied_by_change(
     """Return the flows in `denied` that the old policies, `before`, allowed.
 
     A flow counts only if the flow history, `recorded_flows`, also lists it as allowed. A UDP flow only has to be
-    listed, because a denial replaces the earlier verdict of a UDP flow in the history.
+    listed, because a denial replaces the earlier verdict of a UDP flow in the history. An invalid packet, such as a
+    late RST, does not count, because any policy drops it.
     """
     used = {_flow_key(flow) for flow in recorded_flows if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
     policies = PolicyIndex(before)
-    known = resolve_flows(policies, [flow for flow in denied if _flow_key(flow) in used], owners).connections
+    in_use = [flow for flow in denied if _flow_key(flow) in used and flow["Policy"] != INVALID_PACKET]
+    known = resolve_flows(policies, in_use, owners).connections
     return [
         recorded_connection.flow
         for recorded_connection in known

@@ -72,6 +72,9 @@ class RulesetEnforcer:
     drift_reconciler: Reconciler = field(init=False)
     """Reloads the tables after another process has changed them."""
     _has_external_nft_change: bool = False
+    _needs_header_rules: bool = False
+    """This host can have untracked packets (`weave.npc.ruleset.untracked`)."""
+    _has_header_rules: bool = False
     _lock: trio.Lock = field(default_factory=trio.Lock)
     _desired_ruleset: PolicyRuleset | None = None
     _table_fingerprints: States | None = None
@@ -109,6 +112,12 @@ class RulesetEnforcer:
             if elements:
                 self.netlink.update_set_elements(RulesetChange({}, {}, (), elements, (), ()))
 
+    def require_header_rules(self) -> None:
+        """Evaluate untracked packets from now on, instead of dropping them."""
+        if not self._needs_header_rules:
+            self._needs_header_rules = True
+            self.drift_reconciler.trigger()
+
     def are_tables_intact(self) -> bool:
         """Return whether the controller's nftables tables are still as the controller last loaded them."""
         return self.loaded_ruleset is not None and self.netlink.table_fingerprints() == self._table_fingerprints
@@ -125,7 +134,7 @@ class RulesetEnforcer:
                 await trio.sleep(POLL_INTERVAL_S)
 
     async def _watch(self) -> None:
-        with NftChangeWatcher() as watch:
+        with NftChangeWatcher(self.require_header_rules) as watch:
             while True:
                 await watch.wait_for_external_change(self._own_netlink_port_ids)
                 self._has_external_nft_change = True
@@ -136,11 +145,14 @@ class RulesetEnforcer:
         async with self._lock:
             is_modified = self._has_external_nft_change
             self._has_external_nft_change = False
-            if self._desired_ruleset is None or (not is_modified and self.are_tables_intact()):
+            if self._desired_ruleset is None:
                 return
-            log.warning("another process changed the policy tables in nftables; reloading them")
-            self.update_counters.drift_repairs += 1
-            self.loaded_ruleset = None
+            if is_modified or not self.are_tables_intact():
+                log.warning("another process changed the policy tables in nftables; reloading them")
+                self.update_counters.drift_repairs += 1
+                self.loaded_ruleset = None
+            elif self._has_header_rules == self._needs_header_rules:
+                return
             await self._reconcile(self._desired_ruleset)
 
     async def _reconcile(self, ruleset: PolicyRuleset) -> None:
@@ -149,12 +161,15 @@ class RulesetEnforcer:
                 self.loaded_ruleset is not None
                 and self.loaded_ruleset.diverts_dns_replies == ruleset.diverts_dns_replies
                 and self.loaded_ruleset.holds_new_ports == ruleset.holds_new_ports
+                and self._has_header_rules == self._needs_header_rules
             )
             if (
                 self.loaded_ruleset is None
                 or not is_like
                 or not await self._update_incrementally(self.loaded_ruleset, ruleset)
             ):
+                self._needs_header_rules = self._needs_header_rules or self.netlink.can_packets_bypass_conntrack()
+                self._has_header_rules = self._needs_header_rules
                 await self._load_nft_script(
                     render_ruleset(
                         ruleset,
@@ -162,6 +177,7 @@ class RulesetEnforcer:
                         port_prefix=self.options.bridge_port_prefix,
                         multicast=self.options.allows_multicast,
                         is_reading_dns_replies=self.is_reading_dns_replies,
+                        has_header_rules=self._has_header_rules,
                     )
                     + _render_proxy_redirects(
                         None, ruleset, await list_table_terse_json(STEERING) if ruleset.proxy_redirects else None
@@ -194,7 +210,7 @@ class RulesetEnforcer:
             return True
         try:
             if change.adds_or_removes_chains_or_sets or steering:
-                await self._load_nft_script(render_change(change) + steering)
+                await self._load_nft_script(render_change(change, has_header_rules=self._has_header_rules) + steering)
                 self.update_counters.chain_or_set_updates += 1
             else:
                 self.netlink.update_set_elements(change)

@@ -5,7 +5,7 @@ socket that caused the change, which distinguishes the controller's changes from
 """
 
 import errno
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, IPPROTO_UDP, inet_pton
 from struct import error
 from typing import Self
@@ -25,6 +25,7 @@ from weave.nft.foreign_ports import UNRELATED_PORTS, encode_ifindex
 from weave.nft.hooks import ADMISSION, POLICY, TableName
 from weave.nft.presence import FAMILIES
 from weave.nft.set_dump import dump_set
+from weave.npc.kernel.notrack import has_legacy_raw_table, is_foreign_chain_before_conntrack
 from weave.npc.ruleset.changes import RulesetChange, SetElement
 from weave.npc.ruleset.model import SetType
 from weave.npc.ruleset.nft_text import DELAYING, DELAYING_S
@@ -83,6 +84,16 @@ class PolicyNetlink:
             raise
         return [ip_address(key) for body in bodies for key, _ in read_map_elements(body) if len(key) in (4, 16)]
 
+    def can_packets_bypass_conntrack(self) -> bool:
+        """Return whether another program has a chain in which a `notrack` rule would work."""
+        try:
+            chains = self._netlink.dump(nftables.dump_chains(), "list the nftables chains")
+        except NetlinkFailure as exc:
+            if exc.code == errno.EAGAIN:  # the chains keep changing, and the header rules are right for any host
+                return True
+            raise
+        return any(map(is_foreign_chain_before_conntrack, chains)) or has_legacy_raw_table()
+
     def table_fingerprint(self, table: TableName) -> TableFingerprint | None:
         """Return the handle and the object count of an nftables table; None if the table does not exist."""
         try:
@@ -107,7 +118,8 @@ class NftChangeWatcher:
     This does not use `weave.nft.kernel.Nftables`, whose small buffer would overflow at every load of many policies.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, on_chain_before_conntrack: Callable[[], None]) -> None:
+        self._on_chain_before_conntrack = on_chain_before_conntrack
         self._socket = listen(NETLINK_NETFILTER, (NFNLGRP_NFTABLES,), NOTICES_BYTES)
 
     def __enter__(self) -> Self:
@@ -128,6 +140,9 @@ class NftChangeWatcher:
                 received = receive_notifications(self._socket)
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot receive nftables notifications: {exc.strerror}") from exc
+            new_chains = (chain.body for chain in filter(nftables.is_new_chain, received or ()))
+            if any(map(is_foreign_chain_before_conntrack, new_chains)):
+                self._on_chain_before_conntrack()
             if received is None or any(
                 notification.port_id not in own_ports
                 and nftables.changed_table_name(notification) == POLICY.name

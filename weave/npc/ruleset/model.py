@@ -208,7 +208,8 @@ class PolicyChain:
 class DenialReason:
     """The reason for a denial, for the log. The kernel's NFLOG message identifies the reason by a tag."""
 
-    direction: Direction
+    direction: Direction | None
+    """None if the packet was dropped in whichever direction a policy applies."""
     policy_names: str
     """The names of the policies."""
 
@@ -287,6 +288,8 @@ class PolicyRuleset:
     """New ports of Docker's and Podman's bridges are blocked until they are identified (`weave.nft.foreign_ports`)."""
     snat_source_ips: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """For each family, the host IPs that may stand for an unknown client (`snat_clients`)."""
+    logs_denials: bool = True
+    """False if the kernel does not support NFLOG."""
 
     proxy_redirects: ProxyRedirects | None = None
     """The connections that are redirected to the HTTP proxy; None while the proxy is not running."""

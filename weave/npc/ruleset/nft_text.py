@@ -8,17 +8,19 @@ receive on container ports (`admission`).
 Every packet is filtered, not only the first of a connection. The rules match the addresses in the conntrack entry:
 `ct original` is the initiator, and `ct reply ... saddr` is the real destination after DNAT. So replies get the verdict
 of their connection, and a connection that a new policy denies is cut at its next packet in either direction.
+`untracked` describes the rules for packets without a conntrack entry.
 
 Chain and set names are constants or hashes. Untrusted text reaches nft only in comments, which `_quote` sanitises.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import assert_never
+from itertools import groupby
+from typing import NamedTuple, assert_never
 
 from weave.model.foreign_interfaces import PORT_PREFIX
 from weave.nft.hooks import ADMISSION, POLICY, TableName, hook_declaration
-from weave.nft.marks import DIVERTED, FROM_PROXY, PROXY_TO_LOCAL, RESENT
+from weave.nft.marks import DIVERTED, FROM_PROXY, RESENT
 from weave.nft.routing import NAME_REPLIES, POLICY_REPORTS
 from weave.npc.policy.model import Direction
 from weave.npc.ruleset.blocks import format_nft_range
@@ -61,6 +63,7 @@ from weave.npc.ruleset.model import (
     unknown_client_map_name,
 )
 from weave.npc.ruleset.snat_clients import clear_own_marker_lines, snat_client_dispatch_lines
+from weave.npc.ruleset.untracked import IS_UNTRACKED, STRAY_REASONS, stray_chain_lines, untracked_ingress_lines
 
 REPORT_BYTES = 128
 DELAYING = "delaying"
@@ -82,18 +85,43 @@ _MULTICAST = {4: "224.0.0.0/4", 6: "ff00::/8"}
 SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:, ")
 
 
+class _Operands(NamedTuple):
+    """The expressions with which a rule reads a connection's addresses and destination port."""
+
+    source: str
+    destination: str
+    port: str
+
+    def address(self, side: ConnectionSide) -> str:
+        return self.source if side is ConnectionSide.SOURCE else self.destination
+
+
+_CONNTRACK = {
+    family: _Operands(f"ct original {ip} saddr", f"ct reply {ip} saddr", "ct reply proto-src")
+    for family, ip in _PROTOCOL.items()
+}
+_HEADERS = {family: _Operands(f"{ip} saddr", f"{ip} daddr", "th dport") for family, ip in _PROTOCOL.items()}
+
+
 def render_ruleset(
-    ruleset: PolicyRuleset, *, bridge: str, port_prefix: str, multicast: bool, is_reading_dns_replies: bool = False
+    ruleset: PolicyRuleset,
+    *,
+    bridge: str,
+    port_prefix: str,
+    multicast: bool,
+    is_reading_dns_replies: bool = False,
+    has_header_rules: bool = False,
 ) -> str:
     """Return the nft transaction that replaces the tables `inet weave-npc` and `bridge weave-npc` completely.
 
     `bridge` is the name of the bridge, and `port_prefix` is the name prefix of the containers' bridge ports.
-    `is_reading_dns_replies` is true while the controller reads DNS replies.
+    `is_reading_dns_replies` is true while the controller reads DNS replies. With `has_header_rules`, policies apply to
+    untracked packets.
     """
     lines = [line for table in (POLICY, ADMISSION) for line in _recreate_table(table)]
-    lines += _render_policy_base_chains(ruleset, bridge, multicast=multicast)
+    lines += _render_policy_base_chains(ruleset, bridge, multicast=multicast, has_header_rules=has_header_rules)
     lines += _render_sets(ruleset.sets)
-    lines += _render_chains(ruleset.chains)
+    lines += _render_chains(ruleset.chains, has_header_rules=has_header_rules)
     for family in FAMILIES:
         for name in list_dispatch_map_names(family):
             lines += _render_elements(
@@ -104,6 +132,8 @@ def render_ruleset(
             )
     if ruleset.diverts_dns_replies:
         lines += _dns_diversion_lines(ruleset, is_reading_dns_replies=is_reading_dns_replies)
+        if has_header_rules:
+            lines += _untracked_dns_diversion_lines()
     lines += _bridge_port_filter_lines(ruleset, port_prefix, multicast=multicast)
     return "\n".join([*lines, ""])  # adding the last newline afterwards would copy megabytes
 
@@ -122,7 +152,7 @@ def strip_log_rules(ruleset: PolicyRuleset) -> PolicyRuleset:
         name: replace(chain, rules=tuple(rule for rule in chain.rules if not isinstance(rule.verdict, LogAction)))
         for name, chain in ruleset.chains.items()
     }
-    return replace(ruleset, chains=chains)
+    return replace(ruleset, chains=chains, logs_denials=False)
 
 
 def render_table_deletion() -> str:
@@ -130,9 +160,9 @@ def render_table_deletion() -> str:
     return "\n".join(f"{verb} table {table}" for table in (POLICY, ADMISSION) for verb in ("add", "delete")) + "\n"
 
 
-def render_change(change: RulesetChange) -> str:
+def render_change(change: RulesetChange, *, has_header_rules: bool) -> str:
     """Format a ruleset change as one nft transaction."""
-    lines = [*_render_sets(change.added_sets), *_render_chains(change.added_chains)]
+    lines = [*_render_sets(change.added_sets), *_render_chains(change.added_chains, has_header_rules=has_header_rules)]
     lines += [
         line
         for verb, elements in (("delete", change.removed_elements), ("add", change.added_elements))
@@ -147,7 +177,9 @@ def _recreate_table(table: TableName) -> list[str]:
     return [f"add table {table}", f"delete table {table}", f"add table {table}"]
 
 
-def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast: bool) -> Iterator[str]:
+def _render_policy_base_chains(
+    ruleset: PolicyRuleset, bridge: str, *, multicast: bool, has_header_rules: bool
+) -> Iterator[str]:
     at = POLICY
     for name in ("refused-egress", "refused-ingress", "strays"):
         yield f"add counter {at} {name}"
@@ -164,15 +196,8 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
         yield from _render_elements("add", POLICY, sources, ruleset.snat_source_ips.get(family, frozenset()))
         for name in list_dispatch_map_names(family):
             yield f"add map {at} {name} {{ type {ADDRESS[family].value} : verdict; }}"
-    yield f"add chain {at} strays"
-    yield f"add rule {at} strays {PROXY_TO_LOCAL.match()} accept"
-    for protocol in ("ip", "ip6"):
-        family = 4 if protocol == "ip" else 6
-        for end in ("saddr", "daddr"):
-            yield (
-                f"add rule {at} strays {protocol} {end} . {protocol} {end} @{hairpin_set_name(family)} "
-                "counter name strays drop"
-            )
+    log_rules = [f"ct state {tag} {_render_verdict(LogAction(tag))}" for tag in STRAY_REASONS if ruleset.logs_denials]
+    yield from stray_chain_lines(log_rules, has_header_rules=has_header_rules)
     for name, direction in (("egress", Direction.EGRESS), ("ingress", Direction.INGRESS), ("host", Direction.EGRESS)):
         yield _render_base_chain(POLICY, f"stage-{name}")
         yield f"add rule {at} stage-{name} icmpv6 type {_NEIGHBOURS} accept"
@@ -182,14 +207,14 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
         yield f"add rule {at} stage-{name} ct state related meta l4proto {{ icmp, icmpv6 }} accept"
         if direction is Direction.INGRESS:
             yield from snat_client_dispatch_lines()
-        side = _conntrack_address_template(
-            ConnectionSide.SOURCE if direction is Direction.EGRESS else ConnectionSide.DESTINATION
-        )
+        side = ConnectionSide.SOURCE if direction is Direction.EGRESS else ConnectionSide.DESTINATION
         for family in FAMILIES:
             yield (
-                f"add rule {at} stage-{name} {side.format(_PROTOCOL[family])} "
+                f"add rule {at} stage-{name} {_CONNTRACK[family].address(side)} "
                 f"vmap @{dispatch_map_name(direction, family)}"
             )
+    if has_header_rules:
+        yield from untracked_ingress_lines()
     yield from _unknown_client_lines()
     yield from clear_own_marker_lines(_quote(bridge))
 
@@ -258,6 +283,19 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
             )
 
 
+def _untracked_dns_diversion_lines() -> Iterator[str]:
+    """Yield the rules that divert the untracked UDP replies of a DNS cache on this host.
+
+    They are in the output hook, so no other sender can match. TCP is left out, because the HTTP proxy's rules overwrite
+    the marks that its diversion needs.
+    """
+    for family, ip in _PROTOCOL.items():
+        yield (
+            f"add rule {POLICY} stage-proxied udp sport 53 {IS_UNTRACKED} {RESENT.mismatch()} "
+            f"{ip} daddr @{domain_rule_pods_set_name(family)} meta l4proto @{DELAYING} log group {NAME_REPLIES} drop"
+        )
+
+
 def _multicast_rule_lines(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
     """Yield rules that accept or drop all multicast, because policies cannot select multicast receivers.
 
@@ -314,27 +352,53 @@ def _render_sets(sets: Mapping[str, PolicySet], table: TableName = POLICY) -> It
         yield from _render_elements("add", table, name, nft_set.elements)
 
 
-def _render_chains(chains: Mapping[str, PolicyChain]) -> Iterator[str]:
+def _render_chains(chains: Mapping[str, PolicyChain], *, has_header_rules: bool) -> Iterator[str]:
     for name, chain in chains.items():
         yield f"add chain {POLICY} {name}"
-        for rule in chain.rules:
-            yield f"add rule {POLICY} {name} {render_rule(rule, chain.family)}"
+        for rule in render_rules(chain, has_header_rules=has_header_rules):
+            yield f"add rule {POLICY} {name} {rule}"
+
+
+def render_rules(chain: PolicyChain, *, has_header_rules: bool) -> Iterator[str]:
+    """Yield the rules of a chain in the syntax of nft.
+
+    Header rules follow each run of rules with one verdict. So both kinds of packets meet the verdicts in the same
+    order, and a tracked packet that a NetworkPolicy allows usually passes no header rule.
+    """
+    for _, run in groupby(chain.rules, key=lambda rule: rule.verdict):
+        rules = list(run)
+        yield from (render_rule(rule, chain.family) for rule in rules)
+        for rule in filter(_needs_header_rule, rules if has_header_rules else ()):
+            matches = " ".join(_render_header_match(match, chain.family) for match in rule.matches)
+            yield f"{IS_UNTRACKED} {matches} {_render_verdict(rule.verdict)}"
+
+
+def _needs_header_rule(rule: NftRule) -> bool:
+    """Return whether a rule reads conntrack. A rule for the HTTP proxy allows only tracked connections."""
+    if any(isinstance(match, HttpProxyMarkMatch | NotMasqueradedMatch) for match in rule.matches):
+        return False
+    return not all(isinstance(match, PortRangeMatch) and match.ports is None for match in rule.matches)
+
+
+def _render_header_match(match: Match, family: int) -> str:
+    if isinstance(match, IcmpTypeMatch):
+        return f"{'icmp' if family == 4 else 'icmpv6'} type {match.number}"
+    return _render_match(match, family, _HEADERS[family])
 
 
 def render_rule(rule: NftRule, family: int) -> str:
     """Return one rule in the syntax of nft."""
-    parts = [_render_match(match, family) for match in rule.matches]
+    parts = [_render_match(match, family, _CONNTRACK[family]) for match in rule.matches]
     parts.append(_render_verdict(rule.verdict))
     if rule.comment:
         parts.append(f"comment {_quote(rule.comment)}")
     return " ".join(parts)
 
 
-def _render_match(match: Match, family: int) -> str:
-    reached = _conntrack_address_template(ConnectionSide.DESTINATION).format(_PROTOCOL[family])
+def _render_match(match: Match, family: int, operands: _Operands) -> str:
     match match:
         case AddressInSetMatch(end, name):
-            return f"{_conntrack_address_template(end).format(_PROTOCOL[family])} @{name}"
+            return f"{operands.address(end)} @{name}"
         case HttpProxyMarkMatch():  # unless the host has applied DNAT after the proxy
             return f"{FROM_PROXY.match()} ct status & dnat != dnat"
         case NotMasqueradedMatch(
@@ -342,21 +406,20 @@ def _render_match(match: Match, family: int) -> str:
         ):  # not `ct status snat`, which is also set when NAT changes only a clashing source port
             return f"{FROM_PROXY.mismatch()} ct reply {_PROTOCOL[family]} daddr @{pods}"
         case NotInSet(end, name):
-            return f"{_conntrack_address_template(end).format(_PROTOCOL[family])} != @{name}"
+            return f"{operands.address(end)} != @{name}"
         case PortRangeMatch(protocol, None):
             return f"meta l4proto {protocol.value.lower()}"
         case PortRangeMatch(protocol, ports):
             assert ports is not None
-            return f"meta l4proto {protocol.value.lower()} ct reply proto-src {format_nft_range(*map(str, ports))}"
+            return f"meta l4proto {protocol.value.lower()} {operands.port} {format_nft_range(*map(str, ports))}"
         case PortSetMatch(protocol, name):
-            return f"meta l4proto {protocol.value.lower()} ct reply proto-src @{name}"
+            return f"meta l4proto {protocol.value.lower()} {operands.port} @{name}"
         case NamedPortMatch(protocol, name):
-            return f"meta l4proto {protocol.value.lower()} {reached} . ct reply proto-src @{name}"
+            return f"meta l4proto {protocol.value.lower()} {operands.destination} . {operands.port} @{name}"
         case IcmpTypeMatch(number):  # conntrack stores the request's type and code in place of the destination port
             return f"meta l4proto {_ICMP[family]} ct original proto-dst {number << 8}-{number << 8 | 0xFF}"
         case HairpinMatch():
-            source = _conntrack_address_template(ConnectionSide.SOURCE).format(_PROTOCOL[family])
-            return f"{source} . {reached} @{hairpin_set_name(family)}"
+            return f"{operands.source} . {operands.destination} @{hairpin_set_name(family)}"
         case never:
             assert_never(never)
 
@@ -380,11 +443,6 @@ def _render_verdict(verdict: RuleAction) -> str:
             return f"counter name refused-{direction.value} drop"
         case never:
             assert_never(never)
-
-
-def _conntrack_address_template(side: ConnectionSide) -> str:
-    """Return the conntrack expression for a connection's source or destination; `{}` stands for the family."""
-    return "ct original {} saddr" if side is ConnectionSide.SOURCE else "ct reply {} saddr"
 
 
 def _render_grouped_elements(verb: str, elements: Iterable[SetElement]) -> Iterator[str]:

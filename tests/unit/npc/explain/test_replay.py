@@ -95,6 +95,8 @@ def test_a_change_is_to_blame_for_connections_that_were_in_use(
 ) -> None:
     denied = [flow(client("a"), DB, verdict="denied")]
     assert [one["From"]["Name"] for one in flows_denied_by_change(before, record, denied, OWNERS)] == found
+    invalid: FlowReport = {**denied[0], "Policy": "weave:invalid-packet"}
+    assert not flows_denied_by_change(before, record, [invalid], OWNERS)
 
 
 def test_connections_that_would_get_http_rules_are_named() -> None:

@@ -16,6 +16,7 @@ from weave.npc.ruleset.model import (
     ConnectionSide,
     CountAndDrop,
     HairpinMatch,
+    HttpProxyMarkMatch,
     LogAction,
     Match,
     NamedPortMatch,
@@ -25,7 +26,7 @@ from weave.npc.ruleset.model import (
     PortRangeMatch,
     PortSetMatch,
 )
-from weave.npc.ruleset.nft_text import render_rule, render_ruleset, strip_log_rules
+from weave.npc.ruleset.nft_text import render_rule, render_rules, render_ruleset, strip_log_rules
 from weave.system.sockets import is_socket_listening
 
 MATCHES: list[tuple[Match, int, str]] = [
@@ -43,6 +44,16 @@ MATCHES: list[tuple[Match, int, str]] = [
 @pytest.mark.parametrize(("match", "family", "words"), MATCHES, ids=lambda value: type(value).__name__)
 def test_matches_use_the_original_direction_of_the_connection(match: Match, family: int, words: str) -> None:
     assert render_rule(NftRule((match,), Accept()), family) == words
+
+
+def test_a_rule_for_the_http_proxy_allows_no_untracked_packet() -> None:
+    chain = PolicyChain(4, (NftRule((PortRangeMatch(Protocol.TCP, (80, 80)), HttpProxyMarkMatch()), Accept()),))
+    assert [*render_rules(chain, has_header_rules=True)] == [render_rule(chain.rules[0], 4)]
+
+
+def test_a_kernel_without_nflog_gets_no_log_rule_for_invalid_packets() -> None:
+    rules = strip_log_rules(PolicyRuleset())
+    assert " log " not in render_ruleset(rules, bridge="weave", port_prefix="vethwe", multicast=True)
 
 
 def test_names_from_outside_cannot_leave_their_comment() -> None:
