@@ -80,6 +80,10 @@ MAX_EVENT_MESSAGE = 1024
 """The maximum length of an event message that the API server accepts."""
 MAX_TARGETS = 16
 """The router connects to all other nodes up to this number; above it, to the nodes at distances 1, 2, 4, ..."""
+MAX_FURTHER_ADDRESSES = 64
+"""The further addresses that are dialled per node, which keeps all targets below the router's limit of 4096."""
+FURTHER_ADDRESSES_AFTER_S = 15.0
+"""How long a node is unconnected before its further addresses are dialled; longer than the restart of its router."""
 UNINSTALL_NODES_S = 180.0
 """An uninstall waits this long for the nodes. With the next deadline, it stays within Helm's default timeout."""
 UNINSTALL_CLUSTER_S = 90.0

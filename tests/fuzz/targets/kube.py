@@ -20,7 +20,7 @@ from weave.kube.node.membership import (
     encode_record,
     finalize_ipam_seed,
 )
-from weave.kube.node.nodes import choose_peer_addresses, read_node
+from weave.kube.node.nodes import choose_peers, read_node
 from weave.kube.node.state_file import decode_membership
 from weave.kube.reflector import Reflector
 
@@ -111,7 +111,7 @@ def take(mode: int, body: bytes) -> None:
         Reflector("things", Random(1)).handle_page(value, 0.0)
     node = read_node(value)
     if node is not None:
-        choose_peer_addresses({node.name: node}, "me")
+        choose_peers({node.name: node}, "me")
 
 
 def read_record(body: bytes) -> None:

@@ -36,6 +36,17 @@ async def test_router_that_is_ready_is_brought_into_service(scene):
 
 
 @pytest.mark.slow
+async def test_an_unconnected_node_is_dialled_at_its_external_ip(scene, monkeypatch, caplog):
+    monkeypatch.setattr(limits, "FURTHER_ADDRESSES_AFTER_S", 0.0)
+    scene.control.the_report["Router"] |= {"Encryption": False, "Connections": []}
+    external = [{"type": "ExternalIP", "address": address} for address in ("203.0.113.2", "1.2.3.4")]
+    scene.cluster.nodes["n2"]["status"]["addresses"] += external
+    async with scene.playing():
+        await until(lambda: scene.control.targets == ["192.0.2.2", "203.0.113.2"])
+    assert caplog.text.count("needs a password") == 1
+
+
+@pytest.mark.slow
 async def test_recreated_node_gets_its_network_condition_again(scene):
     async with scene.playing():
         await until(lambda: len(scene.cluster.patches) == 1)

@@ -2,7 +2,11 @@ import pytest
 
 from tests.unit.kube.node_objects import node
 from weave.kube import limits
-from weave.kube.node.nodes import choose_peer_addresses, network_unavailable_patch, read_node
+from weave.kube.node.nodes import PeerNode, choose_peers, network_unavailable_patch, read_node
+
+
+def choose_peer_addresses(nodes, local):
+    return tuple(peer.preferred_address for peer in choose_peers(nodes, local))
 
 
 def views(*values):
@@ -48,6 +52,12 @@ def test_targets_are_the_other_nodes_in_the_local_family():
         "192.0.2.1",
         "192.0.2.2",
     )
+
+
+def test_the_other_addresses_of_a_node_are_its_further_addresses():
+    addresses = ("ExternalIP", "203.0.113.2"), ("InternalIP", "fd00::2"), ("InternalIP", "10.0.0.2")
+    nodes = views(node("n2", *addresses, ("ExternalIP", "10.0.0.2")))
+    assert choose_peers(nodes, "n1") == (PeerNode("n2", "10.0.0.2", ("fd00::2", "203.0.113.2")),)
 
 
 @pytest.mark.slow

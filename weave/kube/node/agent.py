@@ -26,8 +26,9 @@ from weave.kube.node.clients import PolicyControllerClient, RouterClient
 from weave.kube.node.cni_install import CniPaths, find_missing_file, find_portmap_directory, install
 from weave.kube.node.cni_monitor import CniMonitor
 from weave.kube.node.files import remove_file, write_file, write_if_changed
+from weave.kube.node.further_addresses import FurtherAddressPlanner
 from weave.kube.node.join import SavedMembership
-from weave.kube.node.nodes import NodeView, choose_peer_addresses, network_unavailable_patch, read_node
+from weave.kube.node.nodes import NodeView, PeerNode, choose_peers, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
 from weave.kube.node.portmap import query_portmap_cni_versions
 from weave.kube.node.reclaim_service import IpRangeReclaimService
@@ -66,6 +67,8 @@ class Agent:
         """Pods can start on this node."""
         self._sent_peer_addresses: tuple[str, ...] | None = None
         self._peer_addresses_sent_at = 0.0
+        self._peers: tuple[PeerNode, ...] = ()
+        self._further_addresses = FurtherAddressPlanner()
         self._sent_cordon: bool | None = None
         self._network_condition_node_uid: str | None = None
         """The uid of the Node object on which the condition was set."""
@@ -232,15 +235,36 @@ class Agent:
     async def _reconcile_peer_addresses(self) -> None:
         if not self._is_router_ready or not self._nodes.is_synced:
             return
-        targets = choose_peer_addresses(self._nodes.snapshot(), self._options.node)
+        peers = choose_peers(self._nodes.snapshot(), self._options.node)
         now = trio.current_time()
-        if targets == self._sent_peer_addresses and now - self._peer_addresses_sent_at < RESEND_S:
+        is_due = self._sent_peer_addresses is None or now - self._peer_addresses_sent_at >= RESEND_S
+        if not is_due and peers == self._peers and not self._further_addresses.has_unconnected_nodes:
             return
+        further = await self._plan_further_addresses(peers)
+        targets = tuple(dict.fromkeys([*(peer.preferred_address for peer in peers), *further]))
+        if is_due or targets != self._sent_peer_addresses:
+            await self._send_peer_addresses(targets)
+        self._peers = peers
+
+    async def _plan_further_addresses(self, peers: Sequence[PeerNode]) -> list[str]:
+        has_further_addresses = any(peer.further_addresses for peer in peers)
+        router = (await self._router.status_report())["Router"] if has_further_addresses else None
+        reported = self._further_addresses.nodes_needing_password
+        targets = self._further_addresses.plan(peers, router, trio.current_time())
+        for node in sorted({*self._further_addresses.nodes_needing_password} - {*reported}):
+            log.warning(
+                "a node is unreachable, and dialling its public address needs a password; create the Secret "
+                "weave-password, and restart the weave pods",
+                extra=fields(node=node),
+            )
+        return targets
+
+    async def _send_peer_addresses(self, targets: tuple[str, ...]) -> None:
         await self._router.replace_peer_addresses(targets)
         if targets != self._sent_peer_addresses:
             log.info("the router's peer address list changed", extra=fields(targets=",".join(targets) or "none"))
         self._sent_peer_addresses = targets
-        self._peer_addresses_sent_at = now
+        self._peer_addresses_sent_at = trio.current_time()
 
     async def _reconcile_network_condition(self) -> None:
         """Clear the NetworkUnavailable condition when the router is ready. Clear it again if the Node is recreated."""

@@ -1,11 +1,11 @@
 """Parse Node objects, and choose the nodes that the router connects to. No I/O."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.kube import limits
 from weave.kube.resource import as_list, as_mapping, as_text, metadata
-from weave.model.addresses import ip_address, is_address
+from weave.model.addresses import IPNetwork, ip_address, is_address
 
 UP_REASON = "WeaveIsUp"
 STARTING_REASON = "WeaveIsStarting"
@@ -29,6 +29,15 @@ class NodeView:
     all_addresses: tuple[str, ...] = ()
     """The node's internal and external IPs."""
     is_cordoned: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PeerNode:
+    """A node that the router connects to."""
+
+    name: str
+    preferred_address: str
+    further_addresses: tuple[str, ...]
 
 
 def read_node(value: object) -> NodeView | None:
@@ -80,8 +89,21 @@ def _addresses_by_kind(entries: Iterable[object]) -> dict[str, list[str]]:
     return by_kind
 
 
-def choose_peer_addresses(nodes: Mapping[str, NodeView], local_peer: str) -> tuple[str, ...]:
-    """Return one peer address for each other node. In a large cluster, select only a subset of the nodes.
+def describe_node_ip_in_range(nodes: Mapping[str, NodeView], ranges: Sequence[IPNetwork]) -> str:
+    """Return an error and its fix if a pod range contains the address of a node; otherwise empty."""
+    for name, node in sorted(nodes.items()):
+        # A node that has run weave or Weave Net may also list the address of its bridge.
+        for address in map(ip_address, node.addresses[:1] if node.runs_weave else node.addresses):
+            if overlapping := [range_ for range_ in ranges if address in range_]:
+                return (
+                    f"the pod range {overlapping[0]} contains {address}, an address of the node {name}; set "
+                    "IPALLOC_RANGE to a range that overlaps no network of a node"
+                )
+    return ""
+
+
+def choose_peers(nodes: Mapping[str, NodeView], local_peer: str) -> tuple[PeerNode, ...]:
+    """Return the other nodes with their addresses. In a large cluster, select only a subset of the nodes.
 
     In a large cluster the nodes form a circle, sorted by name, and each node connects to the nodes at distances 1, 2,
     4, ... Distance 1 keeps the circle connected; the other distances shorten the paths.
@@ -94,14 +116,14 @@ def choose_peer_addresses(nodes: Mapping[str, NodeView], local_peer: str) -> tup
     else:
         chosen = [names[(at + (1 << step)) % count] for step in range((count - 1).bit_length())]
     family = _ip_version(nodes[local_peer].addresses[0]) if local_peer in nodes and nodes[local_peer].addresses else 4
-    addresses = (_preferred_node_address(nodes[name], family) for name in chosen if name in nodes)
-    return tuple(dict.fromkeys(address for address in addresses if address))
+    return tuple(_to_peer_node(nodes[name], family) for name in chosen if nodes[name].addresses)
 
 
-def _preferred_node_address(node: NodeView, family: int) -> str:
-    """Return the node's first address of the given IP family, or fall back to the other IP family."""
+def _to_peer_node(node: NodeView, family: int) -> PeerNode:
+    """Prefer the node's first address of the given IP family, or fall back to the other IP family."""
     same = [address for address in node.addresses if _ip_version(address) == family]
-    return next(iter([*same, *node.addresses]), "")
+    preferred, *further = dict.fromkeys([*same, *node.addresses, *node.all_addresses])
+    return PeerNode(node.name, preferred, tuple(further[-limits.MAX_FURTHER_ADDRESSES :]))
 
 
 def _ip_version(address: str) -> int:

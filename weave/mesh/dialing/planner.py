@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from random import Random
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
@@ -309,14 +309,15 @@ class DialPlanner:
     def target_views(self) -> list[DialTargetView]:
         """Return the state of all configured targets, then of all discovered peers that are not connected."""
         reached = self._live_connections.connected_peers()
+        publishers = {key: peer for peer in sorted(reached.peers) for key in self._discovery.addresses_of(peer)}
         views: list[DialTargetView] = []
         for target in self._targets.values():
             is_up = target.dial_address in reached.addresses or target.peer in reached.peers
-            views.append(
-                target.to_target_view(
-                    target.configured_address, is_up=is_up, is_abandoned=target.has_permanent_failure, user=True
-                )
+            view = target.to_target_view(
+                target.configured_address, is_up=is_up, is_abandoned=target.has_permanent_failure, user=True
             )
+            # A connected peer at another site may never answer at its LAN address.
+            views.append(replace(view, peer=view.peer or publishers.get(target.dial_address)))
         for name, candidate in sorted(self._discovery.selected_neighbours.items()):
             address = self._display_address(candidate)
             if name not in reached.peers and address is not None:

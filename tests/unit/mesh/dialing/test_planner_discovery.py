@@ -56,6 +56,14 @@ def test_lower_name_dials_at_once() -> None:
     assert one.target_views()[0].is_user_configured is False
 
 
+def test_a_target_that_never_answers_belongs_to_the_connected_peer_that_publishes_it() -> None:
+    one = knowing(2)
+    one.add_targets([address(2)], 0.0)
+    assert one.target_views()[0].peer is None
+    one.on_connect(1, name(2), "203.0.113.2:6783", True, "203.0.113.2:6783", 0.0)
+    assert one.target_views()[0].peer == name(2)
+
+
 def test_higher_name_waits_a_few_seconds() -> None:
     one = knowing(2, me=3)
     assert one.plan(0.0).addresses_to_dial == ()
