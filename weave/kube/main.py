@@ -41,7 +41,7 @@ def _exec_router(options: NodeOptions) -> None:
     """Register this node and exec `weave router`; return only if a signal arrives first."""
     environment = router_environment(options, os.environ)
     make_sysctls_writable()
-    seed = trio.run(_register_node, options, strict_exception_groups=True)
+    seed = trio.run(_register_node, options, environment, strict_exception_groups=True)
     if seed:
         _block_new_pods(options)
         arguments = [
@@ -89,7 +89,7 @@ def _block_new_pods(options: NodeOptions) -> None:
         remove_configuration(CniPaths(options.cni_source, options.cni_bin, options.cni_conf))
 
 
-async def _register_node(options: NodeOptions) -> tuple[str, ...]:
+async def _register_node(options: NodeOptions, environment: Mapping[str, str]) -> tuple[str, ...]:
     """Register this node in the cluster, and return the peers that seed the IPAM ring; empty after a stop signal."""
     from weave.kube.client import open_client
     from weave.kube.config import discover_config
@@ -99,7 +99,7 @@ async def _register_node(options: NodeOptions) -> tuple[str, ...]:
     config = discover_config(os.environ, options.kubeconfig)
     async with open_client(config, USER_AGENT) as client, trio.open_nursery() as nursery:
         await nursery.start(process.handle_stop_signals, lambda _: nursery.cancel_scope.cancel())
-        seed = await register_node(options, client)
+        seed = await register_node(options, client, environment)
         nursery.cancel_scope.cancel()
     return seed
 

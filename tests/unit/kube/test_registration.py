@@ -87,6 +87,38 @@ async def test_state_of_another_router_and_another_range_are_for_a_person_to_dec
             await register_node(options_for(tmp_path, "n1", IPALLOC_RANGE="10.40.0.0/16"), client)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("environ", "error"),
+    [
+        ({"IPALLOC_RANGE": "198.51.100.0/24"}, "198.51.100.2, an address of the node n2"),
+        ({"WEAVE_MTU": "large"}, "--mtu.*no range yet"),
+        ({"CLUSTER_NAME": "west", "NETWORK_RANGE": "10.128.0.0/9"}, "--network-range"),
+    ],
+)
+async def test_refused_options_are_not_recorded(tmp_path, monkeypatch, environ, error):
+    monkeypatch.setattr(limits, "BOOTSTRAP_WAIT_S", 0.0)
+    cluster = FakeCluster()
+    cluster.add_node("n1", "192.0.2.1")
+    cluster.add_node("n2", "198.51.100.2")
+    async with asking(cluster) as client:
+        with pytest.raises(LocalError, match=error):
+            await register_node(options_for(tmp_path, "n1", **environ), client)
+        assert cluster.record is None
+        assert await register_node(options_for(tmp_path, "n1", IPALLOC_RANGE="10.244.0.0/16"), client)
+
+
+@pytest.mark.slow
+async def test_a_node_that_would_not_start_does_not_become_a_member(tmp_path):
+    cluster = FakeCluster()
+    cluster.add_node("n1", "192.0.2.1")
+    async with asking(cluster) as client:
+        await register_node(options_for(tmp_path, "n1"), client)
+        with pytest.raises(LocalError, match="recorded the range already"):
+            await register_node(options_for(tmp_path, "n2", WEAVE_MTU="large"), client)
+    assert [member["node"] for member in cluster.record["members"].values()] == ["n1"]
+
+
 def options_with_secrets(path, **environ):
     (path / "old" / "..data").mkdir(parents=True, exist_ok=True)
     arguments = [f"--state-dir={path}/state", f"--weave-net-secret={path}/old", f"--secret-file={path}/password"]

@@ -12,6 +12,9 @@ from typing import TypeAlias
 from weave.kube import limits
 from weave.kube.node.membership import ClusterMembershipRecord, add_member, create_record, finalize_ipam_seed
 
+_RANGE_IS_OPEN = "This cluster has no range yet; IPALLOC_RANGE sets it"
+_RANGE_IS_FIXED = "Other nodes have recorded the range already, so it changes only if you remove and reinstall weave"
+
 
 @dataclass(frozen=True, slots=True)
 class SavedMembership:
@@ -47,6 +50,8 @@ class JoinInputs:
     """A random id for a new record."""
     new_cluster_error: str = ""
     """The error that makes the options unusable for a new cluster. An existing cluster keeps running with them."""
+    first_start_error: str = ""
+    """The error with which this node's router would refuse its first start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +107,8 @@ def decide_join_step(now: JoinInputs) -> Verdict:
         and (record is None or not record.ipam_seed_peers)
     ):
         return RefuseJoin(now.new_cluster_error)
+    if now.first_start_error:
+        return RefuseJoin(f"{now.first_start_error}. {_RANGE_IS_OPEN if record is None else _RANGE_IS_FIXED}")
     if record is None or (not record.ipam_seed_peers and now.saved_membership.ipam_seed_peers):
         return _join_step_without_record(now, record)
     reason = _unusable_state_reason(now, record)

@@ -31,7 +31,7 @@ from weave.kube.node.join import (
     WriteClusterRecord,
     decide_join_step,
 )
-from weave.kube.node.nodes import NodeView, network_unavailable_patch, read_node
+from weave.kube.node.nodes import NodeView, describe_node_ip_in_range, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
 from weave.kube.node.registry import ClusterRecordStore, VersionedMembershipRecord
 from weave.kube.node.state_file import delete_membership, has_router_state, load_membership, save_membership
@@ -44,18 +44,33 @@ log = logging.getLogger("weave.kube")
 RETRY_S = 1.0
 """The poll interval while the first nodes of a cluster wait for each other."""
 MODULE_DEADLINE_S = 60.0
+PLACEHOLDER_SEED = ("02:00:00:00:00:01",)
+"""Completes the router's arguments before the cluster has a seed."""
 
 
-async def register_node(options: NodeOptions, client: KubeClient) -> tuple[str, ...]:
-    """Wait until this node can start its router, then return the peers that seed the IPAM ring."""
-    return await NodeRegistration(options, client, ClusterRecordStore(client, options.namespace)).run()
+async def register_node(
+    options: NodeOptions, client: KubeClient, environment: Mapping[str, str] | None = None
+) -> tuple[str, ...]:
+    """Wait until this node can start its router, then return the peers that seed the IPAM ring.
+
+    `environment` is the router's, if it differs from that of this process.
+    """
+    return await NodeRegistration(options, client, ClusterRecordStore(client, options.namespace), environment).run()
 
 
 class NodeRegistration:
     """Registers this node in the cluster's membership record before its router starts."""
 
-    def __init__(self, options: NodeOptions, client: KubeClient, registry: ClusterRecordStore) -> None:
+    def __init__(
+        self,
+        options: NodeOptions,
+        client: KubeClient,
+        registry: ClusterRecordStore,
+        environment: Mapping[str, str] | None,
+    ) -> None:
         self._options = options
+        self._environment = environment
+        self._first_start_error = ""
         self._client = client
         self._record_store = registry
         self._stored_membership = _saved_membership(options)
@@ -67,6 +82,7 @@ class NodeRegistration:
 
     async def run(self) -> tuple[str, ...]:
         """Execute the join steps that `decide_join_step` returns, until the router can start."""
+        self._first_start_error = await self._check_first_start()
         self._peer_name = await self._ensure_peer_name()
         while True:
             try:
@@ -96,7 +112,10 @@ class NodeRegistration:
                 self._is_registered,
                 trio.current_time() - self._started_at,
                 secrets.token_hex(8),
-                self._options.pod_range_conflict_error or self._lost_encryption_error,
+                self._options.pod_range_conflict_error
+                or self._lost_encryption_error
+                or describe_node_ip_in_range(nodes, self._options.pod_ranges),
+                self._first_start_error,
             )
         )
 
@@ -139,8 +158,20 @@ class NodeRegistration:
         )
         await wipe_router(self._options)
         self._stored_membership = _saved_membership(self._options)
+        self._first_start_error = await self._check_first_start()
         self._peer_name = await self._ensure_peer_name()
         self._is_registered = False
+
+    async def _check_first_start(self) -> str:
+        """Return the error with which the router would refuse its first start; empty if it has started before."""
+        if self._stored_membership.ipam_seed_peers:
+            return ""
+        arguments = self._options.router_arguments(PLACEHOLDER_SEED)
+        try:
+            await run_python_module(["weave.install.preflight", *arguments], self._environment)
+        except EnvironmentFailure as exc:
+            return str(exc)
+        return ""
 
     async def _ensure_peer_name(self) -> str:
         """Return the local peer name, creating the membership file and the router's state file if necessary."""
@@ -226,7 +257,7 @@ async def wipe_router(options: NodeOptions) -> None:
     delete_membership(options.state_dir)
 
 
-async def run_python_module(arguments: Sequence[str]) -> str:
+async def run_python_module(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> str:
     """Run one of weave's Python modules and return its output; raise `EnvironmentFailure` if it fails."""
     command = [sys.executable, "-P", "-m", *arguments]
     run = partial(
@@ -237,6 +268,7 @@ async def run_python_module(arguments: Sequence[str]) -> str:
         timeout=MODULE_DEADLINE_S,
         check=False,
         stdin=subprocess.DEVNULL,
+        env=environment,
     )
     try:
         done = await trio.to_thread.run_sync(run)
