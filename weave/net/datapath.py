@@ -539,10 +539,16 @@ class Datapath:
         By default, the source IPs of external clients are masqueraded, because containers on other hosts have no return
         route to those clients.
         """
-        local = frozenset(
+        await self._overlay.set_snat_exempt_container_ips(self._list_container_ips() if wanted else None)
+
+    async def set_preserve_pod_ips(self, *, wanted: bool) -> None:
+        """If `wanted`, keep kube-proxy from masquerading connections between two pods. Call this after each attach."""
+        await self._overlay.set_pod_ips(self._list_container_ips() if wanted else None)
+
+    def _list_container_ips(self) -> frozenset[IPAddress]:
+        return frozenset(
             address.ip for attachment in self._veth_pairs.registered_attachments() for address in attachment.addresses
         )
-        await self._overlay.set_snat_exempt_container_ips(local if wanted else None)
 
     async def wipe(self) -> None:
         """Remove all of weave's state from the kernel. The datapath cannot be used afterwards."""

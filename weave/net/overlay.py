@@ -354,6 +354,12 @@ class Overlay:
             self.firewall.snat_exempt_container_ips = local
             await self.firewall.table.apply()
 
+    async def set_pod_ips(self, pods: frozenset[IPAddress] | None) -> None:
+        """Replace the IPs of the local pods; None on a host without Kubernetes."""
+        async with self._lock:
+            self.firewall.pod_ips = pods
+            await self.firewall.table.apply()
+
     async def wipe(self) -> None:
         """Remove weave's devices and tables."""
         async with self._lock:

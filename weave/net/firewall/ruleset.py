@@ -13,7 +13,9 @@
       further chains        see `weave.nft.mark_boundary`
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
-      chain keep_source     from a container to a container on another host or in another cluster: no SNAT
+                            map hairpin4, hairpin6: each local pod's connections to itself
+      chain keep_source     from a container to a container on another host or in another cluster: no SNAT.
+                            On Kubernetes also to a local pod, except for hairpin connections
       chain snat_inbound    to local4, local6: no SNAT · from external hosts to a subnet: SNAT to the host's IP in it
       chain source_nat      from a subnet to external hosts: masquerade
       chain mark_snat       masqueraded to a container: set the TTL that identifies an unknown client
@@ -51,6 +53,7 @@ PINNED = "pinned"
 PROVED = "proved"
 VPN = "vpn"
 LOCAL = "local"
+HAIRPIN = "hairpin"
 MASQUERADE_COMMENT = "masquerade"
 """The first word in the comment of a masquerading rule. The next router process reads the subnet from the comment."""
 SIBLINGS_COMMENT = "siblings"
@@ -222,6 +225,7 @@ def nat_table(
     *,
     bridge: str,
     local: frozenset[IPAddress] | None = None,
+    pods: frozenset[IPAddress] | None = None,
     joined: Sequence[tuple[IPNetwork, IPNetwork]] = (),
     bridge_addresses: Collection[IPInterface] = (),
     siblings: Siblings | None = None,
@@ -236,9 +240,13 @@ def nat_table(
       are SNATed to their own source IP. That prevents masquerading by other programs, such as kube-proxy for sources
       outside its `--cluster-cidr`.
 
+    On Kubernetes, `pods` has the IPs of the local pods. All packets between two pods then keep their source IP, with or
+    without `local`. kube-proxy must still masquerade a pod's connection to itself. Other hosts may lack br_netfilter,
+    without which a DNATed connection between two local containers needs masquerading too.
+
     Each item of `joined` is a pair: the range of all clusters (`--network-range`), and the range of the local cluster.
-    Containers of other clusters are not external hosts, and always keep their source. With `local`, packets to other
-    clusters are SNATed to their own source IP too.
+    Containers of other clusters are not external hosts, and always keep their source. With `local` or `pods`, packets
+    to other clusters are SNATed to their own source IP too.
 
     Containers in a subnet of the `bridge_addresses` that covers a masqueraded subnet are not external hosts either.
     Their bridged packets, which br_netfilter shows to the chain without an input interface, keep their source.
@@ -255,24 +263,31 @@ def nat_table(
     ]
     outbound = base_chain(NAT, SOURCE_CHAIN, [*_masquerade_rules(bridge, ordered)])
     marking = [marker_chain(), base_chain(NAT, "mark_snat", [mark_forwarded_rule(bridge)])]
-    if local is None:
-        return Table(NAT, [], [*snat.chains, base_chain(NAT, "snat_inbound", inbound), outbound, *marking])
-    exempt = [
-        commented_rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
-        for version, ip in IP.items()
-    ]
-    identity_snat = [*_identity_snat_rules(bridge, ordered, joined)]
-    return Table(
-        NAT,
-        address_sets(LOCAL, local),
-        [
-            *snat.chains,
-            base_chain(NAT, "keep_source", identity_snat),
-            base_chain(NAT, "snat_inbound", [*exempt, *inbound]),
-            outbound,
-            *marking,
-        ],
-    )
+    sets: list[NftSet] = []
+    chains = [*snat.chains]
+    if local is not None:
+        sets += address_sets(LOCAL, local)
+        inbound = [*_local_exemptions(bridge), *inbound]
+    if pods is not None:
+        sets += _hairpin_maps(pods)
+    if local is not None or pods is not None:
+        identity_snat = _identity_snat_rules(bridge, ordered, joined, has_pods=pods is not None)
+        chains.append(base_chain(NAT, "keep_source", [*identity_snat]))
+    return Table(NAT, sets, [*chains, base_chain(NAT, "snat_inbound", inbound), outbound, *marking])
+
+
+def _local_exemptions(bridge: str) -> Iterator[str]:
+    for version, ip in IP.items():
+        yield commented_rule(
+            f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers"
+        )
+
+
+def _hairpin_maps(pods: Collection[IPAddress]) -> Iterator[NftSet]:
+    """nftables cannot compare a packet's source with its destination. For the verdict maps, see `_proof_sets`."""
+    for version in IP:
+        pairs = frozenset(f"{ip} . {ip} : accept" for ip in pods if ip.version == version)
+        yield NftSet(f"{HAIRPIN}{version}", f"type ipv{version}_addr . ipv{version}_addr : verdict;", pairs)
 
 
 def _sibling_exemptions(siblings: Siblings) -> Iterator[str]:
@@ -325,15 +340,20 @@ def _masquerade_rules(bridge: str, subnets: Sequence[IPNetwork]) -> Iterator[str
 
 
 def _identity_snat_rules(
-    bridge: str, subnets: Sequence[IPNetwork], joined: Sequence[tuple[IPNetwork, IPNetwork]]
+    bridge: str, subnets: Sequence[IPNetwork], joined: Sequence[tuple[IPNetwork, IPNetwork]], *, has_pods: bool
 ) -> Iterator[str]:
+    for version, ip in IP.items() if has_pods else ():
+        yield commented_rule(f"{ip} saddr . {ip} daddr vmap @{HAIRPIN}{version}", f"from a pod to itself, IPv{version}")
     for subnet in subnets:
         ip = IP[subnet.version]
-        yield commented_rule(
-            f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {subnet} {ip} daddr != @{LOCAL}{subnet.version} '
-            f"snat {ip} to {ip} saddr",
-            f"keep sources between hosts {subnet}",
-        )
+        within = f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {subnet}'
+        if has_pods:
+            yield commented_rule(f"{within} snat {ip} to {ip} saddr", f"keep sources between pods {subnet}")
+        else:
+            yield commented_rule(
+                f"{within} {ip} daddr != @{LOCAL}{subnet.version} snat {ip} to {ip} saddr",
+                f"keep sources between hosts {subnet}",
+            )
         for whole, own in joined:
             if own.version == subnet.version:
                 yield commented_rule(

@@ -10,6 +10,7 @@ from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address
 from weave.model.networks import Siblings
 from weave.net import naming
 from weave.net.firewall.ruleset import (
+    HAIRPIN,
     LOCAL,
     PROVED,
     VTEPS,
@@ -48,6 +49,8 @@ class WeaveFirewallTables:
         self.bridge_addresses: frozenset[IPInterface] = frozenset()
         self.snat_exempt_container_ips: frozenset[IPAddress] | None = None
         """The local containers that see the addresses of external clients despite masquerading; None turns that off."""
+        self.pod_ips: frozenset[IPAddress] | None = None
+        """The IPs of the local pods; None without Kubernetes."""
         self._conntrack_cleaner = ConntrackCleaner("masquerade", self._stale_conntrack_filter)
         self.table = ManagedTable(
             "firewall",
@@ -73,9 +76,9 @@ class WeaveFirewallTables:
         self._loaded_masqueraded_subnets = self.subnets_to_masquerade
         self.sibling_subnets = parse_sibling_subnets(rule.comment for rule in kernel.rules(GUARD))
         nat = kernel.table_schema(NAT)
-        self.snat_exempt_container_ips = (
-            self._read_address_set(NAT, LOCAL) if nat is not None and nat.set_names else None
-        )
+        set_names = () if nat is None else nat.set_names
+        self.snat_exempt_container_ips = self._read_address_set(NAT, LOCAL) if f"{LOCAL}4" in set_names else None
+        self.pod_ips = self._read_pod_ips() if f"{HAIRPIN}4" in set_names else None
 
     async def wipe(self) -> None:
         """Delete the nftables tables `weave` and `weave_nat`."""
@@ -100,6 +103,10 @@ class WeaveFirewallTables:
         return frozenset(
             ip_address(key) for version in IP for key in self.table.nft_client.element_keys(table, f"{name}{version}")
         )
+
+    def _read_pod_ips(self) -> frozenset[IPAddress]:
+        pairs = (key for version in IP for key in self.table.nft_client.element_keys(NAT, f"{HAIRPIN}{version}"))
+        return frozenset(ip_address(pair[: len(pair) // 2]) for pair in pairs)
 
     def _read_proved_interfaces(self) -> dict[IPAddress, frozenset[str]]:
         proved: dict[IPAddress, frozenset[str]] = {}
@@ -131,6 +138,7 @@ class WeaveFirewallTables:
             self.subnets_to_masquerade,
             bridge=config.bridge,
             local=self.snat_exempt_container_ips,
+            pods=self.pod_ips,
             joined=config.joined_ranges,
             bridge_addresses=self.bridge_addresses,
             siblings=self.sibling_subnets,

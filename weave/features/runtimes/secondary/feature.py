@@ -2,15 +2,17 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from weave.controllers.cni.server import CniPlugin
-from weave.controllers.component import Feature
-from weave.controllers.router_core import RouterCore
+from weave.controllers.component import Component, Feature
+from weave.controllers.router_core import MASQUERADE_DEBOUNCE_S, RouterCore
 from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.features.runtimes.secondary.pod_plugin import PodCniPlugin
 from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
 from weave.net import use_gateways
 from weave.net.containers.secondary_links import SecondaryInterfaceManager
+from weave.system.reconciler import Reconciler
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,5 +42,21 @@ def build(core: RouterCore) -> Feature[SecondaryNetworks]:
     return Feature(
         name="secondary networks",
         controller=SecondaryNetworks(interfaces, pods, {**plugins, "weave-net": pod_plugin}),
-        parts=(interfaces.component, pods.component),
+        parts=(interfaces.component, pods.component, _build_pod_source_component(core)),
+    )
+
+
+def _build_pod_source_component(core: RouterCore) -> Component:
+    """Keep the source IP of connections between pods. Without Kubernetes, the only pass removes any former rules."""
+    is_kubernetes_node = core.settings.expect_agent
+    reconciler = Reconciler(
+        "pod-sources",
+        partial(core.datapath.set_preserve_pod_ips, wanted=is_kubernetes_node),
+        impact="new pods cannot reach themselves through a service",
+        debounce_s=MASQUERADE_DEBOUNCE_S,
+    )
+    return Component(
+        name="pod sources",
+        tasks=(reconciler.run,),
+        on_containers_changed=reconciler.trigger if is_kubernetes_node else None,
     )
