@@ -142,6 +142,8 @@ class PolicyController:
     """Signals that a ruleset update is in force. A new event then replaces this event."""
     _domains_with_http_rules: frozenset[str] = frozenset()
     """The domain names that have HTTP rules."""
+    _container_ids_by_ip: dict[IPAddress, str] | None = None
+    """Built at the first denial after a change of the endpoints."""
     _denial_log_rate_limit: RateLimit = field(default_factory=RateLimit)
 
     def __post_init__(self) -> None:
@@ -163,7 +165,7 @@ class PolicyController:
         self.router_watcher = RouterEndpointWatcher(
             self.router_socket,
             self.endpoint_store,
-            self._trigger_reconcile,
+            self._on_endpoints_changed,
             on_disconnected=self._port_releaser.trigger,
         )
         self.set_watcher = NetworkSetWatcher(self.router_socket, self._trigger_reconcile, self.starter)
@@ -281,6 +283,10 @@ class PolicyController:
     def _apply_source_changes(self, changes: Sequence[SourceChange]) -> None:
         if self.policy_store.apply(changes):
             self._trigger_reconcile()
+
+    def _on_endpoints_changed(self) -> None:
+        self._container_ids_by_ip = None
+        self._trigger_reconcile()
 
     def _trigger_reconcile(self) -> None:
         self._ruleset_reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.reconcile_durations.compile_s))
@@ -469,6 +475,17 @@ class PolicyController:
                 self.denial_logging_error = str(exc)
             await trio.sleep(NFLOG_RETRY_S)
 
+    def _find_container_ids(self, source: IPAddress, destination: IPAddress) -> tuple[str, str]:
+        """Return the containers that have these IPs now. By the time that a user asks, others may have them."""
+        if self._container_ids_by_ip is None:
+            endpoints = self.endpoint_store.endpoints(trio.current_time())
+            interfaces = self.endpoint_store.host_network.foreign_interfaces
+            self._container_ids_by_ip = {
+                **{ip: endpoint.container for endpoint in endpoints for ip in endpoint.addresses},
+                **{ip: interface.container for interface in interfaces for ip in interface.addresses},
+            }
+        return self._container_ids_by_ip.get(source, ""), self._container_ids_by_ip.get(destination, "")
+
     def _log_denied_request(self, denied: DeniedRequest) -> None:
         """Log a request that the HTTP proxy denied, and add it to the list of denials."""
         source = denied.source
@@ -477,7 +494,14 @@ class PolicyController:
         self.denied_http_request_count += 1
         self.denial_log.add(
             DeniedAttempt(
-                source, destination, Protocol.TCP.value, denied.port, policy, direction, denied.method_and_path
+                source,
+                destination,
+                Protocol.TCP.value,
+                denied.port,
+                policy,
+                direction,
+                denied.method_and_path,
+                container_ids=self._find_container_ids(source, destination),
             ),
             denied.source_port,
             trio.current_time(),
@@ -515,6 +539,7 @@ class PolicyController:
                 "" if reason is None else reason.policy_names,
                 None if reason is None else reason.direction,
                 probe_id=report.probe_id,
+                container_ids=self._find_container_ids(report.source, report.destination),
             ),
             report.source_port,
             trio.current_time(),

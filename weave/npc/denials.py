@@ -31,6 +31,8 @@ class DeniedAttempt(NamedTuple):
     """The method and path, if HTTP rules denied a request."""
     probe_id: int = 0
     """Not 0 if the packet claims to be a probe of `weave check`. `weave.features.flows.probes` verifies the claim."""
+    container_ids: tuple[str, str] = ("", "")
+    """The containers that had the source and the destination at that time; empty for an IP without a known owner."""
 
 
 class DenialReport(TypedDict):
@@ -44,6 +46,8 @@ class DenialReport(TypedDict):
     direction: str
     connections: int
     seconds_ago: float
+    source_container: NotRequired[str]
+    destination_container: NotRequired[str]
     request: NotRequired[str]
     probe_id: NotRequired[int]
 
@@ -132,6 +136,8 @@ def _build_report(attempt: DeniedAttempt, count: _DenialStats, now: float) -> De
         "connections": count.connection_count,
         "seconds_ago": round(now - count.last_seen_at, 1),
     }
+    if any(attempt.container_ids):
+        report["source_container"], report["destination_container"] = attempt.container_ids
     if attempt.http_method_and_path:
         report["request"] = attempt.http_method_and_path
     if attempt.probe_id:

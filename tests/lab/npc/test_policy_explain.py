@@ -92,6 +92,26 @@ def test_a_denied_connection_is_among_the_flows_with_its_policy(running: Control
     assert (flow["Verdict"], flow["Policy"]) == ("denied", "default/shut (ingress)")
 
 
+def test_each_owner_of_an_ip_keeps_its_own_denials(running: Controllers) -> None:
+    running.set(SHUT)
+    world = running.world
+
+    def denied() -> dict[str, int]:
+        flows = json.loads(world.weave("h1", "flows", "--denied", "--port", "83", "--json"))["Flows"]
+        return {flow["From"]["Name"]: flow["Connections"] for flow in flows}
+
+    earlier: dict[str, int] = {}
+    for name in ("job", "later"):
+        world.container("h1", name, "10.32.83.1/12")
+        try:
+            assert denied() == earlier
+            world.lab.execute(name, "bash", "-c", "timeout 2 bash -c '</dev/tcp/web/83'")
+            earlier = world.until(denied, lambda seen: len(seen) > len(earlier), "the denial is not there")  # noqa: B023
+        finally:
+            world.lab.remove(name)
+    assert earlier == {"job": 1, "later": 1}
+
+
 @pytest.mark.exhaustive
 def test_only_the_probes_of_the_check_are_marked_among_the_denied_flows(running: Controllers) -> None:
     running.set(SHUT)

@@ -122,7 +122,10 @@ def _parse_denied_flow(
     addresses = endpoint_names.foreign_addresses.translate(
         source, destination, denied_at - DENIAL_AGE_ERROR_S, denied_at + DENIAL_AGE_ERROR_S
     )
-    client, server = map(endpoint_names.endpoint_at, addresses)
+    client, server = (
+        endpoint_names.endpoint_of_denial(address, str(row.get(key, "")), denied_at)
+        for address, key in zip(addresses, ("source_container", "destination_container"), strict=True)
+    )
     direction = f" ({row['direction']})" if row["direction"] else ""
     request = f": {row['request']}" if row.get("request") else ""
     flow: FlowReport = {
@@ -233,6 +236,7 @@ class FlowCollector:
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[HttpRequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""
         flows = [] if query.only_denied else await self._query_allowed_flows(query)
+        await self._update_endpoint_names()  # a denial can name a container that has just started
         verdicts = await fetch_npc_flow_reports(self._npc_socket, self._name_resolver, query.since_s, self._nickname)
         flows += filter(query.matches, verdicts.denied_flows)
         return (
@@ -275,7 +279,7 @@ class FlowCollector:
 
     async def _update_endpoint_names(self) -> None:
         async with self._endpoints_lock:
-            for _ in self._name_resolver.update_in_batches(self._endpoints()):
+            for _ in self._name_resolver.update_in_batches(self._endpoints(), time.monotonic()):
                 await trio.lowlevel.checkpoint()
 
     async def _poll_counters(self) -> None:

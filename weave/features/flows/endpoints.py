@@ -5,6 +5,7 @@ flows are read from the kernel.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from math import inf
 
 from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport
 from weave.api.report import EndpointReport
@@ -15,6 +16,8 @@ from weave.model.labels import pod_key_of
 
 MAX_REMOVED = 10_000
 """The number of addresses of removed containers whose names are kept: about 5 MB."""
+GOSSIP_DELAY_S = 5.0
+"""A new container's first packets can precede its endpoint by this time."""
 SHORT_ID = 12
 UPDATE_BATCH = 128
 """The number of addresses to update before yielding to other tasks: about 2 ms of work."""
@@ -46,6 +49,10 @@ class EndpointNameResolver:
         self._flow_endpoint_cache: dict[IPAddress, FlowEndpointReport] = {}
         self._removed_container_ips: dict[IPAddress, None] = {}
         """The addresses of removed containers, oldest first."""
+        self._former_owners: dict[tuple[IPAddress, str], FlowEndpointReport] = {}
+        """The containers whose addresses others have now, by address and container ID, oldest first."""
+        self._assigned_at: dict[IPAddress, float] = {}
+        """The time at which the latest owner of each address became known."""
         self._local_addresses: set[IPAddress] = set()
         """Addresses on this host."""
         self._addresses_with_stale_names: dict[IPAddress, None] = {}
@@ -56,7 +63,7 @@ class EndpointNameResolver:
         if address in self._endpoints_by_address:
             self._addresses_with_stale_names[address] = None
 
-    def update_in_batches(self, endpoints: Sequence[EndpointReport]) -> Iterator[None]:
+    def update_in_batches(self, endpoints: Sequence[EndpointReport], now: float = 0.0) -> Iterator[None]:
         """Replace the known endpoints. This generator yields after each batch, so that other tasks can run."""
         if endpoints is not self._latest_endpoints:
             current = {id(row): row for row in endpoints}
@@ -74,10 +81,21 @@ class EndpointNameResolver:
             for address in list(self._addresses_with_stale_names)[:UPDATE_BATCH]:
                 del self._addresses_with_stale_names[address]
                 if address in self._endpoints_by_address:
-                    self._flow_endpoint_cache[address] = self._build_flow_endpoint(
-                        self._endpoints_by_address[address], address
+                    self._set_owner(
+                        address, self._build_flow_endpoint(self._endpoints_by_address[address], address), now
                     )
             yield
+
+    def _set_owner(self, address: IPAddress, owner: FlowEndpointReport, now: float) -> None:
+        former = self._flow_endpoint_cache.get(address)
+        self._flow_endpoint_cache[address] = owner
+        if former is not None and former["ContainerID"] == owner["ContainerID"]:
+            return
+        self._assigned_at[address] = now
+        if former is not None:
+            self._former_owners[address, former["ContainerID"]] = former
+        if len(self._former_owners) > MAX_REMOVED:
+            del self._former_owners[next(iter(self._former_owners))]
 
     def _add_endpoint(self, row: EndpointReport) -> None:
         for address in _parse_endpoint_ips(row):
@@ -95,6 +113,7 @@ class EndpointNameResolver:
             oldest = next(iter(self._removed_container_ips))
             del self._removed_container_ips[oldest]
             self._flow_endpoint_cache.pop(oldest, None)
+            self._assigned_at.pop(oldest, None)
             self._local_addresses.discard(oldest)
 
     def endpoint_at(self, address: IPAddress) -> FlowEndpointReport:
@@ -106,6 +125,27 @@ class EndpointNameResolver:
             return {"Name": UNKNOWN_CLIENT, "Address": str(address), "NickName": "", "ContainerID": ""}
         name = min(self._names_in_joined_clusters(address), default=str(address)).removesuffix(self._domain)
         return {"Name": name, "Address": str(address), "NickName": "", "ContainerID": ""}
+
+    def endpoint_of_denial(self, address: IPAddress, container_id: str, denied_at: float) -> FlowEndpointReport:
+        """Return the endpoint that had an address at the time of a denial, and never a later owner.
+
+        `container_id` is the owner that weave-npc knew at that time; empty if it knew none.
+        """
+        latest = self.endpoint_at(address)
+        if container_id:
+            is_latest = container_id == latest["ContainerID"]
+        else:
+            is_latest = self._assigned_at.get(address, -inf) <= denied_at + GOSSIP_DELAY_S
+        if is_latest:
+            return latest
+        name = container_id[:SHORT_ID] or str(address)
+        unknown: FlowEndpointReport = {
+            "Name": name,
+            "Address": str(address),
+            "NickName": "",
+            "ContainerID": container_id,
+        }
+        return self._former_owners.get((address, container_id), unknown)
 
     def is_remote(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a remote container or a remote host on the weave network."""

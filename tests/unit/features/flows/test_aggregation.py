@@ -37,6 +37,25 @@ def test_only_the_increase_since_the_last_reading_is_added(store: FlowStore) -> 
     assert seen(store) == [("web", "b" * 12, 5, 1000)]
 
 
+@pytest.mark.parametrize(
+    ("container_id", "denied_at", "name"),
+    [
+        ("b" * 64, 10, "shop/job"),
+        ("c" * 64, 200, "shop/later"),
+        ("d" * 64, 10, "d" * 12),  # the container ended before this router started
+        ("", 10, DB),
+        ("", 99, "shop/later"),  # weave-npc did not know the new container yet
+    ],
+)
+def test_a_denial_never_names_a_later_owner_of_the_ip(container_id: str, denied_at: float, name: str) -> None:
+    names = EndpointNameResolver([], "weave.local.", None)
+    for now, letter, pod in ((0, "b", "job"), (100, "c", "later")):
+        row = endpoint(letter * 64, DB)
+        row["Labels"] = {"io.kubernetes.pod.namespace": "shop", "io.kubernetes.pod.name": pod}
+        list(names.update_in_batches([row], now))
+    assert names.endpoint_of_denial(ip_address(DB), container_id, denied_at)["Name"] == name
+
+
 def test_a_smaller_total_is_that_of_a_new_element(store: FlowStore) -> None:
     store.add_counter_deltas({"opened4": {key(WEB, DB): 7}}, 0)
     store.add_counter_deltas({"opened4": {key(WEB, DB): 2}}, 10)
