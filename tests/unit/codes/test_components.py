@@ -202,9 +202,10 @@ async def test_a_host_with_too_many_addresses(monkeypatch: pytest.MonkeyPatch) -
     [
         case("cni-config-overridden", BROKEN, "overridingConfig", "05-cilium.conflist"),
         case("pods-not-attached", BROKEN, "unattached", [f"shop/web-{number}" for number in range(20)]),
+        case("node-needs-password", WARNING, "needPassword", ["vps"]),
     ],
 )
-async def test_pods_that_bypass_weave(code: str, verdict: Severity, update: Sequence[Any]) -> None:
+async def test_problems_that_the_kubernetes_agent_reports(code: str, verdict: Severity, update: Sequence[Any]) -> None:
     pods = PodNetworkSelectionStore(MemoryStore())
     await test_pods.report(pods, **dict([update]))
     assert_replayed(code, verdict, pods.component.warnings())

@@ -59,3 +59,9 @@ POD_NETWORK_DOWN = FindingType(
     remedy="check that weave's pod is ready on both nodes, and that no firewall drops the traffic between the nodes",
     basis=Basis.MEASURED,
 )
+NODE_NEEDS_PASSWORD = FindingType(
+    "node-needs-password",
+    "mesh",
+    "this node has no connection to {nodes}, and dials a node's public ExternalIP only if the cluster has a password",
+    remedy="if such a node is at another site, create the Secret weave-password, and restart the weave pods",
+)

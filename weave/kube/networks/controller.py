@@ -10,7 +10,7 @@ starting the pod. While the API server is unreachable, the router keeps the docu
 
 import json
 import random
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -30,7 +30,6 @@ from weave.kube.networks.plans import (
     has_networks_annotation,
 )
 from weave.kube.node.clients import RouterClient
-from weave.kube.node.cni_monitor import CniMonitor
 from weave.kube.node.options import NodeOptions
 from weave.kube.resource import (
     CUSTOM_RESOURCE_DEFINITIONS,
@@ -196,14 +195,15 @@ class SecondaryNetworkController:
         router: RouterClient,
         rng: random.Random,
         pods: Informer[Object],
-        cni_monitor: CniMonitor,
+        report_problems: Callable[[], Mapping[str, object]],
     ) -> None:
+        """`report_problems` returns the keys of `POST /pods` from which the router derives its findings."""
         self._options = options
         self._client = client
         self._router = router
         self._rng = rng
         self._pods = pods
-        self._cni_monitor = cni_monitor
+        self._report_problems = report_problems
         self._attachment_definitions = Informer(identity_parser)
         self._namespaces = Informer(identity_parser)
         self._pods_sent_to_router: dict[str, Document] | None = None
@@ -263,9 +263,7 @@ class SecondaryNetworkController:
             None,
         )  # if this pass fails halfway, the next pass does a full sync
         for message in list(build_router_sync_messages(desired, sent)) or [{}]:
-            is_complete = await self._router.send_pod_interfaces(
-                {**message, **self._cni_monitor.report(), "used": True}
-            )
+            is_complete = await self._router.send_pod_interfaces({**message, **self._report_problems(), "used": True})
         if is_complete:
             self._pods_sent_to_router = desired
         elif sent is not None:  # the router has restarted

@@ -124,7 +124,7 @@ class Agent:
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns_controllers, options, client, self._router, rng, pods, self._nodes)
             nursery.start_soon(
-                SecondaryNetworkController(options, client, self._router, rng, pods, self._cni_monitor).run
+                SecondaryNetworkController(options, client, self._router, rng, pods, self._report_problems).run
             )
             nursery.start_soon(
                 self._run_load_balancers if options.external_ip_pools.all_ranges else self._clear_load_balancers
@@ -154,6 +154,9 @@ class Agent:
         await KubeServiceExportController(
             options.dns.cluster_name, options.node, self._client, self._rng, self._router, self._nodes
         ).run()
+
+    def _report_problems(self) -> dict[str, object]:
+        return {**self._cni_monitor.report(), "needPassword": self._further_addresses.nodes_needing_password}
 
     def _nodes_changed(self, updates: Sequence[ObjectUpdate[NodeView]]) -> None:
         self._peer_address_reconciler.trigger()

@@ -79,7 +79,7 @@ class PodNetworkSelectionStore:
         self._pods_seen_in_full_sync: set[str] = set()
         """The pods that the current full sync has listed so far."""
         self._pods_changed = trio.Event()
-        self._bypass_findings: list[Finding] = []
+        self._agent_findings: list[Finding] = []
 
     @property
     def component(self) -> Component:
@@ -87,7 +87,7 @@ class PodNetworkSelectionStore:
         return Component(
             name="networks of pods",
             restore_state=self.load_stored_selections,
-            warnings=lambda: [*self._bypass_findings, *self._list_ignored_keys()],
+            warnings=lambda: [*self._agent_findings, *self._list_ignored_keys()],
             check=CheckInputs(findings=self._list_ignored_keys),
         )
 
@@ -121,9 +121,10 @@ class PodNetworkSelectionStore:
         The update's keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports
         every pod). A full sync is one or more updates; the first has `begins` and the last has `ends`. Every
         update has `overridingConfig` and `unattached`: the CNI configuration and the pods that bypass weave.
+        `needPassword` lists the unconnected nodes whose public addresses the agent withholds.
         """
         top = decode_cni_config(data)
-        self._bypass_findings = [*_read_bypass_findings(top)]
+        self._agent_findings = [*_read_agent_findings(top)]
         if top.get_bool("begins"):
             self._pods_seen_in_full_sync = set()
         items = top.get_objects("changed", MAX_PODS)
@@ -225,9 +226,11 @@ class PodNetworkSelectionStore:
         return "-" not in uid if uid else pod.endswith(f"-{self._node}")
 
 
-def _read_bypass_findings(update: JsonFields) -> Iterator[Finding]:
+def _read_agent_findings(update: JsonFields) -> Iterator[Finding]:
     if name := update.get_string("overridingConfig"):
         yield codes.CNI_CONFIG_OVERRIDDEN.finding(THIS_HOST, file=name)
+    if nodes := update.get_strings("needPassword"):
+        yield codes.NODE_NEEDS_PASSWORD.finding(THIS_HOST, nodes=", ".join(nodes))
     if pods := update.get_strings("unattached"):
         others = f" and {len(pods) - MAX_NAMED_PODS} more" if len(pods) > MAX_NAMED_PODS else ""
         yield codes.PODS_NOT_ATTACHED.finding(THIS_HOST, pods=", ".join(pods[:MAX_NAMED_PODS]) + others)
