@@ -167,7 +167,8 @@ class DnsProcessSupervisor:
             process = self._process or await self._start_process()
             await self._update_process(process)
         except WeaveError:
-            await self._handle_process_failure()
+            with trio.CancelScope(shield=True):  # `kill` has a deadline
+                await self._handle_process_failure()
             raise
         now = trio.current_time()
         if self.namespaces or process.queue_numbers:
