@@ -97,15 +97,15 @@ def test_each_owner_of_an_ip_keeps_its_own_denials(running: Controllers) -> None
     world = running.world
 
     def denied() -> dict[str, int]:
-        flows = json.loads(world.weave("h1", "flows", "--denied", "--port", "83", "--json"))["Flows"]
+        flows = json.loads(world.weave("h1", "flows", "--denied", "--port", "84", "--json"))["Flows"]
         return {flow["From"]["Name"]: flow["Connections"] for flow in flows}
 
     earlier: dict[str, int] = {}
     for name in ("job", "later"):
-        world.container("h1", name, "10.32.83.1/12")
+        world.container("h1", name, "10.32.84.1/12")
         try:
             assert denied() == earlier
-            world.lab.execute(name, "bash", "-c", "timeout 2 bash -c '</dev/tcp/web/83'")
+            world.lab.execute(name, "bash", "-c", "timeout 2 bash -c '</dev/tcp/web/84'")
             earlier = world.until(denied, lambda seen: len(seen) > len(earlier), "the denial is not there")  # noqa: B023
         finally:
             world.lab.remove(name)
