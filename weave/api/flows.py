@@ -25,6 +25,8 @@ MIN_PREFIX_CHARACTERS = 3
 """The shortest id prefix that identifies a container, as in `weave ps`."""
 UNKNOWN_CLIENT = "unknown-client"
 """The name of a client whose address a proxy has replaced. Its address in a flow is 0.0.0.0 or ::."""
+INVALID_PACKET = "weave:invalid-packet"
+"""Stands for the policy in the denial of an invalid packet. No manifest can have this name."""
 _PORT = re.compile(r"(tcp/|udp/)?[1-9][0-9]{0,4}|[1-9][0-9]{0,4}/(tcp|udp)", re.ASCII)
 PairKey = tuple[str, str, str, int, bool]
 """The key of a flow: client, server, protocol, port, and an IPv6 flag."""

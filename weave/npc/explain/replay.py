@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 
-from weave.api.flows import FlowReport, PairKey, flow_group_key
+from weave.api.flows import INVALID_PACKET, FlowReport, PairKey, flow_group_key
 from weave.api.text.formatting import align_columns, format_age, format_port
 from weave.errors import LocalError
 from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_display_name, parse_policy_key
@@ -22,7 +22,6 @@ from weave.npc.policy.groups import collect_references
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Tier
 from weave.npc.policy.requests import NOT_HTTP
-from weave.npc.ruleset.untracked import INVALID_PACKET
 
 DENIED = "denied"
 _Governed = tuple[NamespacedName, Direction]

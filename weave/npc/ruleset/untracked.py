@@ -11,6 +11,7 @@ an untracked packet like an invalid one.
 
 from collections.abc import Iterator
 
+from weave.api.flows import INVALID_PACKET
 from weave.nft.hooks import POLICY
 from weave.nft.marks import PROXY_TO_LOCAL
 from weave.nft.snat_marker import has_snat_marker
@@ -27,8 +28,6 @@ from weave.npc.ruleset.model import (
 IS_UNTRACKED = "ct state untracked"
 INVALID_TAG = "invalid"
 UNTRACKED_TAG = "untracked"
-INVALID_PACKET = "weave:invalid-packet"
-"""Stands for the policy in the denial of an invalid packet. No manifest can have this name."""
 STRAY_REASONS = {
     INVALID_TAG: DenialReason(None, INVALID_PACKET),
     UNTRACKED_TAG: DenialReason(None, "weave:untracked-packet"),
