@@ -9,9 +9,9 @@ import fcntl
 import logging
 import os
 import subprocess
-from contextlib import suppress
 from pathlib import Path
 
+from weave.errors import EnvironmentFailure
 from weave.system.commands import PROGRAM_DEADLINE_S
 
 log = logging.getLogger("weave.nft")
@@ -29,20 +29,23 @@ def can_rewrite_headers(netns: int | None = None) -> bool:
 
     The first call for a namespace of any other than the initial user namespace blocks for one dry run of `nft`.
     """
-    if netns is not None:
-        return _belongs_to_initial_user_namespace(netns) or _user_namespace_probe.is_allowed(netns)
-    with OWN_NETNS.open("rb") as own:
-        return can_rewrite_headers(own.fileno())
+    try:
+        with OWN_NETNS.open("rb") as own:
+            is_initial = _belongs_to_initial_user_namespace(own.fileno() if netns is None else netns)
+    except OSError as exc:
+        raise EnvironmentFailure(f"cannot find the owner of a network namespace: {exc.strerror}") from exc
+    return is_initial or _user_namespace_probe.is_allowed(netns)
 
 
 def _belongs_to_initial_user_namespace(netns: int) -> bool:
-    with suppress(OSError):  # the owner is an ancestor of this process's user namespace, so only the probe can decide
+    try:
         owner = fcntl.ioctl(netns, NS_GET_USERNS)
-        try:
-            return os.fstat(owner).st_ino == INITIAL_USERNS_INODE
-        finally:
-            os.close(owner)
-    return False
+    except PermissionError:  # the owner is an ancestor of this process's user namespace
+        return False
+    try:
+        return os.fstat(owner).st_ino == INITIAL_USERNS_INODE
+    finally:
+        os.close(owner)
 
 
 class _UserNamespaceProbe:
@@ -51,7 +54,7 @@ class _UserNamespaceProbe:
     def __init__(self) -> None:
         self._is_allowed: bool | None = None
 
-    def is_allowed(self, netns: int) -> bool:
+    def is_allowed(self, netns: int | None) -> bool:
         """Return False also if `nft` cannot run. The next load of a table reports that error."""
         if self._is_allowed is None:
             self._is_allowed = _passes_dry_run(netns)
@@ -63,11 +66,13 @@ class _UserNamespaceProbe:
 _user_namespace_probe = _UserNamespaceProbe()
 
 
-def _passes_dry_run(netns: int) -> bool | None:
+def _passes_dry_run(netns: int | None) -> bool | None:
     """Return None if the dry run has failed for another reason."""
-    command = ["nsenter", f"--net=/proc/self/fd/{netns}", "nft", "--check", _PROBE]
+    command, passed = ["nft", "--check", _PROBE], []
+    if netns is not None:
+        command, passed = ["nsenter", f"--net=/proc/self/fd/{netns}", *command], [netns]
     try:
-        done = subprocess.run(command, pass_fds=[netns], capture_output=True, timeout=PROGRAM_DEADLINE_S, check=False)
+        done = subprocess.run(command, pass_fds=passed, capture_output=True, timeout=PROGRAM_DEADLINE_S, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return None
     if b"Operation not permitted" in done.stderr:

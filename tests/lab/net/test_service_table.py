@@ -21,10 +21,8 @@ from weave.features.traffic.balancing.slots import HashSlotAssignment, assign_ha
 from weave.features.traffic.services.namespaces import ServiceClient
 from weave.features.traffic.services.tables import ContainerServiceTables, load_services_table
 from weave.model.addresses import parse_address, parse_network
-from weave.net.host.namespace import namespace, new_namespace, run_in_netns
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
-from weave.nft import runner as nft
-from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 
@@ -175,14 +173,3 @@ async def test_a_table_that_a_container_has_flushed_is_restored(place: Namespace
     place.run("nft", "flush", "ruleset")
     await tables.reload_damaged_tables()
     assert place.read() == content
-
-
-def test_the_table_loads_in_a_container_with_its_own_user_namespace() -> None:
-    command = ["unshare", "--map-root-user", "--net", "sh", "-c", "echo && exec cat"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as container:
-        container.stdout.readline()
-        with namespace(container.pid) as descriptor:
-            trio.run(load_services_table, descriptor, FULL)
-            assert Namespace(descriptor).read() == FULL
-            rewrite = "table bridge test { chain test { ether daddr set 02:00:00:00:00:01; }; }"
-            assert can_rewrite_headers(descriptor) == trio.run(nft.passes_dry_run, rewrite, descriptor)

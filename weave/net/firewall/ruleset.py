@@ -229,6 +229,7 @@ def nat_table(
     joined: Sequence[tuple[IPNetwork, IPNetwork]] = (),
     bridge_addresses: Collection[IPInterface] = (),
     siblings: Siblings | None = None,
+    can_rewrite_headers: bool = True,
 ) -> Table | None:
     """Return the nftables table that masquerades these container subnets; None if `subnets` is empty.
 
@@ -262,7 +263,10 @@ def nat_table(
         *_inbound_snat_rules(bridge, ordered, snat.statement),
     ]
     outbound = base_chain(NAT, SOURCE_CHAIN, [*_masquerade_rules(bridge, ordered)])
-    marking = [marker_chain(), base_chain(NAT, "mark_snat", [mark_forwarded_rule(bridge)])]
+    marking = []
+    if can_rewrite_headers or pods is None:  # policy on Kubernetes ignores the marker
+        marker = marker_chain(can_rewrite_headers=can_rewrite_headers)
+        marking = [marker, base_chain(NAT, "mark_snat", [mark_forwarded_rule(bridge)])]
     sets: list[NftSet] = []
     chains = [*snat.chains]
     if local is not None:

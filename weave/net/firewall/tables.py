@@ -1,11 +1,13 @@
 """Load the nftables tables that drop VXLAN from unknown hosts and masquerade the subnets of `weave expose`."""
 
+import logging
 from collections.abc import Mapping
 from functools import partial
 from math import inf
 
 import trio
 
+from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address
 from weave.model.networks import Siblings
 from weave.net import naming
@@ -24,10 +26,13 @@ from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
 from weave.netlink.codec import read_text
 from weave.nft.conntrack import RETRY_WINDOW_S, ConntrackCleaner, StaleEntryFilter
+from weave.nft.header_rewrites import FORBIDDEN, can_rewrite_headers
 from weave.nft.hooks import GUARD, NAT, TableName
 from weave.nft.kernel import Nftables, host_nftables
 from weave.nft.managed import ManagedTable
 from weave.nft.table import IP, Table
+
+log = logging.getLogger("weave.net")
 
 IFNAMSIZ = 16
 
@@ -65,6 +70,7 @@ class WeaveFirewallTables:
         """The masqueraded subnets of the last load."""
         self.table.on_drift.subscribe(self._on_table_drift)
         self._config = config
+        self._can_rewrite_headers = can_rewrite_headers(kernel.namespace)
         self._is_wiped = False
 
     def adopt_existing_tables(self) -> None:
@@ -120,6 +126,12 @@ class WeaveFirewallTables:
         if self._is_wiped:
             return []
         if self.subnets_to_masquerade != self._loaded_masqueraded_subnets:
+            if not (self._loaded_masqueraded_subnets or self._can_rewrite_headers) and self.pod_ips is None:
+                log.warning(
+                    "this host drops the external clients that it would masquerade to containers; "
+                    "with --no-masq-local, they reach its local containers",
+                    extra=fields(reason=FORBIDDEN),
+                )
             self._conntrack_cleaner.record_removed_rules(self._loaded_masqueraded_subnets - self.subnets_to_masquerade)
             self._loaded_masqueraded_subnets = self.subnets_to_masquerade
             self._nat_changed_at = trio.current_time()
@@ -142,5 +154,6 @@ class WeaveFirewallTables:
             joined=config.joined_ranges,
             bridge_addresses=self.bridge_addresses,
             siblings=self.sibling_subnets,
+            can_rewrite_headers=self._can_rewrite_headers,
         )
         return [guard] if nat is None else [guard, nat]

@@ -15,6 +15,7 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.nft.foreign_ports import hold_commands
+from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
 from weave.nft.runner import list_table_terse_json, remove
 from weave.npc.kernel import nft
@@ -178,6 +179,7 @@ class RulesetEnforcer:
                         multicast=self.options.allows_multicast,
                         is_reading_dns_replies=self.is_reading_dns_replies,
                         has_header_rules=self._has_header_rules,
+                        can_rewrite_headers=can_rewrite_headers(),
                     )
                     + _render_proxy_redirects(
                         None, ruleset, await list_table_terse_json(STEERING) if ruleset.proxy_redirects else None

@@ -111,6 +111,7 @@ def render_ruleset(
     multicast: bool,
     is_reading_dns_replies: bool = False,
     has_header_rules: bool = False,
+    can_rewrite_headers: bool = True,
 ) -> str:
     """Return the nft transaction that replaces the tables `inet weave-npc` and `bridge weave-npc` completely.
 
@@ -120,6 +121,7 @@ def render_ruleset(
     """
     lines = [line for table in (POLICY, ADMISSION) for line in _recreate_table(table)]
     lines += _render_policy_base_chains(ruleset, bridge, multicast=multicast, has_header_rules=has_header_rules)
+    lines += clear_own_marker_lines(_quote(bridge), can_rewrite_headers=can_rewrite_headers)
     lines += _render_sets(ruleset.sets)
     lines += _render_chains(ruleset.chains, has_header_rules=has_header_rules)
     for family in FAMILIES:
@@ -216,7 +218,6 @@ def _render_policy_base_chains(
     if has_header_rules:
         yield from untracked_ingress_lines()
     yield from _unknown_client_lines()
-    yield from clear_own_marker_lines(_quote(bridge))
 
 
 def _unknown_client_lines() -> Iterator[str]:

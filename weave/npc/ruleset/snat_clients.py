@@ -28,7 +28,8 @@ def snat_client_dispatch_lines() -> Iterator[str]:
         yield f"{rule} {CT_SNAT_CLIENT.match()} {from_host_ip} ct reply {ip} saddr vmap @{snat_client_map_name(family)}"
 
 
-def clear_own_marker_lines(bridge: str) -> Iterator[str]:
+def clear_own_marker_lines(bridge: str, *, can_rewrite_headers: bool) -> Iterator[str]:
     """Yield the output rules that keep a process of this host from posing as an unknown client. `bridge` is quoted."""
     for family, ttl in TTL_FIELD.items():
-        yield f"insert rule {POLICY} stage-proxied {has_snat_marker(family)} oifname {bridge} {ttl} set {DEFAULT_TTL}"
+        action = f"{ttl} set {DEFAULT_TTL}" if can_rewrite_headers else "drop"
+        yield f"insert rule {POLICY} stage-proxied {has_snat_marker(family)} oifname {bridge} {action}"
