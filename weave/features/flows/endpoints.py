@@ -7,8 +7,9 @@ flows are read from the kernel.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf
 
-from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport
+from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport, build_flow_endpoint
 from weave.api.report import EndpointReport
+from weave.api.workloads import compose_workload_of
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.foreign_addresses import ForeignAddressTable
 from weave.model.addresses import IPAddress, IPNetwork, ip_interface
@@ -176,12 +177,9 @@ class EndpointNameResolver:
             name = known["Name"]  # the DNS record of a removed container can be withdrawn before its endpoint
         else:
             name = endpoint["ContainerID"][:SHORT_ID]
-        return {
-            "Name": name,
-            "Address": str(address),
-            "NickName": endpoint["NickName"],
-            "ContainerID": endpoint["ContainerID"],
-        }
+        container = endpoint["ContainerID"]
+        workloads = {container: compose_workload_of(endpoint["Labels"])}
+        return build_flow_endpoint((name, str(address), endpoint["NickName"], container), workloads)
 
 
 def _parse_endpoint_ips(row: EndpointReport) -> list[IPAddress]:

@@ -90,7 +90,8 @@ class _EndpointResolver:
         return pod is not None and address not in owners and any(own in owners for own in pod.addresses)
 
     def _find_replacement_pod(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
-        pod = self._pods_by_name.get(endpoint["Name"]) or self._pods_by_name.get(workload_name_of(endpoint["Name"]))
+        workload = endpoint.get("Workload") or workload_name_of(endpoint["Name"])
+        pod = self._pods_by_name.get(endpoint["Name"]) or self._pods_by_name.get(workload)
         return None if pod is None else pod_to_endpoint(pod, parse_address(endpoint["Address"]).version)
 
     @cached_property
@@ -106,5 +107,6 @@ class _EndpointResolver:
             present = self._resolve_if_ip_not_reassigned(endpoint) if endpoint["ContainerID"] else None
             if present is not None and present.pod is not None:
                 named.append((endpoint["Name"], present.pod))
+                named.append((endpoint.get("Workload", endpoint["Name"]), present.pod))
         named.sort(key=lambda entry: entry[0], reverse=True)  # the first of a workload's pods stands for it
         return {**{workload_name_of(name): pod for name, pod in named}, **dict(named)}

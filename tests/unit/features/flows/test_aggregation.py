@@ -10,7 +10,7 @@ from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
 from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNameResolver
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
 from weave.model.addresses import IPAddress
-from weave.model.labels import POD_NAME, POD_NAMESPACE
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, POD_NAME, POD_NAMESPACE
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 
 NAMES = {WEB: ["web.weave.local."]}
@@ -214,3 +214,12 @@ def test_cached_bytes_of_both_directions_count_for_their_connection(store: FlowS
         100.0,
     )
     assert [row[2:] for row in seen(store)] == [(1, 123)]
+
+
+def test_a_flow_keeps_the_workload_of_a_compose_container(store: FlowStore, ends: EndpointNameResolver) -> None:
+    db = endpoint("e" * 64, DB)
+    db["Labels"] = {COMPOSE_PROJECT: "blog", COMPOSE_SERVICE: "db"}
+    publish(ends, [endpoint("a" * 64, WEB), db])
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 1}}, 0)
+    [flow] = decode_flow_store(encode_flow_store(store), ends).reports(0, 60, "h1")
+    assert (flow["From"].get("Workload"), flow["To"].get("Workload")) == (None, "blog/db")
