@@ -17,6 +17,7 @@ from weave.diagnosis.connection_check import ConnectionChecker
 from weave.diagnosis.findings.dependencies import (
     CLIENT_SYMPTOMS,
     FAILURES,
+    RECENT_S,
     UsedServer,
     denial_finding,
     list_used_servers,
@@ -137,11 +138,11 @@ def _build_client(
 
 
 async def _read_servers(status: RouterStatus, flows: Flows, client: _Client) -> list[UsedServer]:
-    """Return the servers of a client and of its predecessors. For a client that has not failed, only the denials."""
+    """Return the servers of a client and of its predecessors. For a client that only waits, the recent servers."""
     container = client.container
     if not client.has_failed:
-        denied = await flows(FlowQuery(source=container.container_id, only_denied=True))
-        return list_used_servers(status, container, denied)
+        recent = await flows(FlowQuery(source=container.container_id, since_s=RECENT_S))
+        return list_used_servers(status, container, recent)
     own, related = await gather(
         lambda source: flows(FlowQuery(source=source, since_s=MAX_SINCE_S)),
         (container.container_id, container.workload or container.name),

@@ -8,7 +8,7 @@ from tests.unit.codes.simulated_hosts import Change, c1, everywhere, h1, h2, run
 from tests.unit.diagnosis import test_mesh
 from weave.api import codes
 from weave.api.check import finding_to_json
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.severity import WARNING, severity_of
 from weave.api.text.check import render_check
 from weave.diagnosis.findings.traffic import WaitingConnection
@@ -69,8 +69,8 @@ def test_each_line_ends_with_its_code() -> None:
     assert print_lines(codes.HOST_DRAINED.finding("h2"))[0].endswith(" [host-drained]")
 
 
-def test_a_lost_host_is_not_also_called_connected() -> None:
-    kinds = (codes.PEER_UNREACHABLE, codes.PEER_DOWN, codes.PEER_TUNNEL_ONLY)
-    findings = [kind.finding("h1", other_host="h2", peer="h2") for kind in kinds]
+@pytest.mark.parametrize("loss", [codes.PEER_UNREACHABLE, codes.MESH_ISOLATED])
+def test_a_lost_host_is_not_also_called_connected(loss: FindingType) -> None:
+    findings = [kind.finding("h1", other_host="h2", peer="h2", port=6783) for kind in (loss, codes.PEER_TUNNEL_ONLY)]
     lines = print_lines(*findings, codes.ROUTER_UNRESPONSIVE.finding("h2", other_host="h1", host="h2"))
-    assert [line.split()[-1] for line in lines] == ["[peer-down]", "[peer-unreachable]"]
+    assert [line.split()[-1] for line in lines] == [f"[{loss.code}]"]

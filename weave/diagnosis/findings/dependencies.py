@@ -29,8 +29,8 @@ FAILURES = (
 WAITING = (codes.CONNECTIONS_UNANSWERED, codes.CONNECTS_TO_UNASSIGNED_IP)
 """The findings that `Finding.container` waits for a server, which it need not depend on."""
 CLIENT_SYMPTOMS = (*FAILURES, *WAITING)
-MAX_DENIAL_AGE_S = 120.0
-"""The age at which a denial has ended. Docker's restart backoff is at most a minute."""
+RECENT_S = 120
+"""The age at which a denial or an attempt to connect has ended. Docker's restart backoff is at most a minute."""
 MAX_LISTED = 3
 
 
@@ -89,7 +89,7 @@ def _shows_dependency(flow: FlowReport) -> bool:
     if flow["Protocol"] != "tcp" or flow.get("Probe"):
         return False
     if flow["Verdict"] == "denied":
-        return flow["SecondsAgo"] <= MAX_DENIAL_AGE_S
+        return flow["SecondsAgo"] <= RECENT_S
     return bool(flow["To"]["ContainerID"]) or ip_address(flow["To"]["Address"]).is_private
 
 

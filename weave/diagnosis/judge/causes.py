@@ -24,7 +24,6 @@ TIMEOUTS = (codes.ADDRESS_TIMED_OUT, codes.HOST_CHECK_TIMED_OUT, codes.NPC_TIMED
 UNREACHABLE_HOSTS = (codes.MESH_ISOLATED, codes.PEER_UNREACHABLE, codes.RANGE_OWNER_UNREACHABLE)
 _HIDING_CONTAINERS = (*UNREACHABLE_HOSTS, codes.ROUTER_UNRESPONSIVE, codes.RUNTIME_UNRESPONSIVE)
 """The findings about a host whose containers are unknown."""
-_DEAD_TUNNEL = (codes.PEER_DOWN, codes.LINK_DOWN, codes.LINK_NO_REPLY)
 _ORDER = tuple(LABELS)
 _RANKS = {LINK: 0, "mesh": 1, "router": 1, "sleeve": 1, "firewall": 2, "route": 2, "underlay": 2}
 """The root-cause rank of each finding category for a host pair. A finding explains findings of a lower rank."""
@@ -60,14 +59,17 @@ def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def _drop_outdated_host_states(findings: Sequence[Finding]) -> list[Finding]:
-    """Drop the findings that call a host connected, if other findings show that the host has been lost since."""
-    absent = {finding.other_host for finding in findings if finding.has_code(codes.PEER_UNREACHABLE, codes.PEER_DOWN)}
-    dead = {finding.other_host for finding in findings if finding.has_code(*_DEAD_TUNNEL)}
+    """Drop the findings that call a host connected, if the host was lost during the check.
+
+    Presence assumes that the tunnel to such a host works, until its own probes have timed out.
+    """
+    unreachable = {finding.other_host for finding in findings if finding.has_code(*UNREACHABLE_HOSTS)}
+    lost = unreachable & {finding.host for finding in findings if finding.has_code(codes.ROUTER_UNRESPONSIVE)}
     return [
         finding
         for finding in findings
-        if not (finding.has_code(codes.ROUTER_UNRESPONSIVE) and finding.host in absent)
-        and not (finding.has_code(codes.PEER_TUNNEL_ONLY) and finding.other_host in dead)
+        if not (finding.has_code(codes.ROUTER_UNRESPONSIVE) and finding.host in lost)
+        and not (finding.has_code(codes.PEER_TUNNEL_ONLY) and finding.other_host in lost)
     ]
 
 
