@@ -342,7 +342,8 @@ def assert_hops_are_named(lab: DockerHosts, frontend: str, bridge: str, backend_
         assert not request(lab.net, frontend, PHOTOS, timeout_s=1)
         expect_check(lab, f"lan {frontend}", f"^BROKEN.*lost on h2, between eth0 and {bridge}")
     with fault(lab, backend_host, backend, "ip rule add pref 1 ipproto tcp sport 80 blackhole", "ip rule del pref 1"):
-        expect_check(lab, f"lan {frontend}", f"^BROKEN.*does not work from h2: .*{backend}")
+        name = "photos/web" if backend == "photos1" else backend
+        expect_check(lab, f"lan {frontend}", f"^BROKEN.*does not work from h2: .*{name}")
 
 
 def test_the_check_names_the_hop_that_drops_a_port_of_docker(lab: DockerHosts) -> None:

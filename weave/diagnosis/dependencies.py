@@ -23,6 +23,7 @@ from weave.diagnosis.findings.dependencies import (
     list_used_servers,
     moved_server_findings,
 )
+from weave.diagnosis.findings.mesh import unreachable_hosts
 from weave.diagnosis.network_check import NetworkChecker
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
 from weave.diagnosis.startup_check import StartupChecker
@@ -73,26 +74,33 @@ async def observe_dependencies(
             server.name,
             may_be_optional=may_be_obsolete or server.is_external,
         )
-        with trio.move_on_at(deadline):
-            endpoints = _find_reachable_endpoints(status(), server)
-            if not endpoints and not server.is_external:
-                gone = [] if may_be_obsolete else [codes.SERVER_GONE.finding(server.host, address=server.address)]
-                return dependency(unprobed(findings=await network.find_absent_containers(server.name) or gone))
-            if not client.source:
-                return dependency(unprobed(findings=[denial_finding(server)] if server.is_denied else []))
-            with suppress(WeaveError):  # a container has just stopped, which the next check reports
-                destination = server.address if server.is_external else server.name
-                flow = replace(parse_flow(server.port), should_repair_datapath=False)
-                observed = await connections.observe_connection(client.source, destination, flow)
-                return dependency(
-                    observed,
-                    findings=moved_server_findings(server, {str(endpoint.address) for endpoint in endpoints}),
-                    is_starting=bool(endpoints) and await startup.is_starting(endpoints[0].address),
-                )
-        target = f"the connection from {client.display_name} to {server.name}"
+        endpoints = _find_reachable_endpoints(status(), server)
+        if not endpoints and not server.is_external:
+            # A client that only waits has a symptom for the IP of a removed server, but not for a lost host.
+            is_missed = not may_be_obsolete if client.has_failed else server.host in unreachable_hosts(status())
+            gone = [codes.SERVER_GONE.finding(server.host, address=server.address)] if is_missed else []
+            return dependency(unprobed(findings=await network.find_absent_containers(server.name) or gone))
+        if not client.source:
+            return dependency(unprobed(findings=[denial_finding(server)] if server.is_denied else []))
+        destination = server.address if server.is_external else server.name
+        flow = replace(parse_flow(server.port), should_repair_datapath=False)
         return dependency(
-            unprobed(findings=[codes.ADDRESS_NOT_TESTED.finding(target=target, error="it did not finish")])
+            await connections.observe_connection(client.source, destination, flow),
+            findings=moved_server_findings(server, {str(endpoint.address) for endpoint in endpoints}),
+            is_starting=bool(endpoints) and await startup.is_starting(endpoints[0].address),
         )
+
+    async def try_server(client: _Client, server: UsedServer, *, may_be_obsolete: bool) -> DependencyObservations:
+        error: BaseException | str = "the check ran out of time"
+        with trio.move_on_at(deadline):
+            try:
+                return await observe_server(client, server, may_be_obsolete=may_be_obsolete)
+            except* WeaveError as group:
+                error = group.exceptions[0]
+        target = f"the connection from {client.display_name} to {server.name}"
+        untested = [codes.ADDRESS_NOT_TESTED.finding(target=target, error=error)]
+        connection = ConnectionObservations(client.display_name, server.name, status().nickname, findings=untested)
+        return DependencyObservations(client.container.container_id, "", server.name, connection)
 
     async def observe_client(client: _Client) -> list[DependencyObservations]:
         servers: list[UsedServer] = []
@@ -101,7 +109,7 @@ async def observe_dependencies(
         # A new container that reaches some servers may have been configured to use no others.
         has_connected = any(server.own_flows and not server.is_denied for server in servers)
         return await gather(
-            lambda server: observe_server(client, server, may_be_obsolete=has_connected and not server.own_flows),
+            lambda server: try_server(client, server, may_be_obsolete=has_connected and not server.own_flows),
             servers[:MAX_SERVERS],
         )
 

@@ -94,7 +94,7 @@ def check(*changes: Change) -> CheckReport:
         case("server-gone", BROKEN, FAILING_BEHIND_LOGIN, flows(flow(CACHE))),
         case("server-gone", BROKEN, reported(crash()), flows(flow(CACHE, PREDECESSOR))),
         case("server-gone", WARNING, reported(crash(Qualifier.UNUSED)), flows(flow(CACHE))),
-        case("server-gone", WARNING, waiting_for(OLD_IP), flows(flow(CACHE))),
+        case("container-not-running", WARNING, waiting_for(OLD_IP), flows(flow(CACHE)), CACHE_IS_STOPPED),
         case("server-moved", BROKEN, FAILING, flows(flow(OLD_DB))),
         case("server-moved", WARNING, FAILING_BEHIND_LOGIN, flows(flow(OLD_DB))),
         case("server-moved", BROKEN, FAILING_BEHIND_LOGIN, flows(flow(OLD_DB)), waiting_for(OLD_IP)),
