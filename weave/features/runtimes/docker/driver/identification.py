@@ -58,29 +58,31 @@ class ContainerIdentifier:
         unrecorded = [attachment for attachment in attachments if _lacks_record(attachment)]
         if not provisional and not (unrecorded and self._daemon.is_serving_api()):
             return
-        try:
-            containers = await self._list_containers()
-        except EnvironmentFailure:
-            await self._close(provisional)
-            raise
-        if containers is None:
+        if not await self._daemon.ping() and self._daemon.is_starting:
             self.reconciler.trigger_at(trio.current_time() + STARTING_INTERVAL_S)
             return
-        errors = []
-        for attachment in [*provisional, *unrecorded]:
-            try:
-                await self._identify(attachment, containers)
-            except WeaveError as exc:
-                errors.append(f"container {short_id(attachment.container)}: {exc}")
-                await self._close([attachment])
+        try:
+            containers = await self._daemon.read_containers()
+        except EnvironmentFailure as exc:
+            failed, errors = provisional, [str(exc)]
+        else:
+            failed, errors = await self._identify_all([*provisional, *unrecorded], containers)
+        await self._close(failed)
         if errors:
             raise EnvironmentFailure(errors[0])
 
-    async def _list_containers(self) -> Sequence[DockerContainerInfo] | None:
-        """Return Docker's containers, or None while Docker starts; raise `EnvironmentFailure` in all other cases."""
-        if not await self._daemon.ping() and self._daemon.is_starting:
-            return None
-        return await self._daemon.read_containers()
+    async def _identify_all(
+        self, attachments: Sequence[ContainerAttachment], containers: Sequence[DockerContainerInfo]
+    ) -> tuple[list[ContainerAttachment], list[str]]:
+        """Identify the attachments that Docker lists; return those that have failed, and their errors."""
+        failed, errors = [], []
+        for attachment in attachments:
+            try:
+                await self._identify(attachment, containers)
+            except WeaveError as exc:
+                failed.append(attachment)
+                errors.append(f"container {short_id(attachment.container)}: {exc}")
+        return failed, errors
 
     async def _identify(self, attachment: ContainerAttachment, containers: Sequence[DockerContainerInfo]) -> None:
         for container in containers:
