@@ -34,7 +34,7 @@ run_container() {
     wait_for resolves "$1"
 }
 
-remove_containers() { for name; do runtime kill "$name" && runtime rm --force "$name"; done >/dev/null; }
+remove_containers() { runtime kill "$@" >/dev/null && runtime rm --force "$@" >/dev/null; }
 
 restart_docker() {
     on sh -c 'kill "$(cat /run/docker.pid)"'
