@@ -39,7 +39,7 @@ from weave.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.diagnosis.host_check import HostChecker
 from weave.diagnosis.ingress.checker import IngressChecker
 from weave.diagnosis.ingress.ports import handle_connect_request
-from weave.diagnosis.judge.verdict import build_report, judge
+from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.kubernetes.cluster_check import ClusterChecker
 from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
 from weave.diagnosis.lan_check import LanPathChecker
@@ -309,11 +309,13 @@ class DiagnosisService:
             if probes_workloads:
                 nursery.start_soon(self._probe_ingress, ingress)
             network = await self._network_checker.observe_network(probes_workloads=probes_workloads)
-        network = replace(network, sites=sites, ingress=ingress)
-        dependencies = await self._observe_dependencies(
-            judge(network).findings, started_at=started_at, sends_probes=probes_workloads
-        )
-        return replace(network, dependencies=dependencies)
+        symptoms = [
+            *(probe.fault for probe in ingress if probe.fault),
+            *(finding for site in sites for finding in site.findings),
+            *network.findings,
+        ]
+        dependencies = await self._observe_dependencies(symptoms, started_at=started_at, sends_probes=probes_workloads)
+        return replace(network, sites=sites, ingress=ingress, dependencies=dependencies)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         operation = str(request.get("o"))
