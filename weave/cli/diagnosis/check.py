@@ -236,7 +236,7 @@ def _check_until_started(
             starting = [
                 row for row in report["Findings"] if row.get("Starting") or row.get("Rule") == Qualifier.STARTING
             ]
-            # A check of one target does not excuse what is starting, so any failure may end.
+            # A check of one target rarely knows what is starting, so any failure may end.
             is_pending = bool(starting) or (source is not None and not is_healthy(report))
             if not is_pending or time.monotonic() >= deadline:
                 break

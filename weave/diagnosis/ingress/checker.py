@@ -155,7 +155,9 @@ class IngressChecker:
                 probe = await _run_until(job, status.nickname, started_at + DEADLINE_S)
             if probe.fault is None:
                 return probe
-            needed = job.containers[:MAX_STARTUP_QUERIES] if scope == Scope() else ()
+            # A check of one target excuses only an application that answers, and may still be initialising.
+            may_be_starting = scope == Scope() or probe.fault.has_code(codes.SITE_APPLICATION_ERROR)
+            needed = job.containers[:MAX_STARTUP_QUERIES] if may_be_starting else ()
             fault = probe.fault.qualified_if(any(await gather(self.startup.is_starting, needed)), Qualifier.STARTING)
             return replace(probe, fault=replace(fault, host=fault.host or status.nickname))
 
