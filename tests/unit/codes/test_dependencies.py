@@ -135,8 +135,15 @@ def test_the_servers_of_a_working_site_are_not_checked() -> None:
     assert check(proxy({80: PAGE}), flows(flow(CACHE)))["Findings"] == []
 
 
-def test_a_denial_does_not_explain_a_restart_after_a_later_connection() -> None:
-    first, *_ = check(reported(crash()), flows(denial(), flow(DB, SecondsAgo=1.0)))["Findings"]
+@pytest.mark.parametrize(
+    "rows",
+    [
+        pytest.param([denial(), flow(DB, SecondsAgo=1.0)], id="later connection"),
+        pytest.param([denial(Policy="weave:invalid-packet"), flow(DB)], id="late RST"),
+    ],
+)
+def test_a_denial_does_not_explain_a_restart_if_connections_work(rows: Sequence[dict[str, Any]]) -> None:
+    first, *_ = check(reported(crash()), flows(*rows))["Findings"]
     assert (first["Code"], first["State"], first.get("Starting")) == ("container-not-running", WARNING, True)
 
 

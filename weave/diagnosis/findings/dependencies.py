@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from weave.api import codes
 from weave.api.findings import ContainerRef, Finding
-from weave.api.flows import FlowReport
+from weave.api.flows import INVALID_PACKET, FlowReport
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import ip_address
@@ -89,7 +89,7 @@ def _shows_dependency(flow: FlowReport) -> bool:
     if flow["Protocol"] != "tcp" or flow.get("Probe"):
         return False
     if flow["Verdict"] == "denied":
-        return flow["SecondsAgo"] <= RECENT_S
+        return flow["SecondsAgo"] <= RECENT_S and flow["Policy"] != INVALID_PACKET
     return bool(flow["To"]["ContainerID"]) or ip_address(flow["To"]["Address"]).is_private
 
 
