@@ -690,3 +690,13 @@ def test_egress_rules_apply_through_a_cluster_ip(running: Controllers, peers: di
 
 def test_a_grpc_stream_and_a_websocket_outlive_changes_of_rules(running: Controllers) -> None:
     keep_streams(running, "h2", "far", changes=10)
+
+
+def test_the_rules_for_untracked_packets_pass_the_untracked_connections_of_the_proxy(running: Controllers) -> None:
+    nft = partial(running.world.inside, "h1", "nft")
+    nft("add table ip other; add chain ip other early { type filter hook prerouting priority raw; }")
+    running.world.until(partial(nft, "list chains"), lambda chains: "untracked-ingress" in chains, "no header rules")
+    nft("delete table ip other")
+    running.set(rules(OPEN))
+    for client in ("near", "far"):
+        assert statuses(running, client, "GET /open/a", "GET /secret") == ["200", "403"]

@@ -201,17 +201,18 @@ def test_a_graceful_shutdown_ends_the_diversion_of_dns_replies(running: Controll
 @pytest.fixture
 def dns_cache(running: Controllers) -> Iterator[None]:
     """Add the rules of NodeLocal DNSCache while the controller runs."""
-    raw = partial(running.world.inside, "h1", "iptables", "-t", "raw")
+    nft = partial(running.world.inside, "h1", "nft")
     running.set()
-    raw("-A", "PREROUTING", "-d", CACHE, "-p", "udp", "--dport", "53", "-j", "NOTRACK")
-    raw("-A", "OUTPUT", "-s", CACHE, "-p", "udp", "--sport", "53", "-j", "NOTRACK")
+    nft("add table ip cache")
+    for hook, match in (("prerouting", f"ip daddr {CACHE} udp dport 53"), ("output", f"ip saddr {CACHE} udp sport 53")):
+        nft(f"add chain ip cache {hook} {{ type filter hook {hook} priority raw; {match} notrack; }}")
     running.world.until(
-        partial(running.world.inside, "h1", "nft", "list", "chains"),
+        partial(nft, "list chains"),
         lambda chains: "untracked-ingress" in chains,
         "the controller has not noticed the rules",
     )
     yield
-    raw("-F")
+    nft("delete table ip cache")
 
 
 def ask_cache(running: Controllers, name: str) -> str:
