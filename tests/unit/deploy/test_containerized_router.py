@@ -137,7 +137,7 @@ def test_the_router_uses_the_socket_in_the_host_s_directory_if_it_is_the_mounted
     assert (tmp_path / "run/host-docker/docker.sock").readlink() == host_socket
 
 
-def test_a_new_container_does_not_wait_for_the_dns_standby_of_the_previous_one(tmp_path):
+def test_a_new_container_removes_the_dns_markers_of_the_previous_one(tmp_path):
     marker = tmp_path / "run/weave/weave-dns-standby.4026"
     marker.parent.mkdir(parents=True)
     marker.touch()
