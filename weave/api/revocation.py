@@ -32,6 +32,8 @@ class RevocationReport(TypedDict):
     """The offline hosts that rejoin by themselves if they issue a revocation on their side of a partition."""
     UnreachableClusters: NotRequired[list[str]]
     """The names of the joined clusters without a reachable host."""
+    Awaited: NotRequired[list[RevocationHostReport]]
+    """In a rotation, the unreachable hosts that receive the password on their return. They are not in `Offline`."""
 
 
 class UnusedInvitation(TypedDict):
@@ -44,14 +46,16 @@ class UnusedInvitation(TypedDict):
 def render_revocation(report: RevocationReport) -> str:
     """Render the effect of a revocation on each host as a table."""
     excluded = report.get("Excluded", ())
+    offline = _OFFLINE if report["Revoked"] else "offline or behind an excluded host"
     effects = [
         *((host, "revoked") for host in report["Revoked"]),
         *(
             (host, "has not confirmed" if host in report["Unconfirmed"] else "gets the new password")
             for host in report["Remaining"]
         ),
+        *((host, "offline: gets the new password on its return") for host in report.get("Awaited", ())),
         *(
-            (host, f"{_NOT_KEPT if host in excluded else _OFFLINE}: is refused until you give it the new password")
+            (host, f"{_NOT_KEPT if host in excluded else offline}: is refused until you give it the new password")
             for host in report["Offline"]
         ),
     ]

@@ -76,6 +76,8 @@ class Settings:
     nickname: str
     passwords: tuple[str, ...] = field(repr=False)
     """Outbound connections use the first password; inbound peers may use any. If empty, the mesh is open."""
+    password_file: Path | None
+    """The file of the first password; None if that password is not from a file."""
     previous_passwords: tuple[str, ...] = field(repr=False)
     """The accepted passwords from files named `*.previous`. They expire once all known hosts have switched."""
     trusted_subnets: tuple[IPNetwork, ...]
@@ -204,6 +206,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         peers=tuple(dict.fromkeys(args.peers)),
         nickname=_parse_nickname(args.nickname or socket.gethostname()),
         passwords=_read_passwords(args, environ),
+        password_file=None if args.password_file is None else Path(args.password_file).absolute(),
         previous_passwords=tuple(
             _read_password_file(path) for path in args.accept_password_file if path.endswith(".previous")
         ),

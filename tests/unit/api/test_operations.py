@@ -129,6 +129,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("POST", "/revoke", {}, 400, "specify the peers or the cluster"),
     ("POST", "/revoke", {"cluster": "east"}, 404, "no named cluster"),
     ("GET", "/password", None, 200, "staple"),
+    ("POST", "/password/rotate", {"keep": ["h1"]}, 200, "gets the new password"),
     ("POST", "/password/check", {"password": "staple"}, 200, "not revoked"),
     ("GET", "/ring", None, 204, ""),
     ("GET", "/ipinfo/defaultsubnet", None, 200, "10.32.0.0/12"),
@@ -335,7 +336,11 @@ def test_an_endpoint_watcher_gets_the_current_state_when_nothing_changes() -> No
 
 @pytest.mark.parametrize(
     ("method", "target", "body", "status"),
-    [("POST", "/revoke", {"peer": ["h2"]}, 409), ("GET", "/password", None, 404)],
+    [
+        ("POST", "/revoke", {"peer": ["h2"]}, 409),
+        ("GET", "/password", None, 404),
+        ("POST", "/password/rotate", {}, 404),
+    ],
 )
 async def test_a_router_without_a_password_cannot_revoke_or_print_one(
     method: str, target: str, body: object, status: int

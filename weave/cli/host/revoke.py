@@ -1,4 +1,4 @@
-"""Commands that revoke hosts and invitations, or print the router's password: revoke, invitations, password."""
+"""Commands that revoke hosts and invitations, or print and rotate the password: revoke, invitations, password."""
 
 import sys
 from collections.abc import Mapping, Sequence
@@ -16,19 +16,27 @@ if TYPE_CHECKING:
 NAMES_PER_ITEM = 50
 REVOKE_TIMEOUT_S = 40.0
 """Longer than the router's deadline for the request."""
+_PASSWORD_REPLACED = (
+    "The password was replaced. Each router rewrites its password file, and `weave check` names those that cannot. "  # noqa: S105 - a message
+    "`weave password` prints the new password, for those hosts, for refused hosts and for a Kubernetes Secret."
+)
 
-
-@click.command(epilog="Example: weave revoke host3")
-@click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.make_report_completer("host_names"))
-@click.option("--cluster", metavar="NAME", help="Revoke all hosts of this cluster, and remove it from the network.")
-@click.option(
+_KEEP = click.option(
     "--keep",
     multiple=True,
     metavar="PEER",
     help="Send the new password only to this host and to these peers. Repeatable.",
 )
-@click.option("--dry-run", is_flag=True, help="Only show which hosts would get the new password.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+_DRY_RUN = click.option("--dry-run", is_flag=True, help="Only show which hosts would get the new password.")
+_YES = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+
+
+@click.command(epilog="Example: weave revoke host3")
+@click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.make_report_completer("host_names"))
+@click.option("--cluster", metavar="NAME", help="Revoke all hosts of this cluster, and remove it from the network.")
+@_KEEP
+@_DRY_RUN
+@_YES
 @with_output_options
 def revoke(
     peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_run: bool, yes: bool, as_json: bool
@@ -38,21 +46,56 @@ def revoke(
     PEER is a peer name or a nickname. Check the list of hosts that get the new password: an attacker who has the old
     password may have joined under another name.
     """
-    from weave.api.revocation import render_revocation
-
     if not peers and cluster is None:
         raise click.UsageError("specify at least one peer, or --cluster")
     scope = {} if cluster is None else {"cluster": cluster}
     report = _request_revocation({**scope, "peer": list(peers), "keep": list(keep), "dry_run": True})
     if not dry_run:
         if not yes:
-            _confirm_revocation(render_revocation(report))
-        kept = [*report["Remaining"], *report.get("Unreachable", ())]
+            _confirm_plan(report, "nothing was revoked")
         excluded = report.get("Excluded", [])  # the next request has a `keep` list even without --keep
-        report = _request_revocation(
-            {**scope, "peer": _batch_peer_names(report["Revoked"]), "keep": _batch_peer_names(kept)}
-        )
+        report = _request_revocation({**scope, "peer": _batch_peer_names(report["Revoked"]), "keep": _kept(report)})
         report["Excluded"] = excluded
+    _print_result(report, "revocation", as_json=as_json)
+    if not dry_run and not as_json:
+        click.echo(_PASSWORD_REPLACED)
+        if peers:
+            click.echo(
+                "To reclaim the addresses of a revoked host, run `weave rmpeer NICKNAME` in that host's cluster."
+            )
+
+
+def _rotate_password(keep: Sequence[str], *, dry_run: bool, yes: bool, as_json: bool) -> None:
+    report = _request_rotation({"keep": list(keep), "dry_run": True})
+    if not dry_run:
+        if not yes:
+            _confirm_plan(report, "the password was not changed")
+        report = {**_request_rotation({"keep": _kept(report)}), "Excluded": report.get("Excluded", [])}
+    _print_result(report, "rotation", as_json=as_json)
+    if not dry_run and not as_json:
+        click.echo(_PASSWORD_REPLACED)
+
+
+def _request_revocation(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
+    return cast(
+        "RevocationReport", router_client().request_json("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S)
+    )
+
+
+def _request_rotation(body: Mapping[str, list[str] | bool]) -> "RevocationReport":
+    report = router_client().request_json("POST", "password", "rotate", body=body, timeout_s=REVOKE_TIMEOUT_S)
+    return cast("RevocationReport", report)
+
+
+def _kept(plan: "RevocationReport") -> list[str]:
+    """Return the hosts that the operator has seen in the plan, so that no host that joins later gets the password."""
+    return _batch_peer_names([*plan["Remaining"], *plan.get("Unreachable", ())])
+
+
+def _print_result(report: "RevocationReport", operation: str, *, as_json: bool) -> None:
+    """Print the effect on each host; raise `EnvironmentFailure` if a host has not confirmed the new password."""
+    from weave.api.revocation import render_revocation
+
     if as_json:
         print_json(report)
     else:
@@ -60,25 +103,10 @@ def revoke(
     if report["Unconfirmed"]:
         hosts = ", ".join(host["NickName"] or host["Name"] for host in report["Unconfirmed"])
         raise EnvironmentFailure(
-            f"these hosts have not confirmed the revocation, and may still accept the old "
+            f"these hosts have not confirmed the {operation}, and may still accept the old "
             f"password: {hosts}; check `weave status` on them. A remaining host that missed "
-            "the revocation gets the new password when it reconnects"
+            f"the {operation} gets the new password when it reconnects"
         )
-    if not dry_run and not as_json:
-        click.echo(
-            "The password was replaced. `weave password` prints the new password; write it to your password "
-            "files or to the Kubernetes Secret, for new and offline hosts."
-        )
-        if peers:
-            click.echo(
-                "To reclaim the addresses of a revoked host, run `weave rmpeer NICKNAME` in that host's cluster."
-            )
-
-
-def _request_revocation(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
-    return cast(
-        "RevocationReport", router_client().request_json("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S)
-    )
 
 
 def _batch_peer_names(hosts: Sequence["RevocationHostReport"]) -> list[str]:
@@ -89,18 +117,33 @@ def _batch_peer_names(hosts: Sequence["RevocationHostReport"]) -> list[str]:
     ]
 
 
-def _confirm_revocation(plan: str) -> None:
-    """Show which hosts a revocation would affect, and ask the operator to confirm the revocation."""
+def _confirm_plan(plan: "RevocationReport", refusal: str) -> None:
+    """Show which hosts would get the new password, and ask the operator to confirm that list."""
+    from weave.api.revocation import render_revocation
+
     if not sys.stdin.isatty():
-        raise LocalError("nothing was revoked: check the list of remaining hosts with --dry-run, then add --yes")
-    click.echo(plan, err=True)
+        raise LocalError(f"{refusal}: check the list of remaining hosts with --dry-run, then add --yes")
+    click.echo(render_revocation(plan), err=True)
     click.confirm("Do you recognise every host that gets the new password?", abort=True, err=True)
 
 
-@click.command(epilog="Example: weave password > /etc/weave/password")
+@click.command(epilog="Example: weave password --rotate")
+@click.option("--rotate", is_flag=True, help="Replace the password on all hosts, without interrupting traffic.")
+@_KEEP
+@_DRY_RUN
+@_YES
 @with_output_options
-def password(as_json: bool) -> None:
-    """Print the password that this router uses. After `weave revoke`, it differs from the configured password."""
+def password(rotate: bool, keep: Sequence[str], dry_run: bool, yes: bool, as_json: bool) -> None:
+    """Print the password that this router uses, or replace it on all hosts.
+
+    With --rotate, a known host that is off gets the new password on its return. A rotation shuts no host out, so check
+    the list of hosts, and use `weave revoke` for each host that you do not trust.
+    """
+    if rotate:
+        _rotate_password(keep, dry_run=dry_run, yes=yes, as_json=as_json)
+        return
+    if keep or dry_run or yes:
+        raise click.UsageError("--keep, --dry-run and --yes need --rotate")
     secret = router_client().request_or_raise("GET", "password", accept="text/plain").text
     if as_json:
         print_json({"password": secret})

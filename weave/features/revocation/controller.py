@@ -1,13 +1,15 @@
-"""Revoke peers, store the revocation record, and apply a new password to the tunnels.
+"""Revoke peers or rotate the password, store the revocation record, and apply the new password to the tunnels.
 
-A router switches to a new password at once. Next it stores the record and removes the tunnels of evicted peers. Last,
-it gossips the password's ID. `revoke` waits until every remaining peer has gossiped that ID.
+A router switches to a new password at once. Next it stores the record, removes the tunnels of evicted peers, and
+rewrites its password file. Last, it gossips the password's ID. `revoke` waits until every remaining peer has gossiped
+that ID. A rotation is a revocation of no peer, whose record also lists the hosts that are off as members.
 """
 
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 import trio
 
@@ -22,6 +24,7 @@ from weave.controllers.hosts.nicknames import match_for_removal
 from weave.controllers.stored_table import InvalidRow, StoredTable
 from weave.errors import CannotStore
 from weave.features.revocation.gate import PASSWORD_ID, RevocationAdmissionPolicy
+from weave.features.revocation.password_file import replace_password
 from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswordController, password_tag
 from weave.features.revocation.record import ID_BYTES, PasswordAndPsk, RevocationRecord
 from weave.features.revocation.state import Keyring, peers_reachable_without
@@ -83,6 +86,7 @@ class RevocationController:
         tunnels: TunnelRevocationCallbacks,
         *,
         hosts: KnownHostLookups,
+        password_file: Path | None = None,
     ) -> None:
         """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh. Both use `gate`."""
         self._admission_policy = gate
@@ -91,6 +95,8 @@ class RevocationController:
         self._store = store
         self._tunnels = tunnels
         self._host_lookups = hosts
+        self._password_file = password_file
+        self._password_at_next_start = gate.keyring.configured_secrets[0].password
         self._previous_password_controller = PreviousPasswordController(gate, meshes, self._known_hosts)
         self._stored_record: RevocationRecord | None = None
         self._stored_expired_psks: frozenset[bytes] = frozenset()
@@ -134,7 +140,7 @@ class RevocationController:
         )
 
     def _list_findings(self) -> list[Finding]:
-        is_outdated = self._admission_policy.keyring.is_configured_password_retired
+        is_outdated = self._password_at_next_start != self.accepted_passwords[0]
         return [codes.PASSWORD_OUTDATED.finding(self._local_peer)] if is_outdated else []
 
     @property
@@ -196,7 +202,7 @@ class RevocationController:
     async def revoke(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
         """Revoke `peers`, and wait at most `CONFIRM_S` for the remaining peers to confirm the new password.
 
-        If `keep` is given, only the peers in `keep` may receive the new password.
+        If `keep` is given, only the peers in `keep` may receive the new password. Without `peers`, this is a rotation.
         """
         secret = await _new_secret()
         remaining = self._peers_remaining_after_revocation(peers, keep)
@@ -205,7 +211,7 @@ class RevocationController:
         self._admission_policy.apply_revocation_record(
             self._admission_policy.keyring.revoke(
                 peers,
-                self._peer_identities(remaining),
+                self._peer_identities(remaining | self._awaited_hosts(peers, unreachable)),
                 secret,
                 secrets.token_bytes(ID_BYTES),
                 self._peer_identities(unreachable),
@@ -268,6 +274,13 @@ class RevocationController:
         reachable = {view.name for view in self._peer_views() if view.reachable}
         unreachable = self._known_hosts() - {*reachable, *peers, *self._admission_policy.keyring.revoked_peers}
         return unreachable if keep is None else unreachable.intersection(keep)
+
+    def _awaited_hosts(self, revoked: Collection[PeerName], unreachable: Collection[PeerName]) -> set[PeerName]:
+        """Return the unreachable hosts that get the new password on their return.
+
+        After a revocation there are none, because such a host may be a second identity of the revoked host.
+        """
+        return set() if revoked else {peer for peer in unreachable if self._peer_identities([peer])}
 
     def _known_hosts(self) -> set[PeerName]:
         return {*self._host_lookups.nicknames(), *self._meshes[0].core.nicknames()}
@@ -333,7 +346,8 @@ class RevocationController:
                 for peer in sorted(peers, key=lambda peer: (nicknames.get(peer, ""), peer))
             ]
 
-        offline = nicknames.keys() - {*revoked, *remaining, *self._admission_policy.keyring.revoked_peers}
+        awaited = self._awaited_hosts(revoked, unreachable)
+        offline = nicknames.keys() - {*revoked, *remaining, *awaited, *self._admission_policy.keyring.revoked_peers}
         return {
             "Revoked": hosts(revoked),
             "Remaining": hosts(remaining),
@@ -342,6 +356,7 @@ class RevocationController:
             "Unconfirmed": [],
             "Unreachable": hosts(unreachable),
             "UnreachableClusters": [],
+            "Awaited": hosts(awaited),
         }
 
     # --- reconciliation ------------------------------------------------------------------------------------------
@@ -390,10 +405,22 @@ class RevocationController:
             if failure is not None:
                 raise failure
             await self._store.commit([Delete(TABLE, PENDING_KEY)])
+        await self._save_password(keyring.accepted_secrets[0].password)
         if keyring is self._admission_policy.keyring:  # otherwise another pass follows
             self._needs_tunnel_rekey = False
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_ID, keyring.password_id)
+
+    async def _save_password(self, password: str) -> None:
+        """Rewrite the password file. If that fails, as for a Kubernetes Secret, the finding stays."""
+        if self._password_file is None or password == self._password_at_next_start:
+            return
+        try:
+            await trio.to_thread.run_sync(replace_password, self._password_file, self._password_at_next_start, password)
+        except (OSError, UnicodeDecodeError) as exc:
+            log.warning("cannot write the new password to %s: %s", self._password_file, exc)
+        else:
+            self._password_at_next_start = password
 
     async def _store_keyring(self, keyring: Keyring) -> None:
         changes: list[Change] = []

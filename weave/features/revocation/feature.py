@@ -1,4 +1,4 @@
-"""Register `weave revoke` with the router. Only a router with a password imports its controller."""
+"""Register `weave revoke` and `weave password`. Only a router with a password imports their controller."""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -48,6 +48,7 @@ def build(
                 clusters.public_keys_of,
                 clusters.is_awaiting_first_remote_cluster,
             ),
+            password_file=core.settings.password_file,
         )
         parts = [replace(controller.admission_component, stage=Stage.BEFORE_MESH), controller.component]
     return Feature(

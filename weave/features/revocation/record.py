@@ -68,6 +68,12 @@ class RevocationRecord:
         """Return the retired key that a concurrent record of the same network retires too."""
         return self.unreachable_hosts_psk or self.retired_psks[0]
 
+    def select_retired_psk(self, identity: bytes, password_id: object) -> bytes:
+        """Return the key of a member that lacks this record. A host that was off may have missed several rotations."""
+        announced = next((psk for psk in self.retired_psks if password_id_of(psk) == password_id), None)
+        was_unreachable = identity_fingerprint(identity) in self.unreachable_host_fingerprints
+        return announced or (self.unreachable_hosts_psk if was_unreachable else self.retired_psks[0])
+
     def encode(self) -> bytes:
         """Encode the revocation record for the wire and the state file."""
         return _RECORD.pack(self)

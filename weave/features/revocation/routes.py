@@ -1,4 +1,4 @@
-"""The API operations that revoke hosts and invitations."""
+"""The API operations that revoke hosts and invitations, and that read or rotate the password."""
 
 from typing import TYPE_CHECKING, Protocol
 
@@ -17,6 +17,11 @@ if TYPE_CHECKING:
     from weave.features.revocation.controller import RevocationController
 
 _PEERS = "Each item has one or more comma-separated peer names or nicknames."
+_KEEP = ArgumentSpec(
+    "keep", ArgumentType.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)
+)
+_DRY_RUN = ArgumentSpec("dry_run", ArgumentType.FLAG, "Only report what would happen.", example=True)
+_NO_PASSWORD = "this network has no password; --password-file sets one"  # noqa: S105 - a message
 
 
 class JoinedClusterOperations(Protocol):
@@ -60,8 +65,8 @@ def _resolve_peers(controller: "RevocationController", call: ApiCall, name: str)
     "the revoked, remaining, offline and unconfirmed hosts",
     ArgumentSpec("peer", ArgumentType.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
     ArgumentSpec("cluster", ArgumentType.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"),
-    ArgumentSpec("keep", ArgumentType.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)),
-    ArgumentSpec("dry_run", ArgumentType.FLAG, "Only report what would happen.", example=True),
+    _KEEP,
+    _DRY_RUN,
     timeout_s=WAIT_DEADLINE_S,
 )
 async def _revoke(
@@ -74,12 +79,40 @@ async def _revoke(
             router_option="--password-file",
         )
     peers = _resolve_peers(controller, call, "peer")
-    keep = _resolve_peers(controller, call, "keep") or None
     cluster = call.text_argument("cluster")
     if cluster is not None:
         peers.update(_cluster_hosts(clusters, cluster))
     elif not peers:
         raise LocalError("specify the peers or the cluster to revoke")
+    return await _replace_password(controller, clusters, call, peers, cluster)
+
+
+@_api.route(
+    "POST",
+    "/password/rotate",
+    "Rotate the password",
+    "the remaining, awaited, offline and unconfirmed hosts",
+    _KEEP,
+    _DRY_RUN,
+    timeout_s=WAIT_DEADLINE_S,
+)
+async def _rotate_password(
+    controller: "RevocationController | None", clusters: JoinedClusterOperations | None, call: ApiCall
+) -> ApiReply:
+    if controller is None:
+        raise NotFound(_NO_PASSWORD, router_option="--password-file")
+    return await _replace_password(controller, clusters, call, set(), None)
+
+
+async def _replace_password(
+    controller: "RevocationController",
+    clusters: JoinedClusterOperations | None,
+    call: ApiCall,
+    peers: set[PeerName],
+    cluster: str | None,
+) -> ApiReply:
+    """Revoke `peers`, which may be none, and remove `cluster` from the network."""
+    keep = _resolve_peers(controller, call, "keep") or None
     departed = set() if clusters is None else clusters.departed_hosts()  # before the revocation evicts them
     rows = [] if clusters is None else clusters.reports()
     if call.bool_argument("dry_run"):
@@ -91,7 +124,7 @@ async def _revoke(
     report["Offline"] = [host for host in report["Offline"] if host["Name"] not in departed]
     report["Excluded"] = [host for host in report.get("Excluded", ()) if host["Name"] not in departed]
     report["UnreachableClusters"] = [
-        row["Name"] for row in rows if row["State"] == UNREACHABLE and row["Name"] != cluster
+        row["Name"] for row in rows if row["State"] == UNREACHABLE and row["Name"] != cluster and (peers or cluster)
     ]
     return ApiReply(render_revocation(report), report)
 
@@ -99,7 +132,7 @@ async def _revoke(
 @_password_api.route("GET", "/password", "Read the password in use", "the password, which is a secret")
 async def _read_password(controller: "RevocationController | None", _call: ApiCall) -> ApiReply:
     if controller is None:
-        raise NotFound("this network has no password; --password-file sets one", router_option="--password-file")
+        raise NotFound(_NO_PASSWORD, router_option="--password-file")
     return ApiReply(controller.accepted_passwords[0], {"password": controller.accepted_passwords[0]})
 
 

@@ -135,11 +135,11 @@ class Keyring:
     def select_psk(self, identity: bytes, password_id: object) -> bytes:
         """Return the pre-shared key with which to dial a peer.
 
-        If the peer is a member of the revocation record but announces another `password_id`, return the key that the
-        members used before the revocation. If the peer has a concurrent record, return the key that both sides had.
+        If the peer is a member of the revocation record but announces another `password_id`, return the retired key
+        that the peer has. If the peer has a concurrent record, return the key that both sides had.
         """
         if self.record is not None and password_id != self.password_id and self.is_listed_as_member(identity):
-            return self.record.retired_psks[0]
+            return self.record.select_retired_psk(identity, password_id)
         if self.record is not None and self.peer_has_concurrent_revocation(identity, password_id):
             return self.record.unreachable_hosts_psk
         return self.psks[0]

@@ -34,6 +34,20 @@ def test_password_prints_one_line(router: FakeControl, run: Run) -> None:
     assert run("password").stdout == f"{router.revocation_controller.accepted_passwords[0]}\n"
 
 
+def test_a_rotation_needs_a_confirmation_and_keeps_only_the_hosts_of_the_plan(router: FakeControl, run: Run) -> None:
+    assert "gets the new password" in run("password", "--rotate", "--dry-run").stdout
+    result = run("password", "--rotate")
+    assert (result.exit_code, "add --yes" in result.stderr, router.revocation_controller.calls) == (1, True, [])
+    assert run("password", "--yes").exit_code == 2
+    assert (run("password", "--rotate", "--yes").exit_code, router.revocation_controller.calls) == (0, [(set(), {ME})])
+
+
+def test_a_rotation_fails_if_a_host_does_not_confirm(router: FakeControl, run: Run) -> None:
+    router.revocation_controller.confirms = False
+    result = run("password", "--rotate", "--yes")
+    assert (result.exit_code, "have not confirmed the rotation" in result.stderr) == (1, True)
+
+
 def test_invitations_are_listed_and_revoked(router: FakeControl, run: Run) -> None:
     def listed() -> list[str]:
         return [row["id"] for row in json.loads(run("invitations", "ls", "--json").stdout)]

@@ -5,6 +5,7 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from itertools import combinations
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -65,6 +66,7 @@ class Host:
         has_clusters: bool = False,
         accepts: tuple[str, ...] = (),
         is_joining: bool = False,
+        password_file: Path | None = None,
     ) -> None:
         self.seed = secrets.token_bytes(32) if previous is None else previous.seed
         self.store = MemoryStore() if previous is None else previous.store
@@ -89,6 +91,7 @@ class Host:
             WriteErrorTrackingStore(self.store),
             TunnelRevocationCallbacks(self._set_psks, self._remove_unknown),
             hosts=KnownHostLookups(lambda: self.offline, is_local_cluster_unjoined=lambda: is_joining),
+            password_file=password_file,
         )
         registry.add(self.revocations.admission_component)
         registry.add(self.revocations.component)
@@ -155,7 +158,7 @@ async def test_the_password_reaches_all_hosts_except_the_revoked_relay_and_the_h
         b.mesh.invitations.add_token("t" * 32, trio.current_time())
         connections = [view.connection_id for view in b.mesh.core.connections()]
         report = await a.revocations.revoke({a.revocations.resolve_peer("x")})
-        assert [nicknames(report, key) for key in report] == ["x", "abc", "y", "", "", "", ""]
+        assert [nicknames(report, key) for key in report] == ["x", "abc", "y", "", "", "", "", ""]
         assert [await b.revocations.is_password_revoked(word) for word in (OLD, a.password)] == [True, False]
         assert a.password == b.password == c.password != OLD == x.password == y.password
         assert (a.known(), b.known(), c.known()) == ("abc", "abc", "abc")
@@ -479,3 +482,73 @@ async def test_a_replaced_password_is_reported_until_the_router_starts_with_the_
         restarted = Host("a", password, a).revocations
         await restarted.admission_component.restore_state()
         assert bool(restarted.component.check.findings()) is is_reported
+
+
+async def test_a_rotation_keeps_all_hosts_and_their_connections() -> None:
+    a, b, c = map(Host, "abc")
+    async with network((b, a), (c, b)):
+        connections = [view.connection_id for view in b.mesh.core.connections()]
+        report = await a.revocations.revoke(())
+        assert [nicknames(report, key) for key in ("Revoked", "Remaining", "Unconfirmed")] == ["", "abc", ""]
+        assert a.password == b.password == c.password != OLD
+        assert [view.connection_id for view in b.mesh.core.connections()] == connections
+
+
+@asynccontextmanager
+async def after_departure(staying: Host, leaving: Host) -> AsyncIterator[None]:
+    """Run a host that knows another host, which is off."""
+    async with running(staying):
+        async with running(leaving):
+            leaving.dial(staying)
+            await until(lambda: len(staying.known()) == 2)
+        await until(lambda: not any(peer.reachable and not peer.is_self for peer in staying.mesh.core.peers()))
+        yield
+
+
+@pytest.mark.parametrize("rotations", [1, 2])
+@pytest.mark.parametrize("dials", ["rotated", "returning"])
+async def test_a_host_that_was_off_gets_the_rotated_password_on_its_return(dials: str, rotations: int) -> None:
+    a, b = map(Host, "ab")
+    async with after_departure(a, b):
+        for _ in range(rotations):
+            report = await a.revocations.revoke(())
+        assert (nicknames(report, "Awaited"), report["Offline"]) == ("b", [])
+        assert "gets the new password on its return" in render_revocation(report)
+        b, unknown = Host("b", previous=b), Host("y")
+        async with running(b, unknown):
+            a.dial(b) if dials == "rotated" else b.dial(a)
+            unknown.dial(a)
+            await until(lambda: b.password == a.password != OLD)
+            await unknown.refused(RefusalReason.PASSWORD_REPLACED)
+
+
+async def test_a_rotation_refuses_a_host_that_is_off_and_not_kept() -> None:
+    a, b = map(Host, "ab")
+    async with after_departure(a, b):
+        report = await a.revocations.revoke((), keep={a.name})
+        assert (report["Awaited"], nicknames(report, "Excluded")) == ([], "b")
+        async with running(b := Host("b", previous=b)):
+            b.dial(a)
+            await b.refused(RefusalReason.PASSWORD_REPLACED)
+
+
+async def test_each_rotation_rewrites_the_password_file_behind_its_link(tmp_path: Path) -> None:
+    (file := tmp_path / "file").write_text(f"{OLD}\r\n# a comment\r\n", encoding="utf-16")
+    file.chmod(0o400)
+    (link := tmp_path / "link").symlink_to(file)
+    async with running(a := Host("a", password_file=link)):
+        for _ in range(2):
+            await a.revocations.revoke(())
+            assert (file.read_text(), file.stat().st_mode & 0o777) == (f"{a.password}\n# a comment\n", 0o400)
+            assert not a.revocations.component.check.findings()
+
+
+@pytest.mark.parametrize("content", [None, "edited\n"])
+async def test_the_warning_stays_if_the_password_file_is_gone_or_edited(tmp_path: Path, content: str | None) -> None:
+    file = tmp_path / "password"
+    if content is not None:
+        file.write_text(content)
+    async with running(a := Host("a", password_file=file)):
+        assert not (await a.revocations.revoke(()))["Unconfirmed"]
+        assert [finding.code for finding in a.revocations.component.check.findings()] == ["password-outdated"]
+    assert (file.read_text() if file.exists() else None) == content
