@@ -95,6 +95,8 @@ class PeerReport(TypedDict):
     NickName: str
     UID: int
     Version: int
+    Release: NotRequired[str]
+    """The version of weave that the peer runs; empty if unknown. `Version` is that of the protocol."""
     Reachable: bool
     """Whether the mesh reaches the peer's router."""
     State: NotRequired[str]

@@ -209,6 +209,7 @@ def _peer_rows(mesh: MeshService, presence: Presence) -> list[PeerReport]:
             "NickName": peer.nickname,
             "UID": peer.uid,
             "Version": peer.protocol_max,
+            "Release": peer.version,
             "Reachable": peer.reachable,
             "State": presence.state_of(peer.name).value,
             "CarriesTraffic": peer.name in presence.carrying,

@@ -48,7 +48,7 @@ class StatusPage:
 def render_overview(report: Report) -> str:
     """Return the text of `weave status`."""
     blocks = [
-        [("Version", report["Version"])],
+        [("Version", report["Version"]), *([("Versions", mixed)] if (mixed := format_mixed_versions(report)) else [])],
         _router_status_fields(report),
         _ipam_status_fields(report["IPAM"]),
         _ipam_status_fields(report["IPAM6"]),
@@ -59,6 +59,16 @@ def render_overview(report: Report) -> str:
     codes = {row["Text"]: f" [{row['Code']}]" for row in report["Router"].get("Findings", ())}
     warnings = (warning + codes.get(warning, "") for warning in report["Router"]["Warnings"])
     return text + "".join(f"\n        WARNING: {warning}\n" for warning in warnings)
+
+
+def format_mixed_versions(report: Report) -> str:
+    """Return the reachable hosts of each version of weave; empty if all have the same version."""
+    hosts: dict[str, list[str]] = {}
+    for peer in report["Router"]["Peers"]:
+        if peer["Reachable"] and (version := "".join(filter(str.isprintable, peer.get("Release", "")))):
+            hosts.setdefault(version, []).append(peer["NickName"] or peer["Name"])
+    groups = [f"{version} on {', '.join(sorted(names))}" for version, names in sorted(hosts.items())]
+    return "; ".join(groups) if len(groups) > 1 else ""
 
 
 def _router_status_fields(report: Report) -> list[tuple[str, str]]:

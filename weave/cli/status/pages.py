@@ -15,7 +15,12 @@ from weave.api.severity import is_broken, severity_of
 from weave.api.text.formatting import format_rtt
 from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_link_encrypted, link_rtt_and_loss
 from weave.api.text.ids import short_id
-from weave.api.text.status import all_control_connections, bgp_route_lines, format_flow_cache_state
+from weave.api.text.status import (
+    all_control_connections,
+    bgp_route_lines,
+    format_flow_cache_state,
+    format_mixed_versions,
+)
 from weave.cli.common import router_option_hint
 from weave.cli.service_tables import render_service_tables
 from weave.cli.tables import Cell, Terminal, Value
@@ -57,6 +62,8 @@ def _render_overview(report: Report, screen: Terminal) -> Iterable[str]:
     yield from screen.wrap_paragraph(_summarise_encryption(report), "  ")
     yield from _render_link_mode_reasons(report, screen, only_degraded=True)
     yield from screen.wrap_paragraph(_summarise_network(report))
+    if versions := format_mixed_versions(report):
+        yield from screen.wrap_paragraph(f"Versions: {versions}.")
     if clusters := report.get("Clusters"):
         yield from screen.wrap_paragraph(f"Clusters: {summarise_clusters(clusters)}.")
     if cache := report.get("FlowCache"):
