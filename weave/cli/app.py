@@ -30,6 +30,7 @@ GROUPS = {
     },
     "Set up a host": {
         "install": ("host.install", "install", "Install the router as a systemd service."),
+        "provision": ("remote.provision.command", "provision", "Install or upgrade other hosts through ssh."),
         "invite": ("host.peers", "invite", "Create a token with which another host can join."),
         "join": ("host.install", "join", "Install the service, and join an existing network."),
         "config": ("host.config", "config", "Read or change the options of the service."),
@@ -40,6 +41,7 @@ GROUPS = {
         "from-weave-net": ("migration.command", "from_weave_net", "Translate Weave Net's DaemonSet to Helm values."),
     },
     "Containers and traffic": {
+        "compose": ("remote.compose.command", "compose", "Run a Compose project on several hosts through ssh."),
         "attach": ("containers.attach", "attach", "Attach a container to the network."),
         "detach": ("containers.attach", "detach", "Detach a container from the network."),
         "network": ("status.networks", "network", "List the Docker and Podman networks of all hosts."),
@@ -59,7 +61,7 @@ GROUPS = {
         "rmpeer": ("host.peers", "rmpeer", "Remove permanently dead hosts, and take over their address space."),
         "revoke": ("host.revoke", "revoke", "Shut hosts out of the network, and replace the password."),
         "invitations": ("host.revoke", "invitations", "List or revoke the open invitations of this host."),
-        "password": ("host.revoke", "password", "Print the password that this router uses."),
+        "password": ("host.revoke", "password", "Print or rotate the password of the network."),
         "cluster": ("cluster", "cluster", "Join clusters and locations into one network."),
     },
     "Diagnosis": {

@@ -108,7 +108,8 @@ def trim_argument_whitespace(arguments: Sequence[str]) -> list[str]:
     """Strip surrounding whitespace from command-line arguments, except passwords and arguments for other programs."""
     stripped: list[str] = []
     for word in arguments:
-        if stripped[-1:] == ["--"] or (stripped[-2:-1] == ["exec"] and "lab" in stripped):
+        is_in_lab_command = stripped[-2:-1] == ["exec"] and "lab" in stripped
+        if stripped[-1:] == ["--"] or is_in_lab_command or stripped == ["compose"]:
             return [*stripped, *arguments[len(stripped) :]]
         name, equals, value = word.partition("=")
         if stripped[-1:] == ["--password"]:

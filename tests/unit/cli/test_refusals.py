@@ -26,6 +26,8 @@ WITHOUT_API = {
     "lab",
     "demo",
     "from-weave-net",
+    "provision",
+    "compose",
 }
 """These commands start programs or read files, and work without a router."""
 ARGUMENTS = {

@@ -1,0 +1,10 @@
+#!/bin/sh
+# Serve one ssh connection on standard input, with the files of a host: host.sh DIRECTORY SSHD...
+# ssh runs this script as its ProxyCommand, in new mount and network namespaces.
+set -eu
+cd "$1"; shift
+[ ! -e off ] || exit 1
+mount -t overlay -o "lowerdir=$PWD/etc:/etc" overlay /etc
+for place in home opt run srv var/tmp usr/local; do mount --bind "$place" "/$place"; done
+mount --bind .. /run/world
+exec "$@" -i -f /etc/sshd_config

@@ -1,0 +1,203 @@
+"""`weave compose` through a real sshd and the real Compose, with a stand-in for Docker's daemon."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.unit.cli.remote.conftest import NEEDS_HOSTS, PASSWORD, World, write
+
+pytestmark = NEEDS_HOSTS
+SERVICES = """
+name: shop
+x-shared: {password: "${DB_TOKEN}"}
+services:
+  web:
+    image: web
+    depends_on: [db]
+    volumes: ["./-it's \\"my\\" $$conf:/conf:ro"]
+  db:
+    image: db
+    environment: {TOKEN: "${DB_TOKEN}"}
+    secrets: [key, token]
+    volumes: ["./data:/data"]
+  backup: {image: backup, profiles: [tools]}
+secrets: {key: {file: db.key}, token: {environment: DB_TOKEN}}
+"""
+CONFIGURATION = '-it\'s "my" $conf/a b'
+ADOPTED = "/home/anna's $shop"
+
+
+def place(world: World, hosts: str, services: str = SERVICES) -> None:
+    write(world.project / "compose.yaml", f"x-weave: {{hosts: {{{hosts}}}}}{services}")
+
+
+def up(world: World, *options: str, status: int = 0) -> str:
+    return world.weave("compose", "up", *options, stdin=PASSWORD, status=status)
+
+
+def read_tree(directory: Path) -> dict[str, str]:
+    return {str(path.relative_to(directory)): path.read_text() for path in directory.rglob("*") if path.is_file()}
+
+
+def containers(world: World, host: str) -> dict[str, dict]:
+    return {row["Config"]["Labels"]["com.docker.compose.service"]: row for row in world.state(host)["containers"]}
+
+
+def start_by_hand(world: World, host: str, *services: str, data: str = f"{ADOPTED}/data") -> Path:
+    labels = {"com.docker.compose.project": "shop", "com.docker.compose.project.working_dir": ADOPTED}
+    mount = {"Type": "bind", "Source": data, "Destination": "/data", "RW": True}
+    rows = [
+        {
+            "Id": service,
+            "Config": {"Labels": {**labels, "com.docker.compose.service": service}},
+            "Mounts": [mount],
+            "State": {"Status": "running", "ExitCode": 0},
+        }
+        for service in services
+    ]
+    world.update(host, containers=rows)
+    directory = world.directory / host / ADOPTED.lstrip("/")
+    for name, text in {"data/rows": "live", "compose.yaml": "invalid", ".env": "COMPOSE_PROFILES=unlisted"}.items():
+        write(directory / name, text)
+    return directory
+
+
+@pytest.fixture(autouse=True)
+def _shop(world: World) -> None:
+    world.add_host("home", "anna", version="3.1.0")
+    world.add_host("vps", version="3.1.0")
+    files = {".env": "DB_TOKEN='hush-$1'", "db.key": "hush-2", CONFIGURATION: "first", "data/rows": "stale"}
+    for name, text in files.items():
+        write(world.project / name, text)
+    place(world, "home: [db], vps: [web]")
+
+
+def test_each_host_gets_only_its_own_services_and_secrets(world: World) -> None:
+    assert "home: /srv/weave/shop/data starts empty" in up(world, "--dry-run")
+    assert (world.take_events(), read_tree(world.directory / "home/srv")) == ([], {})
+    up(world)
+    assert world.take_events() == ["home: up db", "vps: up web", "home: weave check --wait 120s --json"]
+    home, vps = (read_tree(world.directory / host / "srv") for host in ("home", "vps"))
+    assert {"hush-$1", "hush-2"} <= set(home.values())
+    assert ("hush" in str(vps), "stale" in str(home), "first" in vps.values()) == (False, False, True)
+    assert (world.directory / "home/srv/weave/shop/.weave").stat().st_mode & 0o777 == 0o700
+
+
+def test_a_changed_file_or_secret_recreates_only_its_service(world: World) -> None:
+    def deploy() -> list[str]:
+        up(world)
+        return [containers(world, "home")["db"]["Id"], containers(world, "vps")["web"]["Id"]]
+
+    db, web = deploy()
+    write(world.project / CONFIGURATION, "second")
+    same_db, new_web = deploy()
+    write(world.project / "db.key", "hush-3")
+    new_db, same_web = deploy()
+    assert (db == same_db != new_db, web != new_web == same_web) == (True, True)
+    assert "first" not in read_tree(world.directory / "vps/srv").values()
+
+
+def test_an_adopted_project_keeps_its_directory_and_its_unlisted_services_even_after_down(world: World) -> None:
+    directory = start_by_hand(world, "home", "db", "backup", "removed")
+    before = read_tree(directory)
+    up(world)
+    assert sorted(containers(world, "home")) == ["backup", "db"]
+    assert containers(world, "home")["backup"]["Id"] == "backup"
+    world.take_events()
+    world.weave("compose", "down", stdin=PASSWORD)
+    assert (world.take_events(), "hush" in str(read_tree(directory))) == (["vps: down", "home: down db"], False)
+    world.update("home", containers=[])
+    up(world)
+    assert containers(world, "home")["db"]["Mounts"][0]["Source"] == f"{ADOPTED}/data"
+    assert {name: text for name, text in read_tree(directory).items() if not name.startswith(".weave/")} == before
+
+
+def test_a_service_leaves_its_data_only_with_force(world: World) -> None:
+    start_by_hand(world, "home", "db", data="/home/anna/data")
+    assert f"would mount {ADOPTED}/data at /data, but its data is in /home/anna/data" in up(world, status=1)
+    for hosts in ("home: [db], vps: [db, web]", "home: [], vps: [db, web]"):
+        start_by_hand(world, "home", "db")
+        place(world, hosts)
+        assert f"db would start on vps without its data, which is on home in {ADOPTED}/data" in up(world, status=1)
+    assert "may be on the skipped host home" in up(world, "--skip-host=home", status=1)
+    assert world.take_events() == []
+    up(world, "--force")
+    assert world.take_events()[:2] == ["home: down", "vps: up db web"]
+    up(world)
+
+
+def test_a_host_that_runs_the_project_must_be_listed(world: World) -> None:
+    start_by_hand(world, "home", "web")
+    place(world, "vps: [db, web]")
+    assert "`home: []`" in up(world, status=1)
+    assert world.take_events() == []
+
+
+def test_an_unreachable_host_prevents_all_changes_unless_it_is_skipped(world: World) -> None:
+    up(world)
+    world.take_events()
+    write(world.directory / "vps/off", "")
+    assert "vps: cannot log in" in up(world, status=1)
+    assert world.take_events() == []
+    up(world, "--skip-host", "vps")
+    assert world.take_events()[0] == "home: up db"
+
+
+def test_a_run_that_has_failed_halfway_is_repeated_without_force(world: World) -> None:
+    place(world, "home: [db], vps: [db, web]")
+    world.update("vps", up_error="no such image")
+    assert "weave: vps: cannot run docker compose up: no such image" in up(world, status=1)
+    world.update("vps", up_error="")
+    up(world)
+    assert sorted(containers(world, "vps")) == ["db", "web"]
+
+
+def test_a_writable_file_must_exist_on_the_host(world: World) -> None:
+    place(world, "vps: [web]", "\nname: shop\nservices: {web: {image: web, volumes: ['./db.key:/key', './new:/new']}}")
+    assert "add `:ro`" in up(world, status=1)
+    write(world.directory / "vps/srv/weave/shop/db.key", "remote")
+    up(world)
+    assert (world.directory / "vps/srv/weave/shop/db.key").read_text() == "remote"
+
+
+def test_only_an_external_network_that_weave_knows_is_created(world: World) -> None:
+    place(world, "home: [db], vps: [web]", SERVICES + "networks: {default: {name: proxy, external: true}}")
+    world.update("home", networks=[{"Name": "proxy", "Driver": "weave", "Internal": True}])
+    assert "vps lacks the external network proxy" in up(world, status=1)
+    world.update("home", weave_networks=[{"Name": "proxy", "Scope": "global", "Subnets": ["10.40.0.0/22"]}])
+    up(world)
+    assert "vps: network create --driver=weave --opt=subnet=own --internal -- proxy" in world.take_events()
+
+
+def test_a_bridge_cannot_stand_in_for_a_network_of_several_hosts(world: World) -> None:
+    world.update("home", networks=[{"Name": "shop_default", "Driver": "bridge", "Internal": False}])
+    assert "shop_default on home is a bridge" in up(world, status=1)
+
+
+def test_an_unhealthy_dependency_stops_the_later_hosts(world: World) -> None:
+    state = json.dumps({"Health": {"Status": "unhealthy"}})
+    services = SERVICES.replace("[db]", "{db: {condition: service_healthy}}")
+    place(
+        world, "home: [db], vps: [web]", services.replace("image: db", f"image: db\n    labels: {{state: '{state}'}}")
+    )
+    assert "home: cannot wait for db (service_healthy): db is unhealthy" in up(world, status=1)
+    assert world.take_events() == ["home: up db"]
+
+
+def test_only_the_findings_of_this_project_fail_it(world: World) -> None:
+    finding = {"State": "broken", "Code": "site-down", "Subject": "site", "Host": "vps", "Text": "502", "Seen": ""}
+    world.update("home", findings=[finding, {**finding, "Container": {"ID": "other"}}])
+    assert "reports other problems" in up(world)
+    world.update("home", findings=[{**finding, "Container": {"ID": containers(world, "vps")["web"]["Id"]}}])
+    assert "BROKEN site on vps: 502" in up(world, status=1)
+
+
+def test_other_commands_reach_one_host_with_their_arguments_input_and_status(world: World) -> None:
+    arguments = ["exec", "-T", "db", "sh", "-c", " echo 'a b' ", "--help"]
+    assert "is not deployed here" in world.weave("compose", "--host", "vps", "ps", status=1)
+    up(world)
+    output = json.loads(world.weave("compose", "--host", "home", *arguments, stdin=f"{PASSWORD}\ndump", status=7))
+    assert (output["arguments"][-len(arguments) :], output["stdin"]) == (arguments, "dump")
+    for refused in (["down", "-v"], ["--host", "vps", "down", "-v"], ["logs"]):
+        world.weave("compose", *refused, status=2)

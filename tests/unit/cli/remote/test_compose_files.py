@@ -1,0 +1,117 @@
+"""What each host gets of a project that the real Compose has rendered."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.unit.cli.remote.conftest import NEEDS_COMPOSE, write
+from weave.cli.remote.compose import copies
+from weave.cli.remote.compose.copies import Bundle, Bundler
+from weave.cli.remote.compose.project import parse_project, require_deployable
+from weave.cli.remote.compose.source import find_source
+from weave.errors import LocalError
+
+pytestmark = NEEDS_COMPOSE
+
+
+def bundle(project: Path, hosts: str, services: str, rest: str = "") -> dict[str, Bundle]:
+    write(project / "compose.yaml", f"name: shop\nx-weave: {{hosts: {hosts}}}\nservices: {{{services}}}\n{rest}")
+    source = find_source((), (), None)
+    rendered = source.render()
+    require_deployable(rendered)
+    return {host: Bundler(source, rendered).build(host) for host in rendered.placement}
+
+
+def test_hosts_have_the_order_of_the_last_file_that_lists_them(project: Path) -> None:
+    write(project / "compose.override.yaml", "\ufeffx-weave:\r\n  hosts:\r\n    z: [web]\r\n    anna@a: []\r\n")
+    assert list(bundle(project, "{anna@a: [], z: [web]}", "web: {image: i}")) == ["z", "anna@a"]
+
+
+def test_a_file_that_adds_a_host_appends_it() -> None:
+    """Compose 2.40 merges the extensions of several files, whereas 2.26 replaces them."""
+    model = {"x-weave": {"hosts": {"a": [], "b": [], "z": []}}}
+    assert list(parse_project(model, [["z", "b"], [], ["a", "z"]]).placement) == ["z", "b", "a"]
+
+
+@pytest.mark.parametrize(
+    ("hosts", "services", "message"),
+    [
+        ("[a]", "web: {image: i}", "should list the services of each host"),
+        ("{a: web}", "web: {image: i}", "should be a list of services"),
+        ("{<<: {a: [web]}}", "web: {image: i}", "order of the host 'a' is unknown"),
+        ("{a: [wbe]}", "web: {image: i}", "did you mean `web`"),
+        ("{a: [web]}", "web: {image: i}, db: {image: i}", "no host runs the service db"),
+        ("{a: [web]}", "web: {build: .}", "has no image"),
+        ("{a: [web], b: [db]}", "web: {image: i, depends_on: [db]}, db: {image: i}", "list b before a"),
+        ("{a: [web]}", "web: {image: i, depends_on: [db]}, db: {image: i, profiles: [p]}", "list db in"),
+        ("{b: [db], a: [web]}", "web: {image: i, network_mode: 'service:db'}, db: {image: i}", "within one host"),
+        ("{b: [db], a: [web]}", "web: {image: i, volumes_from: ['db:ro']}, db: {image: i}", "within one host"),
+        ("{a: [web]}", "web: {image: i, unknown: 1}", "cannot render"),
+    ],
+)
+def test_refusals(project: Path, hosts: str, services: str, message: str) -> None:
+    with pytest.raises(LocalError, match=message):
+        bundle(project, hosts, services)
+
+
+def test_a_host_file_has_local_dependencies_and_connects_the_hosts(project: Path) -> None:
+    services = (
+        "web: {image: i, build: ., profiles: [p], depends_on: {cache: {condition: service_started}, "
+        "db: {condition: service_started, required: false}}}, cache: {image: i, networks: [own]}, "
+        "db: {image: i, volumes: ['rows:/rows']}"
+    )
+    model = bundle(project, "{a: [web, cache], b: [db]}", services, "networks: {own: {}}\nvolumes: {rows: {}}")[
+        "a"
+    ].model
+    web = model["services"]["web"]
+    assert (list(web["depends_on"]), web.keys() & {"build", "profiles"}, "volumes" in model) == (
+        ["cache"],
+        set(),
+        False,
+    )
+    assert {key: network.get("driver") for key, network in model["networks"].items()} == {
+        "default": "weave",
+        "own": None,
+    }
+
+
+def test_only_existing_read_only_paths_of_the_project_without_a_writer_are_copied(project: Path) -> None:
+    for name in ("conf/a", "data/rows", "app/cache/a", "../outside", "tool/a"):
+        write(project / name, "content")
+    (project / "alias").symlink_to("data")
+    (project / "escape").symlink_to("../outside")
+    kept = ("./data", "./data/rows", "./app", "./alias", "./escape", "../outside", "./absent", ".", "./tool", "~/x")
+    mounts = [f"{source}:/{number}:ro" for number, source in enumerate(("./conf", *kept))]
+    services = (
+        f"web: {{image: i, volumes: {mounts}}}, db: {{image: i, volumes: ['./data:/d', './app/cache:/c', '/:/host']}}, "
+        "tool: {image: i, profiles: [p], volumes: ['./tool:/tool']}"
+    )
+    web = bundle(project, "{a: [web], b: [db]}", services)["a"]
+    copied, *others = (mount["source"] for mount in web.model["services"]["web"]["volumes"])
+    assert (copied, tuple(others)) == (f"./.weave/files/{next(iter(web.copies))}", kept)
+
+
+def test_a_copied_directory_omits_the_secrets_of_other_hosts(project: Path) -> None:
+    for name in (".env", "db.env", "db.key", "web.key", "index.html"):
+        write(project / name, "A=b")
+    services = (
+        "web: {image: i, volumes: ['.:/www:ro'], secrets: [web]}, db: {image: i, env_file: db.env, secrets: [db]}"
+    )
+    web = bundle(project, "{a: [web], b: [db]}", services, "secrets: {db: {file: db.key}, web: {file: web.key}}")["a"]
+    assert {header.name for entries in web.copies.values() for header, _ in entries} == {"", "/index.html", "/web.key"}
+
+
+def test_a_pipe_or_too_much_content_is_refused(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(project / "www/a", "12345")
+    os.mkfifo(project / "www/b")
+    for limit, message in ((5, "it is a socket, a pipe"), (4, "the read-only mounts exceed")):
+        monkeypatch.setattr(copies, "MAX_BYTES", limit)
+        with pytest.raises(LocalError, match=message):
+            bundle(project, "{a: [web]}", "web: {image: i, volumes: ['./www:/www:ro']}")
+
+
+def test_a_selection_of_files_in_the_env_file_is_not_ignored(project: Path) -> None:
+    write(project / ".env", "COMPOSE_FILE=compose.yaml:production.yaml")
+    with pytest.raises(LocalError, match="pass the files with -f"):
+        bundle(project, "{a: [web]}", "web: {image: i}")

@@ -1,0 +1,140 @@
+"""Find the operator's Compose files, and let the operator's Compose render them."""
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+
+from weave.cli.remote.compose.project import Model, Project, parse_project, unescape
+from weave.errors import EnvironmentFailure, LocalError
+from weave.system.text_files import decode_text, read_file
+
+MAX_FILE_BYTES = 4 << 20
+"""The limit on a Compose file or `.env`. The largest public projects have about 100 kB."""
+RENDER_TIMEOUT_S = 120.0
+"""Compose may download an `include`."""
+_DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+_OVERRIDE_FILES = (
+    *("compose.override.yml", "compose.override.yaml"),
+    *("docker-compose.override.yml", "docker-compose.override.yaml"),
+)
+_SETS_COMPOSE_FILE = re.compile(r"^\s*(export\s+)?COMPOSE_FILE\s*[=:]", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The files of a project on the operator's machine, and the options for Compose."""
+
+    files: tuple[Path, ...]
+    env_files: tuple[Path, ...]
+    name: str | None
+
+    @property
+    def directory(self) -> Path:
+        """Return the project's directory, without symbolic links."""
+        return self.files[0].parent.resolve()
+
+    def render(self) -> Project:
+        """Return the project with all its profiles."""
+        options = [f"--file={file}" for file in self.files]
+        model = self._run_config(options if self.name is None else [*options, f"--project-name={self.name}"])
+        return parse_project(model, [_list_hosts(document) for document in self._documents()])
+
+    def read_variables(self, names: Collection[str]) -> dict[str, str]:
+        """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
+        if not names:
+            return {}
+        document = {
+            "services": {"variables": {"image": "none"}},
+            "x-values": {name: f"${{{name}?a config or a secret needs it}}" for name in names},
+        }
+        options = ["--file=-", "--project-name=variables", f"--project-directory={self.directory}"]
+        values = self._run_config(options, json.dumps(document))["x-values"]
+        return {name: unescape(value) for name, value in values.items()}
+
+    def list_settings_files(self) -> set[Path]:
+        """Return the Compose files and the environment files, which have the secrets of all services."""
+        named = [self.directory / name for document in self._documents() for name in _list_env_files(document)]
+        return {path.resolve() for path in (*self.files, *self.env_files, self.directory / ".env", *named)}
+
+    def _run_config(self, options: Sequence[str], stdin: str = "") -> Model:
+        env_files = [f"--env-file={file}" for file in self.env_files]
+        argv = ["docker", "compose", *options, *env_files, "--profile=*", "config", "--format=json"]
+        try:  # Compose prints its warnings and errors itself
+            done = subprocess.run(
+                [*argv, "--no-path-resolution"],
+                input=stdin.encode(),
+                stdout=subprocess.PIPE,
+                timeout=RENDER_TIMEOUT_S,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired) as exc:
+            raise EnvironmentFailure(f"cannot run `docker compose`, which needs no daemon here: {exc}") from exc
+        if done.returncode:
+            raise LocalError("`docker compose config` cannot render the project; see above")
+        model: Model = json.loads(done.stdout)
+        return model
+
+    def _documents(self) -> Iterator[object]:
+        for file in self.files:
+            try:
+                yield from yaml.load_all(_read_text(file), yaml.BaseLoader)  # builds only strings, lists and dicts
+            except (yaml.YAMLError, RecursionError) as exc:
+                raise LocalError(f"cannot read the order of x-weave.hosts in {file}: {exc}") from exc
+
+
+def find_source(files: Sequence[Path], env_files: Sequence[Path], name: str | None) -> Source:
+    """Return the given files, or else those that Compose would find."""
+    if not files and (listed := os.environ.get("COMPOSE_FILE")):
+        files = list(map(Path, listed.split(os.environ.get("COMPOSE_PATH_SEPARATOR") or ":")))
+    if not files:
+        for file in filter(os.path.isfile, env_files or [Path(".env")]):
+            if _SETS_COMPOSE_FILE.search(_read_text(file)):
+                raise LocalError(f"{file} sets COMPOSE_FILE, which weave does not read there; pass the files with -f")
+        files = _find_default_files()
+    return Source(tuple(file.absolute() for file in files), tuple(file.absolute() for file in env_files), name)
+
+
+def _find_default_files() -> list[Path]:
+    for directory in (Path.cwd(), *Path.cwd().parents):
+        bases, overrides = (
+            [directory / name for name in names if (directory / name).exists()]
+            for names in (_DEFAULT_FILES, _OVERRIDE_FILES)
+        )
+        if bases:
+            return [bases[0], *overrides[:1]]
+    raise LocalError("there is no compose.yaml in this directory or above; pass the file with -f")
+
+
+def _read_text(path: Path) -> str:
+    try:
+        return decode_text(read_file(path, MAX_FILE_BYTES))
+    except OSError as exc:
+        raise LocalError(f"cannot read {path}: {exc.strerror}") from exc
+    except UnicodeDecodeError as exc:
+        raise LocalError(f"cannot read {path}: {exc}") from exc
+
+
+def _list_hosts(document: object) -> list[str]:
+    match document:
+        case {"x-weave": {"hosts": dict(hosts)}}:
+            return list(hosts)
+        case _:
+            return []
+
+
+def _list_env_files(node: object, *, is_env_file: bool = False) -> Iterator[str]:
+    """Yield the strings below each key `env_file`, also in anchors. Compose's output no longer has these keys."""
+    if isinstance(node, dict):
+        for key, value in node.items():
+            yield from _list_env_files(value, is_env_file=is_env_file or key == "env_file")
+    elif isinstance(node, list):
+        for value in node:
+            yield from _list_env_files(value, is_env_file=is_env_file)
+    elif is_env_file:
+        yield str(node)

@@ -1,0 +1,209 @@
+"""Run shell scripts as root on other hosts, with the operator's `ssh` and its configuration.
+
+Each host gets one login, which all steps share. Agents and ports are never forwarded. Arguments are quoted for the
+remote login shell. Secrets travel only on standard input, so they appear in no process list.
+"""
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from getpass import getpass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import click
+
+from weave.cli.progress import show_progress
+from weave.errors import EnvironmentFailure, LocalError
+
+STEP_TIMEOUT_S = 120.0
+"""The timeout of a login, at which the operator may type a passphrase, and of a step that only reads."""
+LONG_STEP_TIMEOUT_S = 3600.0
+"""The timeout of a step that uploads or downloads packages or images."""
+MAX_PASSWORD_BYTES = 1024
+"""PAM accepts no longer password."""
+SSH_FAILED = 255
+"""The exit status of ssh's own failures."""
+_OPTIONS = (
+    *("-a", "-x", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oControlMaster=auto", "-oControlPersist=600"),
+    *("-oConnectTimeout=20", "-oServerAliveInterval=15"),
+)
+_PREAMBLE = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin:/snap/bin; cd /; "
+_MARKER = "weave: output of the step"
+"""Separates a script's output from whatever the login shell's startup files print."""
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The exit status and the output of a script."""
+
+    status: int
+    stdout: str
+    stderr: str
+
+
+class Host:
+    """An ssh destination. `connect` creates it, and closes its connection."""
+
+    def __init__(self, name: str, control_path: Path) -> None:
+        if not name or name.startswith("-") or not name.isprintable() or " " in name:
+            raise LocalError(f"{name!r} is not an ssh destination; write HOST, USER@HOST or an alias of ~/.ssh/config")
+        self.name = name
+        self._control_path = control_path
+        self._sudo: tuple[str, ...] = ()
+        self._password_line = b""
+
+    def say(self, text: str) -> None:
+        """Print each line of a text after the host's name. The text may be the host's, so it cannot move the cursor."""
+        for line in filter(str.strip, text.splitlines()):
+            click.echo(f"{self.name}: {''.join(char if char.isprintable() else ' ' for char in line)}")
+
+    def read_hostname(self) -> str:
+        """Return the `HostName` that the ssh configuration has for this destination."""
+        settings = self._run_ssh("read the ssh configuration", self._ssh_argv("-G")).stdout.splitlines()
+        return next((line.split()[1] for line in settings if line.startswith("hostname ")), self.name)
+
+    def log_in(self) -> bool:
+        """Open the connection, and return whether `sudo` needs a password."""
+        script = (
+            'if [ "$(id -u)" = 0 ]; then echo root; elif sudo -kn sh -c :; then echo sudo; else command -v sudo; fi'
+        )
+        result = self.run("log in", script)
+        access = result.stdout.strip()
+        if not access:
+            raise EnvironmentFailure(f"{self.name}: the user is not root, and sudo is not installed; log in as root")
+        self._sudo = () if access == "root" else ("sudo", "-n")
+        return access not in ("root", "sudo")
+
+    def use_sudo_password(self, password: str) -> Result:
+        """Pass a password to `sudo` from now on, and return the result of a trial."""
+        self._sudo = ("sudo", "-kSp", "")  # without a cached credential, sudo always consumes the password's line
+        self._password_line = os.fsencode(f"{password}\n")
+        return self.run("run sudo", ":")
+
+    def run(
+        self, step: str, script: str, *arguments: str, stdin: bytes = b"", timeout_s: float = STEP_TIMEOUT_S
+    ) -> Result:
+        """Run a script with `sh -e`. Raise `EnvironmentFailure` only if ssh fails. `step` is an imperative."""
+        command = _remote_command(self._sudo, f"echo {_MARKER}; {script}", arguments)
+        result = self._run_ssh(step, [*self._ssh_argv("-T"), command], self._password_line + stdin, timeout_s)
+        return Result(result.status, result.stdout.partition(f"{_MARKER}\n")[2], result.stderr)
+
+    def read(self, step: str, script: str, *arguments: str) -> str:
+        """Run a script that must succeed, and return its output."""
+        return self.require_success(step, self.run(step, script, *arguments)).stdout
+
+    def read_json(self, step: str, script: str, *arguments: str) -> Any:
+        """Run a script that must succeed, and parse its output."""
+        return self.parse_json(step, self.read(step, script, *arguments))
+
+    def parse_json(self, step: str, output: str) -> Any:
+        """Parse the output of a step."""
+        try:
+            return json.loads(output)
+        except (ValueError, RecursionError) as exc:
+            raise EnvironmentFailure(f"{self.name}: cannot {step}: the output is not JSON: {exc}") from exc
+
+    def attempt(self, step: str, script: str, *arguments: str, stdin: bytes = b"") -> Result:
+        """Announce a step that may take long, and run it."""
+        self.say(step)
+        with show_progress(f"{self.name}: {step}"):
+            return self.run(step, script, *arguments, stdin=stdin, timeout_s=LONG_STEP_TIMEOUT_S)
+
+    def perform(self, step: str, script: str, *arguments: str, stdin: bytes = b"") -> Result:
+        """Announce and run a step that must succeed."""
+        return self.require_success(step, self.attempt(step, script, *arguments, stdin=stdin))
+
+    def require_success(self, step: str, result: Result) -> Result:
+        """Return a successful result. Otherwise print the script's output, and raise `EnvironmentFailure`."""
+        if result.status:
+            self.say(f"{result.stdout}\n{result.stderr}")
+            raise EnvironmentFailure(f"{self.name}: cannot {step}: {_last_line(result)}")
+        return result
+
+    def run_attached(self, script: str, *arguments: str) -> int:
+        """Run a script with this process's input and output, without a timeout; return its exit status."""
+        if sys.stdin.isatty() and sys.stdout.isatty():
+            command = _remote_command(self._sudo[:1], script, arguments)  # sudo prompts on the terminal
+            return subprocess.call([*self._ssh_argv("-t"), command])
+        argv = [*self._ssh_argv("-T"), _remote_command(self._sudo, script, arguments)]
+        if not self._password_line:
+            return subprocess.call(argv)
+        with subprocess.Popen(argv, stdin=subprocess.PIPE, bufsize=0) as ssh:
+            assert ssh.stdin is not None
+            ssh.stdin.write(self._password_line)
+            with subprocess.Popen(["cat"], stdout=ssh.stdin) as cat:
+                ssh.stdin.close()
+                status = ssh.wait()
+                cat.kill()
+        return status
+
+    def close(self) -> None:
+        """End the shared connection."""
+        if self._control_path.exists():
+            subprocess.run(self._ssh_argv("-Oexit"), capture_output=True, timeout=STEP_TIMEOUT_S, check=False)
+
+    def _ssh_argv(self, option: str) -> list[str]:
+        return ["ssh", option, *_OPTIONS, "-S", str(self._control_path), "--", self.name]
+
+    def _run_ssh(self, step: str, argv: Sequence[str], stdin: bytes = b"", timeout_s: float = STEP_TIMEOUT_S) -> Result:
+        try:
+            done = subprocess.run(argv, input=stdin, capture_output=True, timeout=timeout_s, check=False)
+        except subprocess.TimeoutExpired as exc:
+            raise EnvironmentFailure(f"{self.name}: cannot {step}: no result within {timeout_s:.0f} s") from exc
+        result = Result(done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
+        return self.require_success(step, result) if result.status == SSH_FAILED else result
+
+
+def _remote_command(sudo: Sequence[str], script: str, arguments: Sequence[str]) -> str:
+    return shlex.join([*sudo, "sh", "-ec", _PREAMBLE + script, "sh", *arguments])
+
+
+def _last_line(result: Result) -> str:
+    lines = (result.stderr.strip() or result.stdout.strip()).splitlines()
+    return "".join(filter(str.isprintable, lines[-1])) if lines else f"exit status {result.status}"
+
+
+@contextmanager
+def connect(names: Sequence[str], *, asks_for_password: bool = True) -> Iterator[list[Host]]:
+    """Log in to all hosts, and become root there. Ask once for the password of all hosts whose `sudo` needs one."""
+    if shutil.which("ssh") is None:
+        raise EnvironmentFailure("ssh is not installed; install OpenSSH's client (Debian: apt install openssh-client)")
+    with ExitStack() as stack:
+        directory = stack.enter_context(TemporaryDirectory(prefix="weave-", dir="/tmp"))  # a socket's path is short
+        hosts = [Host(name, Path(directory, str(number))) for number, name in enumerate(names)]
+        for host in hosts:
+            stack.callback(host.close)
+        sudo_hosts = [host for host in hosts if host.log_in()]
+        if sudo_hosts and asks_for_password:
+            _authenticate(sudo_hosts)
+        yield hosts
+
+
+def _authenticate(hosts: Sequence[Host]) -> None:
+    """Try one password on all hosts, and ask again for each host that has another password."""
+    password = _read_password(", ".join(host.name for host in hosts))
+    for host in hosts:
+        result = host.use_sudo_password(password)
+        if result.status and (other := _read_password(f"{host.name}, which has refused the first password")):
+            result = host.use_sudo_password(other)
+        host.require_success("run sudo", result)
+
+
+def _read_password(subject: str) -> str:
+    """Prompt on the terminal. Without a terminal, read one line of standard input, and leave the rest unread."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR))
+    except OSError:
+        line = bytearray()
+        while len(line) < MAX_PASSWORD_BYTES and (byte := os.read(0, 1)) not in (b"", b"\n"):
+            line += byte
+        return os.fsdecode(bytes(line).removesuffix(b"\r"))
+    return getpass(f"Password of sudo on {subject}: ")
