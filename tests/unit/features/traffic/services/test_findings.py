@@ -25,7 +25,7 @@ def backend(state: str, reason: str = "", host: str = "h2") -> BackendReport:
         ([backend("up")], 0, None),
         ([backend("down"), backend("up")], 0, None),
         ([], 1, None),
-        ([backend("starting", "connection refused")], 1, None),
+        ([backend("starting", "connection refused")], 1, "note"),
         ([], START_S, "doubt"),
         ([backend("starting")], START_S, "broken"),
         ([backend("down", "no HTTP response")], 1, "broken"),
