@@ -65,7 +65,7 @@ def weave(states, own, *arguments):
             return "--wait DURATION"
         case ("check", *_):
             log(" ".join(("weave", *arguments)))
-            print(json.dumps({"Findings": own["findings"]}))
+            print(json.dumps({"Findings": own["findings"], "Verdict": {"Text": "the verdict"}}))
             sys.exit(bool(own["findings"]))
     raise NotImplementedError(arguments)
 
@@ -159,7 +159,7 @@ def docker(_states, own, *arguments):
             log(" ".join(("down", *services)))
             kept = [row for row in own["containers"] if services and row["Config"]["Labels"][SERVICE] not in services]
             return update(containers=kept, networks=[])
-    print(json.dumps({"arguments": arguments, "stdin": sys.stdin.read()}))
+    print(json.dumps({"arguments": arguments, "stdin": "a terminal" if sys.stdin.isatty() else sys.stdin.read()}))
     sys.exit(7)
 
 

@@ -1,6 +1,10 @@
 """`weave compose` through a real sshd and the real Compose, with a stand-in for Docker's daemon."""
 
 import json
+import os
+import subprocess
+import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -193,6 +197,13 @@ def test_only_the_findings_of_this_project_fail_it(world: World) -> None:
     assert "BROKEN site on vps: 502" in up(world, status=1)
 
 
+def test_a_container_that_is_still_starting_at_the_end_of_the_check_fails_the_project(world: World) -> None:
+    state = json.dumps({"Health": {"Status": "starting"}})
+    place(world, "vps: [web]", f"\nname: shop\nservices: {{web: {{image: web, labels: {{state: '{state}'}}}}}}")
+    world.update("vps", findings=[{"State": "doubt", "Code": "still-starting", "Starting": True}])
+    assert "does not work: vps: web is still starting" in up(world, status=1)
+
+
 def test_other_commands_reach_one_host_with_their_arguments_input_and_status(world: World) -> None:
     arguments = ["exec", "-T", "db", "sh", "-c", " echo 'a b' ", "--help"]
     assert "is not deployed here" in world.weave("compose", "--host", "vps", "ps", status=1)
@@ -201,3 +212,24 @@ def test_other_commands_reach_one_host_with_their_arguments_input_and_status(wor
     assert (output["arguments"][-len(arguments) :], output["stdin"]) == (arguments, "dump")
     for refused in (["down", "-v"], ["--host", "vps", "down", "-v"], ["logs"]):
         world.weave("compose", *refused, status=2)
+
+
+def test_a_terminal_gets_the_prompt_of_sudo_and_reaches_the_host(world: World) -> None:
+    def type_password(prompt: bytes, *arguments: str) -> str:
+        """Run weave on a terminal, and type the password at the prompt."""
+        terminal, device = os.openpty()
+        argv = ["setsid", "--ctty", sys.executable, "-m", "weave", "compose", *arguments]
+        output = b""
+        with subprocess.Popen(argv, stdin=device, stdout=device, stderr=device), open(terminal, "r+b", 0) as screen:
+            os.close(device)
+            while prompt not in output:
+                output += screen.read(4096)
+            screen.write(f"{PASSWORD}\n".encode())
+            with suppress(OSError):  # EIO: the command has closed the terminal
+                while chunk := screen.read(4096):
+                    output += chunk
+        assert PASSWORD not in output.decode()
+        return output.decode()
+
+    assert "shop is up" in type_password(b"Password of sudo on home: ", "up")
+    assert '"stdin": "a terminal"' in type_password(b"password for anna: ", "--host", "home", "exec", "db", "sh")

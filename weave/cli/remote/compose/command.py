@@ -216,11 +216,19 @@ def _check_project(project: Project, hosts: Sequence[ProjectHost]) -> None:
         for container in host.list_containers()
         if container.service not in project.unlisted
     ]
-    findings = plan.select_findings(checker.parse_json(step, result.stdout), {row.id for _, row in containers})
+    report = checker.parse_json(step, result.stdout)
+    has_wait_expired = any(finding.get("Starting") for finding in report["Findings"])
+    findings = plan.select_findings(report, {row.id for _, row in containers})
     checker.say("\n".join(map(format_finding, findings)))
-    failures = [f"{name}: {failure}" for name, row in containers if (failure := plan.describe_failure(row))]
+    failures = [
+        f"{name}: {failure}"
+        for name, row in containers
+        if (failure := plan.describe_failure(row, has_wait_expired=has_wait_expired))
+    ]
     if any(map(plan.fails_deployment, findings)):
         failures.append(f"{checker.name}: `weave check` fails with the findings above")
     if failures:
         raise EnvironmentFailure(f"{project.name} is deployed, but does not work: {'; '.join(failures)}")
-    click.echo(f"{project.name} is up" + ("; `weave check` reports other problems" if result.status else ""))
+    if result.status:
+        checker.say(f"`weave check` reports other problems, such as: {report['Verdict']['Text']}")
+    click.echo(f"{project.name} is up")

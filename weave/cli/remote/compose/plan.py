@@ -5,7 +5,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.api.check import CheckReport, FindingReport
-from weave.api.findings import Qualifier
 from weave.api.networks import NetworkReport
 from weave.api.report import Report
 from weave.api.severity import BROKEN
@@ -240,20 +239,21 @@ def describe_failed_dependency(container: Container, condition: str) -> str:
     return "" if container.status == "restarting" else describe_failure(container)
 
 
-def describe_failure(container: Container) -> str:
+def describe_failure(container: Container, *, has_wait_expired: bool = False) -> str:
     """Return why a container of a deployed service does not work, or an empty string."""
     if container.status in ("restarting", "dead"):
         return f"{container.service} is {container.status}"
     if container.status == "exited" and container.exit_code:
         return f"{container.service} has exited with status {container.exit_code}"
-    return (
-        f"{container.service} is unhealthy" if (container.status, container.health) == ("running", "unhealthy") else ""
-    )
+    if container.status == "running" and container.health == "unhealthy":
+        return f"{container.service} is unhealthy"
+    is_late = has_wait_expired and container.status == "running" and container.health == "starting"
+    return f"{container.service} is still starting" if is_late else ""
 
 
 def fails_deployment(finding: FindingReport) -> bool:
     """Return whether a finding of `weave check --wait` makes that command fail."""
-    return finding["State"] == BROKEN or bool(finding.get("Starting")) or finding.get("Rule") == Qualifier.STARTING
+    return finding["State"] == BROKEN or bool(finding.get("Starting"))
 
 
 def select_findings(report: CheckReport, container_ids: Collection[str]) -> list[FindingReport]:
