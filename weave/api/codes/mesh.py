@@ -46,7 +46,7 @@ PEER_REPLACED = FindingType(
     "peer-replaced",
     "mesh",
     "{peer} is connected with a new identity, and its former peer {name} has not been removed",
-    remedy="if you have rebuilt {peer}, remove the former peer; if that is another machine, start it instead",
+    remedy="if the former peer is another machine, start it; if you have rebuilt {peer}, remove that peer",
     fix_command="weave rmpeer {name}",
     explains=UNREACHABLE_ROUTER_SYMPTOMS,
 )
