@@ -69,6 +69,8 @@ EXTRA_TIMEOUT_S = 12.0
 """The timeout extension for a router that answered the liveness request and may have many containers to check."""
 SUSPECTS_S = 5.0
 """The timeout for the hosts on a failing path to report their settings."""
+STOP_S = 2.0
+"""How long a runtime may still list a container as running after that container has left its networks."""
 MAX_CONTAINER_IDS = 64
 STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
@@ -201,6 +203,14 @@ class NetworkChecker:
         except WeaveError as exc:
             return [codes.ADDRESS_NOT_TESTED.finding(host, target="the container runtime", error=exc)]
 
+    async def _read_component_findings(self) -> Sequence[Finding]:
+        """Return the findings of the router's components, but not those of a site's container that is just stopping."""
+        findings = self._components.check_only_findings()
+        if not any(finding.has_code(codes.SITE_NO_SHARED_NETWORK) for finding in findings):
+            return findings
+        await trio.sleep(STOP_S)
+        return self._components.check_only_findings()
+
     async def _find_local_problems(
         self, status: RouterStatus, *, is_initiator: bool, probes_workloads: bool
     ) -> tuple[list[Finding], list[AddressObservations]]:
@@ -232,7 +242,7 @@ class NetworkChecker:
         checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
         checked += [
             replace(finding, host=finding.host and host)
-            for finding in self._components.check_only_findings()
+            for finding in await self._read_component_findings()
             if finding.host or is_initiator
         ]
         service_ips = {str(server.address) for server in self._components.virtual_servers()}

@@ -9,6 +9,7 @@ from tests.unit.codes.simulated_hosts import H1, H2, Change, c2, everywhere, h1,
 from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.controllers.component import CheckInputs, Component
 from weave.diagnosis import site_probes
 from weave.diagnosis.findings.packets import REFUSED
 from weave.diagnosis.judge.verdict import judge
@@ -68,3 +69,10 @@ def test_a_missing_proxy_is_reported_once_for_all_sites() -> None:
     sites = [SiteObservations(NAME, [codes.SITE_WITHOUT_PROXY.finding(name=NAME)])]
     missing = codes.SITE_PROXY_MISSING.finding("h1", workload="edge/traefik")
     assert judge(NetworkObservations([missing], ["h1"], sites=sites)).findings == [missing]
+
+
+@pytest.mark.parametrize(("readings", "verdict"), [(1, OK), (2, WARNING)], ids=["stopping", "isolated"])
+def test_a_container_without_a_network_may_only_be_stopping(readings: int, verdict: Severity) -> None:
+    results = iter([[codes.SITE_NO_SHARED_NETWORK.finding("h1", container="c1")]] * readings)
+    sites = Component(name="sites", check=CheckInputs(findings=lambda: next(results, [])))
+    assert check(h1(component=sites))["Verdict"]["State"] == verdict
