@@ -66,15 +66,16 @@ async def observe_dependencies(
     """Observe the connections from each container that has symptoms among `findings` to the servers that it uses."""
 
     async def observe_server(client: _Client, server: UsedServer, *, may_be_obsolete: bool) -> DependencyObservations:
+        endpoints = _find_reachable_endpoints(status(), server)
+        host = endpoints[0].host if endpoints else server.host
         unprobed = partial(ConnectionObservations, client.display_name, server.name, status().nickname)
         dependency = partial(
             DependencyObservations,
             client.container.container_id,
-            f"{client.display_name} does not reach {_with_host(server.name, server.host)}",
+            f"{client.display_name} does not reach {_with_host(server.name, host)}",
             server.name,
             may_be_optional=may_be_obsolete or server.is_external,
         )
-        endpoints = _find_reachable_endpoints(status(), server)
         if not endpoints and not server.is_external:
             # A client that only waits has a symptom for the IP of a removed server, but not for a lost host.
             is_missed = not may_be_obsolete if client.has_failed else server.host in unreachable_hosts(status())
