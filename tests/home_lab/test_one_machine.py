@@ -29,6 +29,8 @@ pytestmark = [
 REQUEST = f"curl -fsS --noproxy '*' -m{REQUEST_TIMEOUT_S} http://{VPS_PUBLIC_IP}:8080/"
 BY_HAND = f"/home/{SUDO_USER}/my notes"
 SECRET = "only-for-the-database"
+TOOL = "tool: {image: busybox, command: sleep 1d, init: true, profiles: [tools]}"
+"""A service that the operator starts by hand on home2, and that no host lists."""
 OVERRIDE = """
 x-weave:
   hosts: {home2: [db], home1: [web], vps: [web]}
@@ -39,9 +41,10 @@ services:
   db:
     secrets: [password]
     healthcheck: {test: nc 127.0.0.1 6379 -e true, interval: 2s}
+  TOOL
 secrets:
   password: {file: "-db's password"}
-"""
+""".replace("TOOL", TOOL)
 
 
 @pytest.fixture(scope="module")
@@ -83,6 +86,7 @@ def test_up_adopts_the_database_and_ignores_a_stale_copy_of_its_data(lab: Remote
     home2.succeed(f"mkdir '{BY_HAND}'; cat > '{BY_HAND}/compose.yaml'", (EXAMPLE / "notes/compose.yaml").read_text())
     home2.succeed(wait_for_recreations("docker network create -d weave --opt subnet=own proxy"))
     home2.succeed(wait_for_recreations(f"cd '{BY_HAND}'; echo COMPOSE_PROFILES=db > .env; docker compose up -d"))
+    home2.succeed(f"cd '{BY_HAND}'; docker compose -f compose.yaml -f - up -d tool", f"services: {{{TOOL}}}")
     store = r"printf 'SET visits 1000\r\nQUIT\r\n' | docker exec -i notes-db-1 nc 127.0.0.1 6379"
     lab.underlay.until(lambda: home2.run(store).stdout, lambda reply: "OK" in reply, "db does not start")
     shutil.copytree(EXAMPLE / "notes", lab.project, dirs_exist_ok=True)
@@ -134,7 +138,7 @@ def test_the_rotation_loses_no_request_and_rewrites_the_password_files(lab: Remo
 def test_the_data_survives_down_and_up_and_does_not_move_without_force(lab: RemoteLab) -> None:
     visits = int(read_page(lab).split()[1])
     lab.operate("compose", "down")
-    assert list_on_all_hosts(lab, "docker ps -aq") == [""] * len(HOSTS)
+    assert list_on_all_hosts(lab, "docker ps -a --format {{.Names}}:{{.State}}") == ["", "", "notes-tool-1:running\n"]
     override = lab.project / "compose.override.yaml"
     override.write_text(OVERRIDE.replace("home2: [db], home1: [web]", "home2: [], home1: [db]"))
     assert f"is on home2 in {BY_HAND}/data" in lab.operate("compose", "up", status=1)
