@@ -116,9 +116,11 @@ class AttachmentManager:
     def findings(self) -> Iterable[Finding]:
         """Return a finding of `weave check` for each running container that has lost its weave interface."""
         has_interface = {attachment: self._datapath.has_host_end(*key) for key, attachment in self._attachments.items()}
+        vanished = [attachment for attachment in has_interface if not has_interface[attachment]]
         return self.deleted_interface_tracker.findings(
             [attachment for attachment in has_interface if has_interface[attachment]],
-            [attachment for attachment in has_interface if not has_interface[attachment]],
+            # A detach deletes the interface before the attachment.
+            [attachment for attachment in vanished if not self._container_locks.is_held(attachment.container)],
         )
 
     def attachments(self) -> list[ContainerAttachment]:
@@ -135,8 +137,8 @@ class AttachmentManager:
                 # A link dump can miss a device, and this releases an address: also look the device up by name.
                 if self._attachments.get(key) is suspects[key] and not self._datapath.has_host_end(*key):
                     log.info("container is gone", extra=fields(container=key[0], interface=key[1]))
-                    await self._remove_attachment(suspects[key])
                     self.deleted_interface_tracker.add(suspects[key])
+                    await self._remove_attachment(suspects[key])
 
     def _update_mtus(self, mtus: Mapping[tuple[str, str], int]) -> None:
         """Update the recorded MTU of each attachment after the overlay MTU has changed."""

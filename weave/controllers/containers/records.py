@@ -57,6 +57,10 @@ class ContainerLocks:
 
     lock_and_refcount_by_id: dict[str, tuple[trio.Lock, int]] = field(default_factory=dict)
 
+    def is_held(self, container: str) -> bool:
+        """Return whether an operation on a container is in progress."""
+        return container in self.lock_and_refcount_by_id
+
     @asynccontextmanager
     async def hold(self, container: str) -> AsyncIterator[None]:
         """Hold the lock of a container while the block runs."""

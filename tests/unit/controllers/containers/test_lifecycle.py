@@ -1,8 +1,10 @@
 """A container joins wholly or not at all, whenever its runtime gives up; what it begins to leave it can leave again."""
 
+from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
 from itertools import count
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -36,6 +38,16 @@ async def test_an_attach_cancelled_at_any_step_leaves_nothing(autojump_clock: Mo
             assert trio.current_time() < began + SOON_S, steps
         assert steps > 5
         assert [item.container for item in made.containers.attachments()] == ["blue"]
+
+
+async def test_a_detach_in_progress_is_no_lost_interface() -> None:
+    async with fake_host() as made:
+        await made.containers.attach(replace(spec(), netns=Path("/proc/self/ns/net")))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(made.containers.detach, DetachSpec("blue"))
+            while made.containers.attachments():
+                assert list(made.containers.findings()) == []
+                await trio.lowlevel.checkpoint()
 
 
 async def test_an_attach_cancelled_while_the_controller_is_awaited_leaves_nothing(autojump_clock: MockClock) -> None:
