@@ -73,7 +73,11 @@ RULES: Final = (
         Qualifier.DEGRADED, WARNING, "Most packets pass, a redundant session is up, or a resource is not yet exhausted."
     ),
     Rule(Qualifier.EXPLAINS_WARNING, WARNING, "The finding is the cause of a warning."),
-    Rule(Qualifier.HARMLESS, NOTE, "Traffic passes, and the condition is normal, as with a route through a VPN."),
+    Rule(
+        Qualifier.HARMLESS,
+        NOTE,
+        "The condition is normal, as with a route through a VPN, or a denied client that does not fail.",
+    ),
     Rule(Qualifier.REPORTED_FAILURE, BROKEN, "A router has reported the finding as a failure, without naming a rule."),
     Rule(Qualifier.REPORTED_WARNING, WARNING, "The same, as a warning."),
     Rule(Qualifier.REPORTED_NOTE, NOTE, "The same, as a note."),

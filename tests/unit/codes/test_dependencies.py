@@ -100,7 +100,6 @@ def check(*changes: Change) -> CheckReport:
         case("server-moved", BROKEN, FAILING_BEHIND_LOGIN, flows(flow(OLD_DB)), waiting_for(OLD_IP)),
         case("policy-denies", BROKEN, FAILING, flows(denial()), *DENIED),
         case("policy-denies", BROKEN, reported(crash()), flows(flow(DB), denial())),
-        case("policy-denies", WARNING, waiting_for(H1.container_ip), flows(denial())),
         case("listener-missing", BROKEN, FAILING, flows(flow(DB)), *NOT_LISTENING),
         case("listener-missing", WARNING, FAILING, flows(flow(DB)), *NOT_LISTENING, DB_IS_NEW),
     ],
@@ -129,6 +128,12 @@ def test_a_500_behind_a_login_stays_a_warning_without_a_cause(rows: Sequence[dic
     report = check(FAILING_BEHIND_LOGIN, flows(*rows))
     problems = [(row["Code"], row["State"]) for row in report["Findings"] if row["State"] in (BROKEN, WARNING)]
     assert problems == [("site-application-error", WARNING)]
+
+
+def test_a_denied_client_that_does_not_fail_keeps_the_verdict_ok() -> None:
+    report = check(waiting_for(H1.container_ip), flows(denial()))
+    assert report["Verdict"]["State"] == "ok"
+    assert (report["Findings"][0]["Code"], report["Findings"][0]["State"]) == ("policy-denies", "note")
 
 
 def test_the_servers_of_a_working_site_are_not_checked() -> None:

@@ -94,6 +94,8 @@ def _choose_qualifier(
     error: Finding, dependency: DependencyObservations, symptoms: Sequence[Finding], findings: Sequence[Finding]
 ) -> Qualifier:
     failures = [symptom for symptom in symptoms if symptom.has_code(*FAILURES)]
+    if not failures and error.has_code(codes.POLICY_DENIES):
+        return Qualifier.HARMLESS  # the policy does what it says, and the client works without that server
     lasting = [failure for failure in failures if Qualifier.STARTING not in failure.qualifiers]
     if (failures and not lasting) or _is_server_starting(error, dependency, findings):
         return Qualifier.STARTING
