@@ -116,7 +116,10 @@ def test_logs_come_from_the_runtime(host: Host, lines: list[str]) -> None:
     assert host.calls()[0].replace("=", " ") == "podman logs -f --tail 5 weave"
 
 
-@pytest.mark.parametrize(("command", "has_input"), [("policy apply -", True), ("cluster join h1", True), ("ps", False)])
+@pytest.mark.parametrize(
+    ("command", "has_input"),
+    [("policy apply -", True), ("cluster join h1", True), ("password --rotate", True), ("ps", False)],
+)
 def test_only_a_command_that_reads_input_consumes_it(host: Host, command: str, has_input: bool) -> None:
     host.weave(*command.split())
     assert ("--interactive=true" in host.calls()[-1]) == has_input
