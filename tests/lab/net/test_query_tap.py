@@ -182,7 +182,9 @@ async def test_the_process_keeps_its_records_until_the_next_router_is_synced(con
     pid = container.process_pid()
     assert await container.resolves()
     async with container.router(knows_web=False) as supervisor:
-        await wait_until(lambda: container.counters["queries"] == 2)
+        container.counters.clear()
+        assert await container.resolves()
+        await wait_until(lambda: container.counters["queries"])  # so the process has this router's records
         assert await container.resolves()
         supervisor.mark_synced()
         while await container.resolves():  # noqa: ASYNC110 - polls the process
@@ -242,8 +244,11 @@ def test_queries_bypass_the_queue_if_the_process_cannot_start(container: Contain
 
     async def test(container: Container) -> None:
         async with container.router():
-            await wait_until(lambda: not container.list_queues())
-            assert await container.ask(PUBLIC_QUERY) == b"passed on"
+            outcome = None
+            while outcome is None:  # each attempt to start the process drops the queries that wait for it
+                with trio.move_on_after(0.1):
+                    outcome = await container.ask(PUBLIC_QUERY)
+            assert outcome == b"passed on"
 
     scenario(test)(container)
 
@@ -278,9 +283,11 @@ async def test_the_upgrade_from_3_0_0_and_its_rollback_lose_no_query(container: 
         command = [sys.executable, "-P", "-m", dns_standby.__name__]
         subprocess.run(command, input=json.dumps(handover).encode(), pass_fds=descriptors.values(), check=True)  # noqa: ASYNC221
     assert await container.resolves()
-    async with container.router():
-        await resolve_until(container, lambda: DNS_QUEUE in container.list_queues())
-        await resolve_until(container, lambda: container.list_queues() == [STANDBY_QUEUE] and container.marker.exists())
+    with container.marker.open("rb") as marker:
+        async with container.router():
+            await resolve_until(container, lambda: os.fstat(marker.fileno()).st_nlink == 0)
+            await resolve_until(container, lambda: container.list_queues() == [STANDBY_QUEUE])
+    assert container.marker.exists()
     assert await container.resolves()
     run_in_netns(container.netns_fd, lambda: open_dns_nfqueue(RESOLVER, DNS_QUEUE)).close()  # as 3.0.0 takes over
     container.marker.unlink()
