@@ -42,6 +42,11 @@ def write(path: Path, text: str, mode: int = 0o644) -> Path:
     return path
 
 
+def path_on_host(path: Path) -> str:
+    """Return the path at which a host sees an installed or unpacked file."""
+    return f"/run/programs/{path.relative_to(UNPACKED)}" if path.is_relative_to(UNPACKED) else str(path)
+
+
 @cache
 def hash_password() -> str:
     return subprocess.check_output(["openssl", "passwd", "-6", PASSWORD], text=True).strip()
@@ -62,13 +67,15 @@ class World:
     def add_host(self, name: str, user: str = "root", version: str = "", network: str = "first") -> Path:
         """Add a host, which has weave if it has a version. Return the directory of its files."""
         root = self.directory / name
-        for place in ("home", "opt", "srv", "var/tmp", "run/sshd", "run/world", "run/systemd/system", "run/etc-weave"):
+        for place in ("home", "opt", "srv", "var/tmp"):
             (root / place).mkdir(parents=True)
+        for place in ("sshd", "world", "programs", "systemd/system", "etc-weave"):
+            (root / "run" / place).mkdir(parents=True)
         self._configure_logins(root)
         for command in ("docker", "systemctl"):
             write(root / "usr/local/bin" / command, PROGRAMS, 0o755)
         write(root / "usr/local/bin/podman", "#!/bin/sh\nexit 1\n", 0o755)
-        (root / "usr/local/compose").symlink_to(COMPOSE.resolve())
+        (root / "usr/local/compose").symlink_to(path_on_host(COMPOSE))
         (root / "etc/weave").symlink_to("/run/etc-weave")
         write(root / "state.json", json.dumps(INITIAL_STATE))
         if version:
@@ -77,9 +84,9 @@ class World:
             write(root / "run/etc-weave/weave.env", "")
             (root / "usr/local/bin/weave").symlink_to("docker")
             self.update(name, version=version, network=network)
-        libraries = ":".join(map(str, (UNPACKED.resolve() / "root").glob("usr/lib/*-linux-gnu*")))
-        sshd = ("env", f"LD_LIBRARY_PATH={libraries}", package_file("/usr/sbin/sshd").resolve())
-        proxy = ("unshare", "--mount", "--net", "sh", Path(__file__).with_name("host.sh"), root, *sshd)
+        libraries = ":".join(map(path_on_host, UNPACKED.glob("root/usr/lib/*-linux-gnu*")))
+        sshd = ("env", f"LD_LIBRARY_PATH={libraries}", path_on_host(package_file("/usr/sbin/sshd")))
+        proxy = ("unshare", "--mount", "--net", "sh", Path(__file__).with_name("host.sh"), root, UNPACKED, *sshd)
         with self.ssh_config.open("a") as config:
             config.write(
                 f"Host {name}\n HostName {name}.example\n User {user}\n ProxyCommand {shlex.join(map(str, proxy))}\n"
