@@ -1,7 +1,8 @@
 """`python -m bench tables`: generate the tables of the README and of docs/performance.md from the stored results.
 
-A page has the results of some benches between the lines `<!-- bench: NAME ... -->` and `<!-- end -->`. The README's
-block has the name `summary`. All other text is written by hand, and must stay true whatever the results are.
+A page has the results of some benches between the lines `<!-- bench: NAME ... -->` and `<!-- end -->`. The blocks
+of `SUMMARIES` select single results instead. All other text is written by hand, and must stay true whatever the
+results are.
 """
 
 import re
@@ -9,17 +10,16 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
 from bench.framework.harness import REPOSITORY
+from bench.framework.headlines import SUMMARIES, Headline
 from bench.framework.report import Row, markdown_table
 from bench.framework.results import Record
 
 README, PERFORMANCE = PAGES = (REPOSITORY / "README.md", REPOSITORY / "docs" / "performance.md")
 BLOCK = re.compile(r"^<!-- bench: ([\w -]+) -->$.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
-SUMMARY = "summary"
-COMPARISON = "docker-peers"
-HEADLINES = ("TCP stream of 5 s", "until another host reaches", "client's", "resident memory")
-"""Words that select the README's four rows of the comparison."""
-README_BENCHES = (COMPARISON, "sleeve", "sleeve-fairness", "dns")
-"""The README's bench, and the other comparisons that need as many runs."""
+SIDE = re.compile(r"\{([^}]*)\}")
+NOT_MEASURED = "not measured"
+README_BENCHES = ("docker-peers", "sleeve", "sleeve-fairness", "dns")
+"""The README's comparisons, and the others that need as many runs."""
 
 
 def write_pages(records: Mapping[str, Record]) -> None:
@@ -32,7 +32,8 @@ def render(text: str, records: Mapping[str, Record]) -> str:
     """Return the text of a page with regenerated blocks."""
 
     def render_block(block: re.Match[str]) -> str:
-        paragraphs = _summary(records) if block[1] == SUMMARY else _results(block[1].split(), records)
+        headlines = SUMMARIES.get(block[1])
+        paragraphs = _summary(headlines, records) if headlines else _results(block[1].split(), records)
         return "\n\n".join([f"<!-- bench: {block[1]} -->", *filter(None, paragraphs), "<!-- end -->"])
 
     return BLOCK.sub(render_block, text)
@@ -48,10 +49,21 @@ def _results(names: Sequence[str], records: Mapping[str, Record]) -> Iterator[st
         yield f"No published result: {_commands(missing)}."
 
 
-def _summary(records: Mapping[str, Record]) -> Iterator[str]:
-    rows = [row for row in records[COMPARISON].rows if row.side and not row.is_detail]
-    yield _table([row for row in rows if any(words in row.what for words in HEADLINES)])
-    yield f"{_provenances([COMPARISON], records)[0]}."
+def _summary(headlines: Sequence[Headline], records: Mapping[str, Record]) -> Iterator[str]:
+    cells = [_headline_cells(headline, records[headline.bench]) for headline in headlines]
+    yield "\n".join(markdown_table(("measurement", "weave", "compared with"), cells))
+    names = list(dict.fromkeys(headline.bench for headline in headlines))
+    machines = dict.fromkeys(records[name].provenance.machine for name in names)
+    yield f"From {_commands(names)}, on {' and on '.join(machines)}."
+
+
+def _headline_cells(headline: Headline, record: Record) -> tuple[str, str, str]:
+    by_side = {row.side: _cell(row) for row in record.rows if row.what == headline.what}
+
+    def fill(template: str) -> str:
+        return SIDE.sub(lambda side: by_side.get(side[1], NOT_MEASURED), template)
+
+    return headline.title, fill(headline.weave), fill(headline.baseline)
 
 
 def _group_by_sides(rows: Sequence[Row]) -> list[list[Row]]:
@@ -72,8 +84,7 @@ def _table(rows: Sequence[Row]) -> str:
     for row in rows:
         by_description[row.what][row.side] = _cell(row)
     cells = [
-        (what.strip(), *(by_side.get(side, "not measured") for side in sides))
-        for what, by_side in by_description.items()
+        (what.strip(), *(by_side.get(side, NOT_MEASURED) for side in sides)) for what, by_side in by_description.items()
     ]
     return "\n".join(markdown_table(("measurement", *(side or "result" for side in sides)), cells)) if rows else ""
 

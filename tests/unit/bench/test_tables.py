@@ -1,6 +1,7 @@
 import pytest
 
 from bench.framework import results, tables
+from bench.framework.headlines import SUMMARIES
 from bench.framework.registry import benches
 from bench.framework.report import Row
 
@@ -15,8 +16,13 @@ def test_the_published_tables_are_current(page):
 @pytest.mark.slow
 def test_every_bench_has_one_block_and_every_result_has_a_bench():
     names = " ".join(tables.BLOCK.findall(tables.PERFORMANCE.read_text(encoding="utf-8"))).split()
-    assert sorted(names) == list(benches())
+    assert sorted(names) == sorted([*benches(), "summary"])
     assert results.load().keys() <= set(names)
+
+
+@pytest.mark.parametrize("name", SUMMARIES)
+def test_every_headline_has_a_stored_result(name):
+    assert tables.NOT_MEASURED not in tables.render(f"<!-- bench: {name} -->\n<!-- end -->", results.load())
 
 
 def test_sides_become_columns_and_a_bench_without_a_result_is_only_named():
