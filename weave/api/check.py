@@ -72,6 +72,8 @@ class FindingReport(TypedDict):
     """`weave check --fix` may run the command on this host."""
     Container: NotRequired[ContainerRefReport]
     """The container that has an ignored label, has lost its interface, does not run, or fails its requests."""
+    Affected: NotRequired[list[str]]
+    """The IDs of the containers whose labels, sites, services or ports the finding is about."""
     Breakdown: NotRequired[BreakdownReport]
     Basis: NotRequired[str]
     """How the finding is known: measured, reported, inferred or not-tested."""
@@ -156,6 +158,8 @@ def finding_to_json(finding: Finding) -> FindingReport:
         row["Container"] = {"ID": finding.container.container_id, "Name": finding.container.name}
         if finding.container.workload:
             row["Container"]["Workload"] = finding.container.workload
+    if finding.affected_ids:
+        row["Affected"] = sorted(finding.affected_ids)
     if finding.breakdown is not None:
         row["Breakdown"] = {"Summary": finding.breakdown.summary, "Hosts": dict(finding.breakdown.text_by_host)}
     return row
@@ -176,6 +180,7 @@ def parse_finding(row: FindingReport) -> Finding:
         row["Safe"],
         None if container is None else ContainerRef(container["ID"], container["Name"], container.get("Workload", "")),
         breakdown=None if breakdown is None else Breakdown(breakdown["Summary"], tuple(breakdown["Hosts"].items())),
+        affected_ids=frozenset(row.get("Affected", ())),
     )
     return as_reported(finding, row["State"])
 

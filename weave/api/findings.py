@@ -114,6 +114,8 @@ class Finding:
     breakdown: Breakdown | None = None
     lookup: NameLookup | None = None
     """The lookup that the finding describes. The check probes its addresses, or its unresponsive servers."""
+    affected_ids: frozenset[str] = frozenset()
+    """The containers whose labels, sites, services or ports the finding is about. They need not fail requests."""
 
     @property
     def text(self) -> str:
@@ -136,6 +138,10 @@ class Finding:
     def qualified_if(self, applies: bool, qualifier: Qualifier) -> "Finding":
         """Return this finding, with one more qualifier if that qualifier applies."""
         return self.qualified(qualifier) if applies else self
+
+    def affecting(self, *container_ids: str) -> "Finding":
+        """Return this finding, which is also about these containers. An empty ID is ignored."""
+        return replace(self, affected_ids=self.affected_ids.union(filter(None, container_ids)))
 
     def reported_by(self, host: str) -> "Finding":
         """Return this finding as one of `host`. If it is about another host, the cause and the fix name that host."""

@@ -296,7 +296,7 @@ def _list_invalid_labels(controller: PolicyController) -> object:
     if (placed := controller.compiler_input) is None:
         return []
     return [
-        {"container": str(key), "problem": problem}
+        {"container": str(key), "container_id": pod.container_id, "problem": problem}
         for policy, pod, _ in list_label_policies(placed.cluster)
         if (key := NamespacedName(pod.namespace, pod.name)) in placed.local_pods.addresses_by_pod
         for problem in policy.problems

@@ -182,6 +182,15 @@ def test_a_failed_probe_names_its_hop(code: str, verdict: Severity, changes: Seq
 
 
 @pytest.mark.parametrize(
+    ("changes", "affected"),
+    [([ports(81), CLOSED], "c1"), ([proxy({80: SILENT})], "c1"), ([proxy({80: NOT_FOUND})], "c2")],
+    ids=["closed port", "hung proxy", "no route"],
+)
+def test_a_failed_probe_affects_the_backends_unless_the_proxy_fails(changes: Sequence[Change], affected: str) -> None:
+    assert [row["Affected"] for row in check(*changes)["Findings"] if row["State"] == BROKEN] == [[affected]]
+
+
+@pytest.mark.parametrize(
     "changes",
     [
         *([proxy({80: HttpResponse(status)})] for status in (200, 302, 401, 403, 404, 405, 501)),

@@ -56,6 +56,17 @@ def test_a_failing_site_is_broken_unless_it_is_starting_or_drained(
     assert_checked(code, verdict, check(*changes))
 
 
+@pytest.mark.parametrize(
+    ("changes", "affected"),
+    [([site("rejected")], ["c2"]), ([site("up"), *DENIED], ["c2"]), ([site("up", proxies=())], None)],
+    ids=["rejected", "denied", "no proxy"],
+)
+def test_a_fault_of_a_site_affects_its_backends_unless_the_proxy_is_missing(
+    changes: Sequence[Change], affected: list[str] | None
+) -> None:
+    assert [row.get("Affected") for row in check(*changes)["Findings"] if row["State"] == BROKEN] == [affected]
+
+
 def test_a_site_with_a_starting_and_a_drained_replica_causes_no_finding() -> None:
     assert check(site("up", "starting", "draining"))["Findings"] == []
 

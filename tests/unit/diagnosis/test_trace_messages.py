@@ -7,6 +7,7 @@ import pytest
 
 from tests.unit.diagnosis.builders import finding, step
 from weave.api.findings import ContainerRef, Finding
+from weave.controllers.rpc import MAX_BYTES
 from weave.diagnosis.trace.messages import (
     MAX_STEPS,
     MAX_TEXT,
@@ -94,9 +95,17 @@ def test_an_invalid_response_is_rejected(rows: Plain) -> None:
         decode_steps({"s": rows})
 
 
-def test_a_finding_keeps_its_container_on_the_wire() -> None:
+def test_a_finding_keeps_its_containers_on_the_wire() -> None:
     sent: list[Finding] = [
         finding("broken", "disk", "h2", "the disk is full"),
         replace(finding("broken", "container", "h2", "db has lost its interface"), container=ContainerRef("c0f", "db")),
+        finding("broken", "sites", "h2", "no container serves the site").affecting("c0f", "c1f"),
     ]
     assert decode_findings(encode_findings(sent, structured=True), "h2") == sent
+
+
+def test_the_affected_containers_of_many_findings_fit_into_a_message() -> None:
+    fault = finding("broken", "sites", "h2", "x" * 500).affecting(*(f"{number:064}" for number in range(100)))
+    body = encode_findings([fault] * 100, structured=True)
+    assert len(pack(body)) < MAX_BYTES
+    assert decode_findings(body, "h2")[0].affected_ids < fault.affected_ids

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
 
+from weave.api import codes
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.findings import THIS_HOST, ContainerRef, Finding
 from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding, mark_unusable_labels
@@ -113,9 +114,13 @@ class LabelledServices:
         self._warnings_by_container: dict[str, str] = {}
         """The warning for each container whose label has no effect."""
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Finding]:
         """Return a warning for each attached container whose label `weave.service` has no effect."""
-        return sorted(text for container, text in self._warnings_by_container.items() if self.list_subnets(container))
+        return [
+            codes.SERVICE_LABEL_INVALID.finding(message=text).affecting(container)
+            for container, text in sorted(self._warnings_by_container.items())
+            if self.list_subnets(container)
+        ]
 
     def forget(self, container: str) -> None:
         """Drop the warning about a container."""

@@ -114,7 +114,8 @@ def ineffective_label_findings(
         if container.container_id in in_force:  # an attachment may override the text on purpose
             enforced = in_force[container.container_id]
             for label in sorted(read_policy_labels(container.labels).keys() - enforced.keys()):
-                yield codes.POLICY_LABEL_NOT_ATTACHED.finding(host, label=label, container=container.name)
+                missing = codes.POLICY_LABEL_NOT_ATTACHED.finding(host, label=label, container=container.name)
+                yield missing.affecting(container.container_id)
     for container, networks in list_containers_outside_weave(containers, in_force):
         yield from _label_findings(host, container, {}, f"the container uses {networks}, and no weave network")
     for sidecar, owner in list_sidecars(containers, in_force):
@@ -127,7 +128,10 @@ def _label_findings(
 ) -> Iterator[Finding]:
     for label, text in read_policy_labels(container.labels).items():
         if in_force.get(label) != text:
-            yield codes.POLICY_LABEL_NOT_ENFORCED.finding(host, label=label, container=container.name, reason=reason)
+            ignored = codes.POLICY_LABEL_NOT_ENFORCED.finding(
+                host, label=label, container=container.name, reason=reason
+            )
+            yield ignored.affecting(container.container_id)
 
 
 def denied_named_client_finding(

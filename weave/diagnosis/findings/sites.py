@@ -42,6 +42,7 @@ def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_pr
     if not up:
         states = ", ".join(f"{row['Container']} on {row['NickName']} is {row['State']}" for row in backends)
         outage = codes.SITE_DOWN.finding(name=name, states=states)
+        outage = outage.affecting(*(row["ContainerID"] for row in backends))
         remedies = dict.fromkeys(REMEDY_BY_STATE.get(row["State"], outage.remedy) for row in backends)
         failing = (_container_of(row) for row in backends if row["State"] in FAILING_STATES)
         yield replace(outage, remedy="; ".join(remedies), container=next(failing, None))

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.findings import Qualifier
+from weave.api.findings import Finding, Qualifier
 from weave.api.site_proxies import LocalProxy
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
@@ -52,6 +52,7 @@ MAX_CONCURRENT = 16
 MAX_STARTUP_QUERIES = 4
 ALL_TARGETS = "the published ports and proxies"
 LOOPBACK = ip_address("127.0.0.1")
+PROXY_FAULTS = (codes.SITE_CONFIG_NOT_LOADED, codes.SITE_PROXY_CLOSED, codes.SITE_PROXY_UNRESPONSIVE)
 
 
 class Job(NamedTuple):
@@ -61,6 +62,8 @@ class Job(NamedTuple):
     containers: Sequence[IPAddress]
     """The weave IPs of the containers that the probe needs."""
     run: Callable[[], Awaitable[IngressProbe]]
+    proxy_id: str = ""
+    """The container that gets the request for a site."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,6 +162,7 @@ class IngressChecker:
             may_be_starting = scope == Scope() or probe.fault.has_code(codes.SITE_APPLICATION_ERROR)
             needed = job.containers[:MAX_STARTUP_QUERIES] if may_be_starting else ()
             fault = probe.fault.qualified_if(any(await gather(self.startup.is_starting, needed)), Qualifier.STARTING)
+            fault = fault.affecting(*_list_affected_ids(status, job, fault))
             return replace(probe, fault=replace(fault, host=fault.host or status.nickname))
 
         return await gather(run, jobs)
@@ -217,12 +221,20 @@ class IngressChecker:
         sites = [site for site in proxy.sites if scope.site in ("", site.name)]
         entry_points = frontends.list_entry_points(status, proxy, ports)
         if sites and not entry_points:
-            yield Job(proxy.name, proxy.addresses[:1], report_closed)
+            yield Job(proxy.name, proxy.addresses[:1], report_closed, proxy.container_id)
             entry_points = [EntryPoint(port, port) for port in (HTTP_PORT, HTTPS_PORT)]
         prober = SiteProber(self.reader, status, proxy, entry_points, may_have_tunnel=may_have_clients)
         for site in sites:
             needed = [proxy.addresses[0], *(backend.address for backend in site.backends)]
-            yield Job(site.name, needed, partial(prober.probe, site))
+            yield Job(site.name, needed, partial(prober.probe, site), proxy.container_id)
+
+
+def _list_affected_ids(status: RouterStatus, job: Job, fault: Finding) -> set[str]:
+    """Return the proxy if it fails for all sites, and otherwise the backends, unless the fault names one of them."""
+    if fault.has_code(*PROXY_FAULTS):
+        return {job.proxy_id}
+    containers = (endpoint_at(status, address).container for address in job.containers if fault.container is None)
+    return {container.container_id for container in containers if container is not None} - {job.proxy_id}
 
 
 async def _run_until(job: Job, host: str, deadline: float) -> IngressProbe:

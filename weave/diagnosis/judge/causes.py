@@ -286,7 +286,8 @@ def _deduplicate_link_findings(findings: Sequence[Finding]) -> Iterable[Finding]
 def _merge_across_hosts(identical: Sequence[Finding]) -> Finding:
     """Merge identical findings of several hosts into one finding, which `weave check --fix` does not repair."""
     hosts = list(dict.fromkeys(finding.host for finding in identical))
+    merged = identical[0].affecting(*(container for finding in identical for container in finding.affected_ids))
     if len(hosts) == 1:
-        return identical[0]
+        return merged
     more = f" and {len(hosts) - MAX_HOSTS} others" if len(hosts) > MAX_HOSTS else ""
-    return replace(identical[0], host=HOST_SEPARATOR.join(hosts[:MAX_HOSTS]) + more, is_safe_to_fix=False)
+    return replace(merged, host=HOST_SEPARATOR.join(hosts[:MAX_HOSTS]) + more, is_safe_to_fix=False)

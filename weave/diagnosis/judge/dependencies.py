@@ -59,7 +59,7 @@ def link_dependencies(
                 evidence=next((symptom.cause for symptom in symptoms if symptom.has_code(*FAILURES)), error.evidence),
                 container=None,
                 qualifiers=frozenset({qualifier}),
-            )
+            ).affecting(dependency.client_id)
         )
         linked = [
             _explain(finding, error, qualifier) if _is_symptom_of(finding, dependency) else finding

@@ -29,6 +29,8 @@ def site_findings(site: SiteObservations, paths: Sequence[CheckResult], reported
             continue
         fault = codes.SITE_PROBE_FAILED.finding(result.errors[0].host, name=site.name).with_root_cause(result.errors[0])
         fault = replace(fault, container=result.errors[0].container)
+        backends = (path.trace.destination.container for path in result.path_results)
+        fault = fault.affecting(*(backend.container_id for backend in backends if backend is not None))
         is_starting = any(path.trace.destination.address in site.starting_ips for path in result.path_results)
         findings.append(fault.qualified_if(is_starting, Qualifier.STARTING))
     return findings

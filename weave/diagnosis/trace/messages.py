@@ -5,6 +5,7 @@
               "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
               "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP;
               "c": list of [index of a finding, container id, name]; "cw": the workload of each such container;
+              "ca": for each finding, the ids of the affected containers;
               "j": for each step nil, or its lookup: [client IP, name, IPs, unresponsive nameservers, whether TCP]
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
@@ -60,6 +61,8 @@ MAX_FLOWS = 4
 MAX_FINDINGS = 64
 MAX_FINDINGS_CHARACTERS = 40_000
 """The total size limit for the findings of one host. A message has at most 64 KiB."""
+MAX_AFFECTED = 16
+"""The affected containers of one finding. Further containers are usually replicas of the listed ones."""
 MAX_HOPS = 16
 MAX_PORTS = 16
 MAX_PODS = 8
@@ -218,10 +221,11 @@ def encode_findings(
             "f": [[severity_of(finding), finding.subject, finding.host, finding.text[:MAX_TEXT]] for finding in known]
         }
     rows: list[list[str]] = []
+    affected = [sorted(finding.affected_ids)[:MAX_AFFECTED] for finding in known]
     for finding in known:
         texts = (finding.cause, finding.remedy, finding.fix_command, finding.evidence, finding.other_host)
         rows.append([severity_of(finding), finding.subject, *(part[:MAX_TEXT] for part in texts)])
-        if sum(len(part) for columns in rows for part in columns) > MAX_FINDINGS_CHARACTERS:
+        if sum(len(part) for columns in (*rows, *affected[: len(rows)]) for part in columns) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
             break
     sent = known[: len(rows)]
@@ -234,6 +238,8 @@ def encode_findings(
     }
     if any(container.workload for container in containers.values()):
         body["cw"] = [container.workload[:MAX_TEXT] for container in containers.values()]
+    if any(affected):
+        body["ca"] = affected[: len(rows)]
     return body
 
 
@@ -267,7 +273,11 @@ def _decode_structured_findings(body: Mapping[str, object], host: str) -> list[F
     for (index, container_id, name), workload in zip(named, workloads, strict=True):
         container = ContainerRef(container_id, name, _LONG_TEXT.decode(workload, "a workload"))
         findings[index] = replace(findings[index], container=container)
-    return findings
+    affected = expect_list(body.get("ca", [[]] * len(rows)), "affected containers", size=len(rows))
+    return [
+        finding.affecting(*list_of(_LONG_TEXT, MAX_AFFECTED).decode(ids, "container ids"))
+        for finding, ids in zip(findings, affected, strict=True)
+    ]
 
 
 def _decode_qualifiers(value: object) -> frozenset[Qualifier]:

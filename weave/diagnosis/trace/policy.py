@@ -217,7 +217,8 @@ def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
         yield from _http_proxy_findings(http)
     invalid_labels = status.get("invalid_labels")
     for row in invalid_labels[:MAX_LISTED] if isinstance(invalid_labels, list) else ():
-        yield codes.POLICY_LABEL_INVALID.finding(container=row["container"], error=row["problem"].removesuffix("."))
+        invalid = codes.POLICY_LABEL_INVALID.finding(container=row["container"], error=row["problem"].removesuffix("."))
+        yield invalid.affecting(row.get("container_id", ""))
     escapes = status.get("namespace_escapes")
     for row in escapes[:MAX_LISTED] if isinstance(escapes, list) else ():
         yield codes.POLICY_MISSES_NAMESPACE.finding(

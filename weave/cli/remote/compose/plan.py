@@ -1,7 +1,7 @@
 """Compare a project with the state of its hosts, and refuse what would separate a service from its data. No I/O."""
 
 import posixpath
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 
 from weave.api.check import CheckReport, FindingReport
@@ -256,6 +256,11 @@ def fails_deployment(finding: FindingReport) -> bool:
     return finding["State"] == BROKEN or bool(finding.get("Starting"))
 
 
-def select_findings(report: CheckReport, container_ids: Collection[str]) -> list[FindingReport]:
-    """Return the findings about a project's containers."""
-    return [row for row in report["Findings"] if "Container" in row and row["Container"]["ID"] in container_ids]
+def select_findings(report: CheckReport, container_ids: Set[str]) -> list[FindingReport]:
+    """Return the findings about a project's containers, or about their labels, sites, services or ports."""
+    return [
+        row
+        for row in report["Findings"]
+        if not container_ids.isdisjoint(row.get("Affected", ()))
+        or ("Container" in row and row["Container"]["ID"] in container_ids)
+    ]

@@ -9,7 +9,6 @@ from pathlib import Path
 import trio
 
 from store import Store
-from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.server.app import ApiStatistics
 from weave.api.server.serve import serve_app
@@ -98,8 +97,7 @@ class DockerIntegration:
         )
 
     def _list_warnings(self) -> list[Finding]:
-        list_label_warnings = codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings)
-        return [*list_label_warnings(), *self.hairpin_rule.list_warnings()]
+        return [*self.service_labels.warnings(), *self.hairpin_rule.list_warnings()]
 
     def _on_containers_changed(self) -> None:
         self.bridge_services.reconciler.trigger()

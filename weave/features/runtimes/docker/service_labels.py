@@ -1,5 +1,6 @@
 """Define a service whenever a Docker container with the label `weave.service` starts."""
 
+from weave.api.findings import Finding
 from weave.api.services import LABEL
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import DefineService, LabelledServices
@@ -20,7 +21,7 @@ class ServiceLabelController:
         self._engine = engine
         self._labelled_services = LabelledServices(containers, define)
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Finding]:
         """Return a warning for each attached container whose label `weave.service` has no effect."""
         return self._labelled_services.warnings()
 

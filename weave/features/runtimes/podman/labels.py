@@ -11,7 +11,6 @@ from pathlib import Path
 
 import trio
 
-from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.services import LABEL as SERVICE_LABEL
 from weave.api.text.ids import short_id
@@ -112,7 +111,7 @@ class PodmanLabelController:
             name="Podman labels",
             tasks=(self.reconciler.run, self._run_service_reconciler),
             on_containers_changed=self.reconciler.trigger,
-            warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self._labelled_services.warnings),
+            warnings=self._labelled_services.warnings,
         )
 
     async def read_labels(self, container_id: str) -> Labels:

@@ -145,7 +145,7 @@ def _backends_down_finding(service: ServiceReport) -> Finding:
         evidence=", ".join(
             (f"{reason} ({count} backend{'s' * (count > 1)})" for reason, count in sorted(reasons.items()))
         ),
-    )
+    ).affecting(*(row["ContainerID"] for row in service["Backends"]))
 
 
 def _backend_down_reason(row: BackendReport) -> str:

@@ -74,6 +74,7 @@ class Problem:
         """Build the problem with a finding that names the container."""
         container = member.container
         finding = kind.finding(container=container.name, workload=container.workload, **fields)
+        finding = finding.affecting(container.container_id)
         rejections = (
             codes.SITE_LABEL_INVALID,
             codes.SITE_NOT_ALLOWED,

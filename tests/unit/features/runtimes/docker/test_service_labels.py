@@ -48,7 +48,7 @@ async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:
 async def test_a_label_without_effect_is_a_warning_until_the_container_is_removed() -> None:
     labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), None)  # type: ignore[arg-type]
     await labels.handle_event(ContainerEvent("start", CONTAINER))
-    assert "weave.service='shop' of container c0ffeec0ffee has no effect" in labels.warnings()[0]
+    assert "weave.service='shop' of container c0ffeec0ffee has no effect" in labels.warnings()[0].cause
     await labels.handle_event(ContainerEvent("destroy", CONTAINER))
     assert not labels.warnings()
 

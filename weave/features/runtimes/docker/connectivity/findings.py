@@ -85,7 +85,8 @@ def container_findings(container: ListedContainer, unrecorded_endpoints: Collect
     """Yield the findings about lost ports, and about restrictions that the container has started without."""
     if container.has_lost_ports:
         network = container.external_networks(*LAN_DRIVERS)[0]
-        yield codes.PUBLISHED_PORT_LOST.finding(container=container.name, network=network.name, driver=network.driver)
+        lost = codes.PUBLISHED_PORT_LOST.finding(container=container.name, network=network.name, driver=network.driver)
+        yield lost.affecting(container.container_id)
     for endpoint, network in container.networks_by_endpoint.items():
         if endpoint in unrecorded_endpoints and parse_bridge_options(network.options) != BridgeOptions():
             yield codes.NETWORK_OPTION_NEEDS_RESTART.finding(container=container.name, network=network.name)
