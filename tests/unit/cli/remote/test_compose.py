@@ -29,7 +29,7 @@ services:
 secrets: {key: {file: db.key}, token: {environment: DB_TOKEN}}
 """
 CONFIGURATION = '-it\'s "my" $conf/a b'
-ADOPTED = "/home/anna's $shop"
+ADOPTED = r"/home/anna's $shop\test"
 
 
 def place(world: World, hosts: str, services: str = SERVICES) -> None:
@@ -131,6 +131,15 @@ def test_a_service_leaves_its_data_only_with_force(world: World) -> None:
     up(world)
 
 
+def test_down_stops_a_service_that_no_host_lists_and_names_its_anonymous_volume(world: World) -> None:
+    start_by_hand(world, "home", "db")
+    volume = {"Type": "volume", "Name": "5e" * 32, "Destination": "/data", "RW": True}
+    world.update("home", containers=[{**containers(world, "home")["db"], "Mounts": [volume]}])
+    place(world, "home: []")
+    assert f"/data of db stays in the anonymous volume {'5e' * 32}" in world.weave("compose", "down", stdin=PASSWORD)
+    assert containers(world, "home") == {}
+
+
 def test_a_host_that_runs_the_project_must_be_listed(world: World) -> None:
     start_by_hand(world, "home", "web")
     place(world, "vps: [db, web]")
@@ -191,10 +200,12 @@ def test_an_unhealthy_dependency_stops_the_later_hosts(world: World) -> None:
 
 def test_only_the_findings_of_this_project_fail_it(world: World) -> None:
     finding = {"State": "broken", "Code": "site-down", "Subject": "site", "Host": "vps", "Text": "502", "Seen": ""}
-    world.update("home", findings=[finding, {**finding, "Container": {"ID": "other"}}])
+    world.update("home", findings=[finding, {**finding, "Container": {"ID": "other"}, "Affected": ["other"]}])
     assert "reports other problems" in up(world)
-    world.update("home", findings=[{**finding, "Container": {"ID": containers(world, "vps")["web"]["Id"]}}])
-    assert "BROKEN site on vps: 502" in up(world, status=1)
+    web = containers(world, "vps")["web"]["Id"]
+    own = [{**finding, "Container": {"ID": web}}, {**finding, "Text": "rejected", "Affected": ["other", web]}]
+    world.update("home", findings=own)
+    assert "BROKEN site on vps: 502 [site-down]\nhome: BROKEN site on vps: rejected" in up(world, status=1)
 
 
 def test_a_container_that_is_still_starting_at_the_end_of_the_check_fails_the_project(world: World) -> None:

@@ -115,6 +115,7 @@ def down(skipped: Sequence[str], dry_run: bool) -> None:
         for host in reversed(hosts.values()):
             services = sorted({container.service for container in host.state.containers} - project.unlisted)
             host.ssh.say(f"stop {', '.join(services)}" if services else "nothing to stop")
+            host.ssh.say("\n".join(plan.list_abandoned_volumes(host.state, services)))
             if not dry_run:
                 host.stop(sorted(host.state.services))
 

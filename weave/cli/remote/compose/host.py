@@ -54,8 +54,8 @@ for used; do
     [ "$used" -ef "$directory" ] || fail "the project has two directories, $used and $directory"
 done
 [ -d "$directory" ] || [ ! -L "$link" ] || fail "$link points to $directory, which does not exist"
-echo "$directory"; echo ~
-echo $(cat "$directory/.weave/services" 2>/dev/null); echo $(ls "$directory/.weave/files" 2>/dev/null)
+printf '%s\\n' "$directory" ~ "$(cat "$directory/.weave/services" 2>/dev/null)"
+echo $(ls "$directory/.weave/files" 2>/dev/null)
 """
 _LIST_NETWORKS = "docker compose version >&2; docker network inspect $(docker network ls -q)"
 _LIST_MISSING = 'for path; do if [ -e "$path" ]; then echo present; else echo missing; fi; done'
@@ -71,7 +71,7 @@ for copy in upload/files/*; do [ ! -e "$copy" ] || [ -e "${{copy#upload/}}" ] ||
 mv upload/compose.json upload/services .; rm -r upload
 """
 """`services` is the last file of the archive, so an interrupted upload installs no partial copy."""
-_RECORD_SERVICES = f'{_ENTER_PRIVATE_DIRECTORY} shift 2; echo "$@" > services.new; mv services.new services'
+_RECORD_SERVICES = f'{_ENTER_PRIVATE_DIRECTORY} shift 2; printf %s "$*" > services.new; mv services.new services'
 _REMOVE_COPIES = 'cd "$1/.weave"; shift; for name; do rm -rf -- "./$name"; done'
 
 

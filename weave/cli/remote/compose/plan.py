@@ -1,6 +1,7 @@
 """Compare a project with the state of its hosts, and refuse what would separate a service from its data. No I/O."""
 
 import posixpath
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 
@@ -18,6 +19,7 @@ from weave.model.labels import COMPOSE_SERVICE
 PROJECTS = "/srv/weave"
 """Has a directory for each new project, and a symbolic link to the directory of each adopted project."""
 _HEALTHY = "service_healthy"
+_ANONYMOUS_VOLUME = re.compile("[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +147,14 @@ def _locate_data(project: Project, service: str, states: Mapping[str, HostState]
                 yield f"is on {host} in {', '.join(source or 'an anonymous volume' for source in data.values())}"
 
 
+def list_abandoned_volumes(state: HostState, services: Collection[str]) -> Iterator[str]:
+    """Describe the anonymous volumes of some services. Once its container is removed, Compose forgets such a volume."""
+    for container in state.containers:
+        for target, volume in container.data.items():
+            if container.service in services and _ANONYMOUS_VOLUME.fullmatch(volume):
+                yield f"{target} of {container.service} stays in the anonymous volume {volume}; `up` creates a new one"
+
+
 def services_to_record(project: Project, host: str, state: HostState) -> list[str]:
     """Return the services of a host, and those that have left their data there and run nowhere else."""
     return sorted({*project.placement[host], *(name for name in state.services if not project.hosts_of(name))})
@@ -182,7 +192,7 @@ def plan_external_networks(
         if existing is not None and (existing["Driver"], network.get("driver")) == ("bridge", "weave"):
             raise LocalError(
                 f"the network {name} on {host} is a bridge, which reaches no other host; run `weave compose down` "
-                "first, which keeps the data"
+                "first, which keeps the data, but detaches anonymous volumes"
             )
         if existing is not None or not network.get("external"):
             continue

@@ -36,8 +36,9 @@ class Project:
 
     @property
     def unlisted(self) -> frozenset[str]:
-        """Return the services that no host lists, which weave neither starts nor removes."""
-        return frozenset(self.services).difference(*self.placement.values())
+        """Return the services with a profile that no host lists, which weave neither starts nor removes."""
+        optional = (name for name, service in self.services.items() if service.get("profiles"))
+        return frozenset(optional).difference(*self.placement.values())
 
     def hosts_of(self, service: str) -> list[str]:
         """Return the hosts that list a service."""
@@ -99,8 +100,8 @@ def require_deployable(project: Project) -> None:
             if service not in project.services:
                 similar = suggest_similar_name(service, project.services)
                 raise LocalError(f"x-weave.hosts.{host} lists {service!r}, which is not a service{similar}")
-    for service in sorted(project.unlisted):
-        if not project.services[service].get("profiles"):
+    for service in sorted(project.services.keys() - project.unlisted):
+        if not project.hosts_of(service):
             raise LocalError(f"no host runs the service {service}; list it in x-weave.hosts, or give it a profile")
     for host, services in project.placement.items():
         for service in services:
