@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Install two hosts from the files of `make release`, with the README's commands: scripts/fresh.sh SUITE tests/install/readme.sh
-# The script installs, installs again, and removes weave. Then it installs the wheel on host2, which first has its own network.
+# The script provisions the hosts from this fresh system, repeats the installation with the steps of docs/by-hand.md, and removes
+# weave. Then it installs the wheel on host2, which first has its own network.
 #
-# A host is a copy of this fresh system with its own systemd. A veth pair connects the two hosts. They have no other network,
+# A host is a copy of this fresh system with its own systemd and sshd. A veth pair connects the two hosts. They have no other network,
 # so the Debian and Python packages that the installation needs are downloaded first.
 set -euo pipefail
 declare -A init
@@ -61,9 +62,9 @@ on() {  # on HOST COMMAND...
     enter "$host" --net "$@"
 }
 
-lines() {  # lines WHERE: those below the paragraph of the README that begins so
+lines() {  # lines WHERE: those below the paragraph of docs/by-hand.md that begins so
     awk -v where="$1" 'index($0, where) == 1 { found = 1; next } found && /^    / { print substr($0, 5); said = 1; next }
-                       found && said { exit }' README.md
+                       found && said { exit }' docs/by-hand.md
 }
 
 paste() {  # paste HOST WHERE; the output of `weave invite` is the input of later commands
@@ -75,7 +76,14 @@ paste() {  # paste HOST WHERE; the output of `weave invite` is the input of late
         if grep -E 'not configured yet|Start it:' /tmp/output; then echo "readme: outdated advice" >&2; exit 1; fi
         case $line in "weave invite"*) cp /tmp/output /tmp/invitation ;; esac
     done 3< <(lines "$2")
-    [ -n "$(lines "$2")" ] || { echo "readme: the README has no commands after '$2'" >&2; exit 1; }
+    [ -n "$(lines "$2")" ] || { echo "readme: docs/by-hand.md has no commands after '$2'" >&2; exit 1; }
+}
+
+provision() {  # the README's commands after the build; this system reaches the hosts through the network of host1
+    local commands
+    commands=$(sed -n '/^sudo make release/,/^```/p' README.md | sed '1d;$d')
+    grep '^weave provision' <<< "$commands"
+    nsenter --target="${init[host1]}" --net bash -exc "$commands" < /dev/null
 }
 
 wait_for() {
@@ -120,10 +128,15 @@ remove_package() {  # remove_package HOST, as docs/install.md and docs/tutorial.
 
 export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq
-apt-get install -y -qq --no-install-recommends systemd systemd-sysv iproute2 iputils-ping >/dev/null
+apt-get install -y -qq --no-install-recommends systemd systemd-sysv iproute2 iputils-ping openssh-server sudo >/dev/null
 apt-get install -y -qq --no-install-recommends --download-only python3-venv nftables kmod >/dev/null
 echo 'Acquire::Retries "0";' > /etc/apt/apt.conf.d/offline
 printf '192.0.2.1 host1\n192.0.2.2 host2\n' >> /etc/hosts
+echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";' > /etc/apt/apt.conf.d/unattended
+mkdir -p ~/.ssh
+ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
+cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys
+echo "host1,host2 $(cat /etc/ssh/ssh_host_ed25519_key.pub)" > ~/.ssh/known_hosts
 touch /tmp/invitation
 boot host1
 boot host2
@@ -133,11 +146,11 @@ for number in 1 2; do
     on host$number ip link set eth0 up
 done
 
-for _ in first again; do
-    paste host1 "On the first host"
-    paste host2 "On each additional host"
-    are_one
-done
+provision
+are_one
+paste host1 "On the first host"
+paste host2 "On each additional host"
+are_one
 remove_package host2
 
 # install.sh upgrades a host that was installed with pip by the wheel.

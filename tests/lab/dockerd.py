@@ -139,7 +139,7 @@ class Dockerd:
     def start(self) -> None:
         """Start the daemon and wait until it answers."""
         command = [
-            *self._inside(),
+            *self.inside(),
             self._program,
             f"--data-root={self.place}/data",
             f"--exec-root={self.place}/exec",
@@ -189,12 +189,12 @@ class Dockerd:
                 os.kill(pid, signal.SIGKILL)
         self._process.wait(timeout=READY_S)
         self._process = None
-        kernel.run(*self._inside(), "sh", "-c", "umount /run/docker/netns/*; rm -rf /run/docker/netns")
+        kernel.run(*self.inside(), "sh", "-c", "umount /run/docker/netns/*; rm -rf /run/docker/netns")
         shutil.rmtree(self.place / "exec")
         (self.place / "pid").unlink()
         clear_network_state(self._host)
 
-    def _inside(self) -> list[str]:
+    def inside(self) -> list[str]:
         """Return how to run a program where the daemon runs."""
         return ["nsenter", f"--target={self._mounts.pid}", "--net", "--mount"]
 

@@ -1,6 +1,7 @@
-"""The README's Compose file, and the images of the manual's examples, built from this machine's programs."""
+"""The Compose files of the README and of Traefik, and their images, built from this machine's programs."""
 
 import re
+from textwrap import dedent
 
 from tests.lab.busybox import rootfs, rootfs_with
 from tests.lab.dockerd import Dockerd
@@ -10,6 +11,16 @@ from tests.sites.proxies import TRAEFIK
 
 TEXT = (PROJECT / "README.md").read_text(encoding="utf-8")
 [COMPOSE_FILE] = re.findall(r"```yaml\n(.*?)```", TEXT, re.DOTALL)
+
+
+def read_yaml_blocks(page: str, heading: str) -> list[str]:
+    """Return the YAML blocks in a section of a page of the manual."""
+    text = (PROJECT / "docs" / page).read_text(encoding="utf-8")
+    section = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    return [dedent(block) for block in re.findall(r"```yaml\n(.*?) *```", section, re.DOTALL)]
+
+
+[TRAEFIK_FILE] = read_yaml_blocks("sites.md", "Start Traefik")
 
 
 def add_images(*, traefik: Dockerd, web: Dockerd, db: Dockerd, authority: CertificateAuthority | None = None) -> None:

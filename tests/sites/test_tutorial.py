@@ -1,16 +1,18 @@
 """The commands of the README and of docs/tutorial.md, on lab hosts with Docker, Traefik and Redis.
 
-The installation needs systemd, so the lab connects the hosts instead. The tutorial installs with the README's
+`weave provision` needs systemd, so the lab connects the hosts instead. The tutorial installs with the README's
 commands, which tests/install/readme.sh runs, as it does the final `apt-get purge`. Here, `poweroff` cuts the host's
-links, and `scp` copies between the hosts' directories. The images are built from this machine's programs.
+links, and `ssh` enters the host's namespaces. The images are built from this machine's programs.
 """
 
 import os
 import pty
 import re
+import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -21,12 +23,13 @@ from tests.lab.world import LAB, TRUSTED
 from tests.programs import PROJECT, program
 from tests.sites import readme
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S
-from weave.lab import probes
+from weave.lab import kernel, probes
+from weave.lab.names import SWITCH
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "redis-server", "curl"), pytest.mark.timeout(600)]
 TUTORIAL = (PROJECT / "docs" / "tutorial.md").read_text(encoding="utf-8")
 HOSTS = ("h1", "h2", "h3")
-BLOCK = re.compile(r"```sh\n# on ([^\n]+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
+BLOCK = re.compile(r"```sh\n# [io]n ([^\n]+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
 VARYING = re.compile(
     r"""\d+(\.\d+){3}(:\d+)?               # an IP, and the port of a tunnel
       | \b[0-9a-f]{12}\b                   # a container's ID
@@ -36,12 +39,10 @@ VARYING = re.compile(
       | (?<=Exited\ \(0\)\ ).*\ ago""",
     re.VERBOSE,
 )
-INSTALL = "sh dist/install.sh"
+OPERATOR, CHECKOUT = "your machine", "the checkout"
 PURGE = " && apt-get purge weave"
-PRELUDE = """
-docker() { if [ "$1" = compose ]; then shift; "$COMPOSE" "$@"; else "$DOCKER" "$@"; fi; }
-scp() { source=${2#root@}; cp "$1" "$HOME/../${source/://}" "$3"; }
-"""
+SSH = 'until [ "$1" = -- ]; do shift; done; exec "$HOME/../$2/login" "$3"'
+DOCKER = 'if [ "$1" = compose ]; then shift; exec "$COMPOSE" "$@"; fi; exec "$DOCKER" "$@"'
 
 
 class Step(NamedTuple):
@@ -50,8 +51,12 @@ class Step(NamedTuple):
     expected: list[str]
 
 
+def rename_hosts(text: str) -> str:
+    return re.sub(r"\bhost(\d)", r"h\1", text)
+
+
 def read_steps(text: str) -> list[Step]:
-    blocks = BLOCK.findall(re.sub(r"\bhost(\d)", r"h\1", text))
+    blocks = BLOCK.findall(rename_hosts(text))
     return [Step(tuple(hosts.split(", ")), script, output.splitlines()) for hosts, script, output in blocks]
 
 
@@ -72,11 +77,51 @@ def has_lines(output: str, expected: list[str]) -> bool:
     return True
 
 
+def write_script(path: Path, script: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{script}\n")
+    path.chmod(0o755)
+
+
+def operator_home(hosts: DockerHosts) -> Path:
+    return hosts.docker["h1"].place.with_name("operator")
+
+
+def shell_variables(hosts: DockerHosts, host: str) -> dict[str, str]:
+    """Return the variables that a shell on a host, or on the operator's machine, has in addition to the test's."""
+    environment = hosts.net.lab.command(SWITCH if host == OPERATOR else host, [])[1]
+    home = operator_home(hosts) if host == OPERATOR else hosts.docker[host].place
+    return {
+        **{name: value for name, value in environment.items() if name.startswith("WEAVE_")},
+        "PATH": f"{operator_home(hosts)}/bin:{environment['PATH']}",
+        "HOME": str(home),
+        "DOCKER_HOST": f"unix://{home}/docker.sock",
+    }
+
+
+def add_login(hosts: DockerHosts, host: str) -> None:
+    """Give a host its own /srv, and the script by which `ssh` runs a command there."""
+    daemon = hosts.docker[host]
+    (daemon.place / "srv").mkdir()
+    kernel.run(*daemon.inside(), "mount", "--bind", str(daemon.place / "srv"), "/srv")
+    variables = [f"{name}={value}" for name, value in shell_variables(hosts, host).items()]
+    write_script(daemon.place / "login", f'exec {shlex.join([*daemon.inside(), "env", *variables])} sh -c "$1"')
+
+
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[DockerHosts]:
     with docker_hosts("tutorial", DOCKER_VERSION, hosts=HOSTS[:2]) as made:
         readme.add_images(traefik=made.docker["h1"], web=made.docker["h1"], db=made.docker["h2"])
+        write_script(operator_home(made) / "bin/ssh", SSH)
+        write_script(operator_home(made) / "bin/docker", DOCKER)
+        for host in made.docker:
+            add_login(made, host)
         yield made
+
+
+def save_compose_file(directory: Path, text: str) -> None:
+    directory.mkdir(exist_ok=True)
+    (directory / "compose.yaml").write_text(rename_hosts(text))
 
 
 def add_third_host(hosts: DockerHosts) -> None:
@@ -86,18 +131,19 @@ def add_third_host(hosts: DockerHosts) -> None:
     daemon = hosts.docker["h3"] = Dockerd(hosts.net.lab.name, "h3", place, version=DOCKER_VERSION)
     daemon.start()
     daemon.add_image()
+    add_login(hosts, "h3")
     hosts.net.agreed(*HOSTS)
 
 
 def run_in_terminal(hosts: DockerHosts, host: str, script: str) -> tuple[int, str]:
-    daemon = hosts.docker[host]
-    command, environment = hosts.net.lab.command(host, ["bash", "-c", PRELUDE + wait_for_recreations(script)])
-    environment |= {"HOME": str(daemon.place), "DOCKER_HOST": f"unix://{daemon.socket}"}
-    environment |= {"DOCKER": program("docker"), "COMPOSE": daemon.compose_program(), "COMPOSE_PROGRESS": "plain"}
-    environment |= {"NO_COLOR": "1", "COLUMNS": "200", "no_proxy": "*"}
+    argv = ["bash", "-c", f"cd\n{wait_for_recreations(script)}"]
+    command, environment = hosts.net.lab.command(SWITCH if host == OPERATOR else host, argv)
+    environment |= shell_variables(hosts, host)
+    environment |= {"DOCKER": program("docker"), "COMPOSE": hosts.docker["h1"].compose_program()}
+    environment |= {"NO_COLOR": "1", "COLUMNS": "200", "COMPOSE_PROGRESS": "plain", "no_proxy": "*"}
     reader, writer = pty.openpty()
     output = b""
-    with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=writer, stderr=writer) as shell:
+    with subprocess.Popen(command, env=environment, stdin=writer, stdout=writer, stderr=writer) as shell:
         os.close(writer)
         with suppress(OSError):  # a pseudo-terminal ends with EIO
             while data := os.read(reader, 4096):
@@ -132,17 +178,22 @@ def reconnect(hosts: DockerHosts) -> None:
 
 def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
     script = step.script
-    if script.startswith(INSTALL):
-        if host not in hosts.docker:
+    if host == CHECKOUT:
+        if "h3" in script:
             add_third_host(hosts)
     elif script == "poweroff\n":
         for other in set(HOSTS) - {host}:
             hosts.net.lab.cut(host, other)
+    elif "weave compose down" in script:  # the reader has powered host3 on again
+        reconnect(hosts)
+        succeed(hosts, host, script)
     elif PURGE in script:
-        if host == step.hosts[0]:  # the reader has powered host3 on again
-            reconnect(hosts)
         succeed(hosts, host, script.replace(PURGE, ""))
         succeed(hosts, host, "! ip link show weave")
+    elif step.expected and host == OPERATOR:  # a deployment must work at once
+        status, output = run_in_terminal(hosts, host, f"set -e\n{script}")
+        assert status == 0
+        assert has_lines(output, step.expected)
     elif step.expected:
         wait_for_lines(hosts, host, script, step.expected)
     else:
@@ -150,22 +201,21 @@ def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
 
 
 def test_the_tutorial_installs_with_the_commands_of_the_readme() -> None:
-    commands = re.findall(f"^(?:{INSTALL}|sudo make).*", TUTORIAL, re.MULTILINE)
-    assert commands
+    commands = re.findall(r"^(?:sudo make|sudo apt install \./|weave provision --).*", TUTORIAL, re.MULTILINE)
+    assert len(commands) == 3
     assert [command for command in commands if command not in readme.TEXT] == []
 
 
 def test_the_readme_works(hosts: DockerHosts) -> None:
     steps = read_steps(readme.TEXT)
-    assert sum(bool(step.expected) for step in steps) >= 2
-    for daemon in hosts.docker.values():
-        (daemon.place / "compose.yaml").write_text(readme.COMPOSE_FILE)
+    assert sum(bool(step.expected) for step in steps) >= 3
+    save_compose_file(operator_home(hosts), readme.COMPOSE_FILE)
     try:
         for step in steps:
-            run_step(hosts, step.hosts[0], step._replace(script=f"cd && {step.script}"))
+            run_step(hosts, step.hosts[0], step)
     finally:
         for host in hosts.docker:
-            succeed(hosts, host, "cd && docker compose down --timeout 0 && rm -f compose.yaml .env")
+            succeed(hosts, host, "docker compose --project-name shop down --timeout 0")
 
 
 def test_the_tutorial_works(hosts: DockerHosts) -> None:
@@ -173,6 +223,7 @@ def test_the_tutorial_works(hosts: DockerHosts) -> None:
     steps = read_steps(TUTORIAL.partition("\n## 2. ")[2])
     assert sum(bool(step.expected) for step in steps) >= 6
     assert PURGE in steps[-1].script
+    save_compose_file(operator_home(hosts) / "edge", readme.TRAEFIK_FILE)
     for step in steps:
         for host in step.hosts:
             run_step(hosts, host, step)
