@@ -131,7 +131,8 @@ class PolicyCoverageChecker:
             if addresses and (ungoverned := select_ungoverned_links(links, governed)):
                 policies = await self._npc_client.list_policy_names_selecting_ip(addresses[0])
                 name = container_display_name(container, names)
-                findings += ungoverned_link_findings(status.nickname, name, ungoverned, policies)
+                bypasses = ungoverned_link_findings(status.nickname, name, ungoverned, policies)
+                findings += [bypass.affecting(container) for bypass in bypasses]
         return findings
 
     async def _check_named_clients(self, status: RouterStatus, server: TraceEndpoint) -> list[Finding]:

@@ -315,6 +315,18 @@ def test_the_default_readings_cause_no_finding(changes: Sequence[Change]) -> Non
     assert (report["Findings"], report["Hosts"]) == ([], ["h1", "h2"])
 
 
+@pytest.mark.parametrize(
+    ("change", "affected"),
+    [
+        (runtime(container("db", network_names=("bridge",))), "db"),
+        (h1(read_links_by_container={"c1": [MACVLAN]}), "c1"),
+    ],
+    ids=["outside weave", "further interface"],
+)
+def test_a_policy_that_is_not_enforced_affects_its_container(change: Change, affected: str) -> None:
+    assert [row["Affected"] for row in run_check("", npc(), change)["Findings"]] == [[affected]]
+
+
 def test_a_forwarder_is_not_blamed_for_the_drops_of_other_containers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weave.diagnosis.trace.endpoints.FORWARDER_PREFIX", "c1")
     report = run_check("", c1(read_forwarded_packet_count=12), h1(source_guard_drop_count=12))

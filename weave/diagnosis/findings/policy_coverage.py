@@ -71,7 +71,7 @@ def outside_weave_finding(host: str, container: RuntimeContainer, networks: str,
     """Return the finding for a container that `policies` select, but that has no weave interface."""
     return codes.POLICY_NOT_ENFORCED.finding(
         host, container=container.name, networks=networks, policies=abbreviate_list(policies, MAX_LISTED)
-    )
+    ).affecting(container.container_id)
 
 
 def list_sidecars(
@@ -88,7 +88,7 @@ def sidecar_finding(host: str, sidecar: RuntimeContainer, owner: RuntimeContaine
     """Return the finding for `policies` that select a sidecar, but not the owner of its network namespace."""
     return codes.POLICY_MISSES_SHARED_NETNS.finding(
         host, container=sidecar.name, owner=owner.name, policies=abbreviate_list(policies, MAX_LISTED)
-    )
+    ).affecting(sidecar.container_id)
 
 
 def pod_label_findings(host: str, pod: RuntimeContainer, policies: Sequence[str]) -> Iterator[Finding]:

@@ -140,6 +140,15 @@ def test_down_stops_a_service_that_no_host_lists_and_names_its_anonymous_volume(
     assert containers(world, "home") == {}
 
 
+def test_a_service_whose_name_looks_like_an_option_keeps_its_record_after_down(world: World) -> None:
+    services = "\nname: shop\nservices: {-n: {image: db, volumes: ['./-data:/data']}}"
+    place(world, "home: [-n]", services)
+    up(world)
+    world.weave("compose", "down", stdin=PASSWORD)
+    place(world, "home: [], vps: [-n]", services)
+    assert "-n would start on vps without its data, which is on home in /srv/weave/shop/-data" in up(world, status=1)
+
+
 def test_a_host_that_runs_the_project_must_be_listed(world: World) -> None:
     start_by_hand(world, "home", "web")
     place(world, "vps: [db, web]")

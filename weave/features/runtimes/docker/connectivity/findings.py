@@ -89,7 +89,8 @@ def container_findings(container: ListedContainer, unrecorded_endpoints: Collect
         yield lost.affecting(container.container_id)
     for endpoint, network in container.networks_by_endpoint.items():
         if endpoint in unrecorded_endpoints and parse_bridge_options(network.options) != BridgeOptions():
-            yield codes.NETWORK_OPTION_NEEDS_RESTART.finding(container=container.name, network=network.name)
+            outdated = codes.NETWORK_OPTION_NEEDS_RESTART.finding(container=container.name, network=network.name)
+            yield outdated.affecting(container.container_id)
 
 
 def docker_proxy_findings(
