@@ -3,8 +3,10 @@
 Each cluster has its own underlay. A cluster starts once, and is removed with its hosts.
 """
 
+import argparse
 import os
 import subprocess
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -14,9 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from bench.framework.harness import CannotMeasure, scratch
+from bench.framework.harness import CannotMeasure, need_root, scratch
 from bench.testbed import handmade
-from tests.lab.dockerd import IMAGE, Dockerd
+from tests.lab.dockerd import IMAGE, INSTALLED, SUITES, Dockerd
+from tests.programs import UNPACKED, describe_missing
 from weave.api.client import Client
 from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import WeaveError
@@ -35,6 +38,23 @@ PASSWORD = "bench bench bench"
 IP_RANGE = "10.32.0.0/12"
 CHECK_DEADLINE_S = 120.0
 COMPILE = "import compileall, store, weave; [compileall.compile_dir(p.__path__[0], quiet=2) for p in (store, weave)]"
+
+
+def add_docker_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that choose the versions of weave and Docker."""
+    parser.add_argument("--python", default=sys.executable, help="the interpreter whose installation of weave runs")
+    parser.add_argument("--docker", choices=(INSTALLED, *SUITES), default="28", help="the version of Docker")
+
+
+def check_docker_options(args: argparse.Namespace, *programs: str) -> None:
+    """Raise `CannotMeasure` if `--rounds` is invalid, or if the machine lacks that Docker or further `programs`."""
+    need_root()
+    if missing := describe_missing(["dockerd", "docker", *programs]):
+        raise CannotMeasure(missing)
+    if args.rounds < 1:
+        raise CannotMeasure("--rounds must be at least 1")
+    if args.docker in SUITES and not (UNPACKED / SUITES[args.docker] / "packages").exists():
+        raise CannotMeasure(f"Docker {args.docker} is not unpacked; run `scripts/programs.sh docker-{args.docker}`")
 
 
 def in_parallel(job: Callable[[T], object], arguments: Iterable[T]) -> None:
@@ -149,12 +169,21 @@ class SwarmCluster(Cluster):
 
 
 class WeaveCluster(Cluster):
-    """Routers with each other as peers. An encrypted cluster has a password, and a policy label on its servers."""
+    """Routers with each other as peers."""
 
-    def __init__(self, hosts: Mapping[int, DockerHost], python: str, *, is_encrypted: bool) -> None:
-        """`python` is the interpreter whose installation of weave runs."""
-        super().__init__(hosts, is_encrypted=is_encrypted)
-        self.server_labels = (f"weave.allow={IP_RANGE}",) if is_encrypted else ()
+    def __init__(
+        self,
+        hosts: Mapping[int, DockerHost],
+        python: str,
+        *,
+        has_password: bool,
+        has_policy: bool = False,
+        launcher: Sequence[str] = ("-m", "weave.router"),
+    ) -> None:
+        """`python` is the interpreter whose installation of weave runs, and `launcher` its arguments for a router."""
+        super().__init__(hosts, is_encrypted=has_password)
+        self.server_labels = (f"weave.allow={IP_RANGE}",) if has_policy else ()
+        self._launcher = launcher
         self._python = python
         self._routers: dict[int, subprocess.Popen[bytes]] = {}
         # An installed package has bytecode. In a checkout, the first start would compile the modules.
@@ -180,7 +209,11 @@ class WeaveCluster(Cluster):
         self._wait_until_ready(number)
 
     def daemon_pids(self, number: int) -> list[int]:
-        pids = [self.hosts[number].docker.pid]
+        return [self.hosts[number].docker.pid, *self.weave_pids(number)]
+
+    def weave_pids(self, number: int) -> list[int]:
+        """Return the PIDs of a host's router and of its other Python processes."""
+        pids = []
         interpreter = Path(f"/proc/{self._routers[number].pid}/exe")
         for pid in kernel.pids_in(self.hosts[number].netns):
             with suppress(FileNotFoundError):  # the process has exited
@@ -237,7 +270,7 @@ class WeaveCluster(Cluster):
             f"--docker={host.docker.socket}",
         )
         peers = [other.address for other in self.hosts.values() if other is not host]
-        return kernel.inside(host.netns, self._python, "-P", "-m", "weave.router", *options, *peers)
+        return kernel.inside(host.netns, self._python, "-P", *self._launcher, *options, *peers)
 
     def _spawn_router(self, number: int) -> None:
         with self._path(number, "router.log").open("ab") as log:

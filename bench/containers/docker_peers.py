@@ -3,7 +3,8 @@
 The client runs on h2 and the server on h3; h1 is Swarm's manager. Each round builds new hosts, starts both overlays
 from nothing, and measures them in turns: first encrypted, as weave is installed by default, and then unencrypted. The
 client resolves the server's name every 10 ms, and gives each connection 200 ms. Memory and idle CPU are those of h3's
-dockerd and weave's processes, minus those of a dockerd with one container on a bridge network.
+dockerd and weave's processes, minus those of a dockerd with one container on a bridge network. PSS is the anonymous
+memory of these processes, plus each mapped file once.
 
 `kill -9` hits the daemon that runs the overlay. For Swarm that is dockerd, whose next start restarts the containers;
 weave's containers keep running.
@@ -17,10 +18,11 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
+from pathlib import Path
 
 from bench.containers.docker_clusters import (
     CLIENT_HOST,
@@ -31,18 +33,18 @@ from bench.containers.docker_clusters import (
     DockerHost,
     SwarmCluster,
     WeaveCluster,
+    add_docker_options,
+    check_docker_options,
     docker_hosts,
     in_parallel,
 )
 from bench.containers.polling_client import DEADLINE_S, POLL_INTERVAL_S, NoResponse, PollingClient
-from bench.framework.harness import CannotMeasure, need_root, run
+from bench.framework.harness import CannotMeasure, run
 from bench.framework.report import AT_LEAST, AT_MOST, NO_GOAL, Result, Row, Verdict
 from bench.framework.stats import median
 from bench.testbed import iperf
-from bench.testbed.processes import precise_cpu_seconds, usage
+from bench.testbed.processes import combined_pss_mib, precise_cpu_seconds
 from bench.testbed.round_trips import echo_servers
-from tests.lab.dockerd import INSTALLED, SUITES
-from tests.programs import UNPACKED, describe_missing
 from weave.errors import WeaveError
 from weave.lab import kernel
 from weave.net.crypt.capability import probe_kernel
@@ -88,7 +90,8 @@ OUTAGES = {
     SERVER_HOST: ("`kill -9` of the daemon on the server's host: no new connection by name", "s"),
     CLIENT_HOST: ("`kill -9` of the daemon on the client's host: no new connection by name", "s"),
 }
-MEMORY = ("resident memory of a host after `weave check`, above plain Docker", "MiB")
+MEMORY = ("PSS of a host after `weave check`, above plain Docker", "MiB")
+MEMORY_WITHOUT_SLEEVE = ("  without the sleeve process, as with encryption in the kernel", "MiB")
 IDLE_CPU = ("idle CPU of a host, above plain Docker", "% of a core")
 ROWS = (
     STREAM,
@@ -101,6 +104,7 @@ ROWS = (
     *START_STEPS,
     *OUTAGES.values(),
     MEMORY,
+    MEMORY_WITHOUT_SLEEVE,
     IDLE_CPU,
 )
 RATIO_GOALS = (
@@ -151,19 +155,12 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=5, help="times that each overlay is started and measured")
     parser.add_argument("--start-only", action="store_true", help="measure only the start")
     parser.add_argument("--only", choices=list(WEAVE), help="measure only these overlays")
-    parser.add_argument("--python", default=sys.executable, help="the interpreter whose installation of weave runs")
-    parser.add_argument("--docker", choices=(INSTALLED, *SUITES), default="28", help="the version of Docker")
+    add_docker_options(parser)
 
 
 def measure(args: argparse.Namespace) -> Result:
     """Build the hosts, and measure the rounds."""
-    need_root()
-    if missing := describe_missing(["dockerd", "docker", "iperf3", "cc"]):
-        raise CannotMeasure(missing)
-    if args.rounds < 1:
-        raise CannotMeasure("--rounds must be at least 1")
-    if args.docker in SUITES and not (UNPACKED / SUITES[args.docker] / "packages").exists():
-        raise CannotMeasure(f"Docker {args.docker} is not unpacked; run `scripts/programs.sh docker-{args.docker}`")
+    check_docker_options(args, "iperf3", "cc")
     rounds = [Round() for _ in range(args.rounds)]
     for number, current in enumerate(rounds):
         for variant in [args.only] if args.only else WEAVE:
@@ -176,7 +173,8 @@ def _measure_variant(current: Round, variant: str, args: argparse.Namespace, *, 
     with ExitStack() as stack:
         hosts = stack.enter_context(docker_hosts("benchweave", HOSTS, args.docker))
         current.notes.append("Docker " + hosts[SERVER_HOST].docker.run("version", "--format={{.Server.Version}}"))
-        weave = stack.enter_context(closing(WeaveCluster(hosts, args.python, is_encrypted=is_encrypted)))
+        weave = WeaveCluster(hosts, args.python, has_password=is_encrypted, has_policy=is_encrypted)
+        stack.callback(weave.close)
         clusters: dict[str, Cluster] = {WEAVE[variant]: weave}
         if is_encrypted and probe_kernel().esp4:
             current.notes.append("Swarm's encrypted overlay cannot run, because this kernel has no ESP")
@@ -205,7 +203,7 @@ def _measure_variant(current: Round, variant: str, args: argparse.Namespace, *, 
 def _describe_installation(weave: WeaveCluster) -> str:
     return (
         f"the default installation has a password and the link mode `{'`, `'.join(weave.link_modes(SERVER_HOST))}`; "
-        f"with a policy label on the servers, their host runs {len(weave.daemon_pids(SERVER_HOST)) - 1} weave processes"
+        f"with a policy label on the servers, their host runs {len(weave.weave_pids(SERVER_HOST))} weave processes"
     )
 
 
@@ -299,11 +297,15 @@ def _measure_idle(plain: DockerHost, cluster: Cluster) -> Sample:
     before = {pid: precise_cpu_seconds(pid) for pid in (plain.docker.pid, *pids)}
     time.sleep(IDLE_S)
     cpu_percent = {pid: (precise_cpu_seconds(pid) - cpu_s) / IDLE_S * 100 for pid, cpu_s in before.items()}
-    rss_mib = {pid: usage(pid).rss_mib for pid in before}
-    return {
-        metric: sum(by_pid[pid] for pid in pids) - by_pid[plain.docker.pid]
-        for metric, by_pid in ((MEMORY, rss_mib), (IDLE_CPU, cpu_percent))
+    plain_mib = combined_pss_mib([plain.docker.pid])
+    sample = {
+        IDLE_CPU: sum(cpu_percent[pid] for pid in pids) - cpu_percent[plain.docker.pid],
+        MEMORY: combined_pss_mib(pids) - plain_mib,
     }
+    without_sleeve = [pid for pid in pids if b"weave.net.sleeve" not in Path(f"/proc/{pid}/cmdline").read_bytes()]
+    if without_sleeve != pids:
+        sample[MEMORY_WITHOUT_SLEEVE] = combined_pss_mib(without_sleeve) - plain_mib
+    return sample
 
 
 def _measure_outages(cluster: Cluster) -> Sample:

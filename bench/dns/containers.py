@@ -44,7 +44,7 @@ def measure_containers(name: str, python: str, rounds: int) -> Result:
         raise CannotMeasure(missing)
     with (
         docker_hosts(LAB, [DOCKER_HOST], DOCKER_VERSION) as hosts,
-        closing(WeaveCluster(hosts, python, is_encrypted=False)) as cluster,
+        closing(WeaveCluster(hosts, python, has_password=False)) as cluster,
         _upstream_server(),
     ):
         host = hosts[DOCKER_HOST]

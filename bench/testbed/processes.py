@@ -2,11 +2,13 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +24,8 @@ READY_DEADLINE_S = 60.0
 _TICKS = os.sysconf("SC_CLK_TCK")
 _KIB_PER_MIB = 1024
 _CPUCLOCK_SCHED = 2
+_PF_FORKNOEXEC = 0x40
+_MAPPING_START = re.compile("^[0-9a-f]+-[0-9a-f]+ ", re.MULTILINE)
 
 RECORD = """
 import atexit, sys
@@ -64,13 +68,46 @@ def usage(pid: int) -> Usage:
     return Usage(cpu_seconds(pid), rollup["Rss"] / _KIB_PER_MIB, rollup["Pss"] / _KIB_PER_MIB)
 
 
+def combined_pss_mib(pids: Iterable[int]) -> float:
+    """Return the memory of some processes together: their anonymous memory, and each mapped file once.
+
+    The kernel's PSS would divide a file among all hosts of a lab. The sum of RSS would count it for each process.
+    """
+    try:
+        return sum_mappings_kib(Path(f"/proc/{pid}/smaps").read_text() for pid in pids) / _KIB_PER_MIB
+    except OSError as exc:
+        raise CannotMeasure(f"cannot read {exc.filename}: {exc.strerror}") from exc
+
+
+def sum_mappings_kib(smaps_of_processes: Iterable[str]) -> int:
+    """Add the anonymous pages of all mappings, and the file pages of the largest mapping of each part of a file."""
+    anonymous_kib = 0
+    file_kib: Counter[tuple[str, ...]] = Counter()
+    for smaps in smaps_of_processes:
+        for mapping in _MAPPING_START.split(smaps)[1:]:
+            sizes = _fields(mapping.partition("VmFlags:")[0])
+            offset_device_inode = tuple(mapping.split(maxsplit=4)[1:4])
+            anonymous_kib += sizes["Anonymous"]
+            file_kib[offset_device_inode] = max(file_kib[offset_device_inode], sizes["Rss"] - sizes["Anonymous"])
+    return anonymous_kib + file_kib.total()
+
+
+def has_called_exec(pid: int) -> bool:
+    """Return False for a child between `vfork` and `exec`, which reports the memory of its parent."""
+    return not int(_read_stat(pid)[6]) & _PF_FORKNOEXEC
+
+
 def cpu_seconds(pid: int) -> float:
     """Return the user and system time of a living process, and of its children that ended, so far."""
+    return sum(map(int, _read_stat(pid)[11:15])) / _TICKS
+
+
+def _read_stat(pid: int) -> list[str]:
+    """Return the fields of a process's `stat` file that follow its name."""
     try:
-        after_name = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError as exc:
         raise CannotMeasure(f"process {pid} is gone") from exc
-    return sum(map(int, after_name[11:15])) / _TICKS
 
 
 def precise_cpu_seconds(pid: int) -> float:
