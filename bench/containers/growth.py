@@ -34,6 +34,7 @@ FACTOR = 10
 MILLI = 1000
 SETTLE_S = 10.0
 """New containers look for duplicates of their IPv6 addresses, and tell their multicast groups."""
+RESTARTS = 3
 PROBE = "probe"
 ATTACH, NAME_ADDED, RESTART = "attach", "name", "restart"
 ACTIONS = {ATTACH: "attach a container", NAME_ADDED: "register a DNS name", RESTART: "restart the router"}
@@ -124,10 +125,11 @@ def _one_more(lab: Lab, client: Client, rounds: int) -> dict[str, list[float]]:
         times[NAME_ADDED].append(time.perf_counter() - attached)
         times[ATTACH].append(attached - began)
         client.request_json("DELETE", "attachment", probe)
-    lab.kill("h1")
-    began = time.perf_counter()
-    lab.start("h1")
-    times[RESTART].append(time.perf_counter() - began)
+    for _ in range(RESTARTS):
+        lab.kill("h1")
+        began = time.perf_counter()
+        lab.start("h1")
+        times[RESTART].append(time.perf_counter() - began)
     return times
 
 

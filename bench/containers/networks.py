@@ -20,7 +20,7 @@ from bench.containers.attach import MILLI, Host, cni_environment, compiled, plug
 from bench.framework.harness import CannotMeasure, need_root, run, scratch
 from bench.framework.report import AT_MOST, Result, Row, Verdict
 from bench.framework.stats import interleaved
-from bench.testbed.processes import usage
+from bench.testbed.processes import has_called_exec, usage
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import namespace
@@ -32,6 +32,7 @@ GOAL = "≤ 1 ms; ≤ 50 ms"
 LAB = "benchnetworks"
 PODS = 50
 ALONE, PLAIN, SELECTING, DIRECT = "a container", "a pod", "a pod with macvlan", "macvlan called directly"
+MEMORY_SAMPLES = 5
 SAMPLE_S = 0.01
 
 
@@ -54,13 +55,13 @@ def measure(args: argparse.Namespace) -> Result:
         runtime = _Runtime(lab, plugins, place)
         runtime.tell_pods()
         times = interleaved(runtime.sides(), args.rounds)
-        before, peak = runtime.memory_of_many()
+        before, peak = zip(*(runtime.memory_of_many() for _ in range(MEMORY_SAMPLES)), strict=True)
     plain = [(a - b) * MILLI for a, b in zip(times[PLAIN], times[ALONE], strict=True)]
     added = [(a - b - c) * MILLI for a, b, c in zip(times[SELECTING], times[PLAIN], times[DIRECT], strict=True)]
     rows = [Row.of(f"ADD of {side}", [value * MILLI for value in values], "ms") for side, values in times.items()]
     rows += [
-        Row("memory of the router and its plugins", before, "MiB"),
-        Row(f"the same while {PODS} pods start", peak, "MiB"),
+        Row.of("memory of the router and its plugins", before, "MiB"),
+        Row.of(f"the same while {PODS} pods start", peak, "MiB"),
     ]
     return Result(
         NAME,
@@ -82,9 +83,9 @@ def measure(args: argparse.Namespace) -> Result:
                 "ms",
                 what="additional time for a secondary `macvlan` interface, compared with that plugin alone",
             ),
-            Verdict(
+            Verdict.of(
                 "memory",
-                peak - before,
+                [during - idle for idle, during in zip(before, peak, strict=True)],
                 100,
                 AT_MOST,
                 "MiB",
@@ -167,7 +168,8 @@ def _memory(pid: int) -> float:
     total = 0.0
     for process in [pid, *_descendants(pid)]:
         try:
-            total += usage(process).own_mib
+            if has_called_exec(process):
+                total += usage(process).own_mib
         except (CannotMeasure, KeyError, OSError):  # the process has exited
             continue
     return total
