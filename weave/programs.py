@@ -8,8 +8,12 @@ INTERRUPTED = 130
 """The conventional exit status after SIGINT."""
 
 
-def _run_module_main(module: str) -> NoReturn:
+def _run_module_main(module: str, *, defers_openssl: bool = True) -> NoReturn:
     try:
+        if defers_openssl:
+            from weave.system.imports import defer_openssl_imports
+
+            defer_openssl_imports()
         sys.exit(import_module(module).main())
     except KeyboardInterrupt:
         raise SystemExit(INTERRUPTED) from None
@@ -17,7 +21,7 @@ def _run_module_main(module: str) -> NoReturn:
 
 def kube() -> NoReturn:
     """Run `weave-kube`, the agent of a Kubernetes node."""
-    _run_module_main("weave.kube.main")
+    _run_module_main("weave.kube.main", defers_openssl=False)  # it always uses TLS
 
 
 def npc() -> NoReturn:

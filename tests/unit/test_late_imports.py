@@ -37,6 +37,7 @@ UNUSED = (
 """Modules that a router imports only for a password, or when the host uses their feature."""
 UNUSED_BY_DAEMONS = ("click", "prometheus_client", "rich", "urllib.request", "yaml")
 HAS_BUILT_IN_HASHES = bool(find_spec("_sha2") or find_spec("_sha256"))
+OPENSSL = {"ssl", "_hashlib"} if HAS_BUILT_IN_HASHES else {"ssl"}
 
 
 def late_imports(path: Path) -> Iterator[tuple[str, str]]:
@@ -80,7 +81,7 @@ def run_help(program: str) -> str:
 def test_a_router_loads_only_what_every_host_needs() -> None:
     modules = loaded_modules("import weave.router.__main__, weave.router.router")
     assert {"trio", "json"} <= modules
-    assert modules & {*UNUSED, *UNUSED_BY_DAEMONS, "ssl", *(["_hashlib"] if HAS_BUILT_IN_HASHES else [])} == set()
+    assert modules & {*UNUSED, *UNUSED_BY_DAEMONS, *OPENSSL} == set()
 
 
 def test_the_agent_loads_only_what_every_node_needs() -> None:
@@ -92,6 +93,21 @@ def test_the_agent_loads_only_what_every_node_needs() -> None:
 def test_the_policy_controller_loads_only_what_every_node_needs() -> None:
     modules = loaded_modules(f"{run_help('npc')}import weave.npc.status, weave.npc.source.kubernetes")
     assert modules & {*UNUSED_BY_DAEMONS, "cryptography", "difflib"} == set()
+
+
+@pytest.mark.parametrize("program", ["npc", "sleeve"])
+def test_a_daemon_starts_without_openssl(program: str) -> None:
+    assert loaded_modules(run_help(program)) & OPENSSL == set()
+
+
+@pytest.mark.parametrize("module", ["weave.net.sleeve.main"])
+def test_a_child_process_of_the_router_starts_without_openssl(module: str) -> None:
+    modules = loaded_modules(
+        "import contextlib, runpy\nsys.argv[1:] = []\n"
+        f"with contextlib.suppress(SystemExit, IndexError): runpy.run_module({module!r}, run_name='__main__')"
+    )
+    assert "hashlib" in modules
+    assert modules & OPENSSL == set()
 
 
 def test_a_router_loads_ssl_at_its_first_use() -> None:

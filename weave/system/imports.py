@@ -30,15 +30,22 @@ def is_package_replaced() -> bool:
     return _package_file_identity() != _PACKAGE_AT_START
 
 
-def defer_openssl_imports() -> None:
-    """Save 4 MiB in a process that rarely uses TLS. Call this before importing any dependency.
+def use_built_in_hashes() -> None:
+    """Save 3 MiB by keeping `hashlib` and `hmac` from loading OpenSSL. Call this before importing either.
 
-    `cryptography` has its own copy of OpenSSL. trio imports `ssl`, and `hashlib` imports `_hashlib`; both load the
-    system's OpenSSL. Without `_hashlib`, `hashlib` and `hmac` use Python's built-in hash functions. Some builds of
-    Python omit these functions, and keep `_hashlib`.
+    Without `_hashlib`, both use Python's built-in hash functions. Some builds of Python omit these functions, and keep
+    `_hashlib`.
     """
     if find_spec("_sha2") or find_spec("_sha256"):
         sys.modules.setdefault("_hashlib", None)  # type: ignore[arg-type]
+
+
+def defer_openssl_imports() -> None:
+    """Save 4 MiB in a process that uses trio, and rarely TLS. Call this before importing any dependency.
+
+    trio imports `ssl`, which loads the system's OpenSSL. `cryptography` has its own copy.
+    """
+    use_built_in_hashes()
     spec = None if "ssl" in sys.modules else find_spec("ssl")
     if spec is None:
         return
