@@ -101,6 +101,10 @@ class Allocators:
         for service in self._ipam_by_ip_version.values():
             await service.release(ident)
 
+    def start_release(self, ident: str, address: IPAddress) -> None:
+        """Release an address without waiting for the disk. The release is durable before any later allocation."""
+        self._ipam_for_ip_version(address.version).start_release(ident, address)
+
     async def prime(self) -> None:
         """Wait until the peers have agreed how to divide every IPAM range; may block forever."""
         for service in self._ipam_by_ip_version.values():

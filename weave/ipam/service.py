@@ -170,6 +170,11 @@ class IpamService:
         self._require_writable_store(is_known=not self.lookup(ident))
         await self._submit_and_wait(lambda core, request, now: core.release(request, ident, address, now))
 
+    def start_release(self, ident: str, address: IPAddress) -> None:
+        """Release an address without waiting for the disk. The release is durable before any later allocation."""
+        self._require_writable_store()
+        self._submit(lambda core, request, now: core.release(request, ident, address, now))
+
     async def prime(self) -> None:
         """Wait until the peers have agreed how to divide the IPAM range; may block forever."""
         await self._submit_and_wait(IpamCore.prime)

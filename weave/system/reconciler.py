@@ -28,6 +28,9 @@ MAX_BACKOFF_S = 10.0
 """The maximum retry backoff, which bounds the delay until an operator's fix takes effect."""
 MAX_DEFERRAL_S = 2.0
 """The longest time for which `defer_reconcilers` delays a pass."""
+BURST_DEBOUNCE_S = 2.0
+"""The debounce with which the containers of a Compose project share one pass. It is not for a pass that protects a
+container, or that its first connection needs."""
 
 _running: trio.lowlevel.RunVar[tuple["Reconciler", ...]] = trio.lowlevel.RunVar("reconcilers", default=())
 

@@ -130,6 +130,11 @@ class AddressManager:
                     await self.claim(owner_id, interface)
                 return interface
 
+    async def allocate_provisionally(self, owner_id: str, request: AddressRequest) -> IPInterface:
+        """Allocate an address without waiting for the disk. A crash may lose it, so an attach must claim it again."""
+        reservation = self.reserve_ip(owner_id, request)
+        return reservation.decided or await reservation.settled()
+
     async def claim(self, owner_id: str, interface: IPInterface) -> None:
         """Assign this address to `owner_id`; raise `Conflict` if another container has it."""
         self._validate_static_ip(owner_id, interface)

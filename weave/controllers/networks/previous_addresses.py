@@ -197,10 +197,10 @@ class PreviousAddressStore:
         await self._commit(changes)
 
     async def reallocate_previous_ip(self, owner_id: str, address: IPAddress, subnet: IPNetwork) -> IPInterface | None:
-        """Allocate a previous IP again; return None if the IP is in use."""
+        """Allocate a previous IP provisionally; return None if the IP is in use."""
         with trio.move_on_after(CLAIM_TIMEOUT_S), suppress(Conflict):
             request = StaticIpRequest(parse_ip_interface(f"{address}/{subnet.prefixlen}"))
-            return await self._address_manager.allocate(owner_id, request)
+            return await self._address_manager.allocate_provisionally(owner_id, request)
         return None
 
     def _prefer(self, name: str, addresses: Sequence[IPAddress]) -> list[Change]:

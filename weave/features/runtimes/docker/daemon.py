@@ -6,7 +6,7 @@ breaker blocks further queries until the daemon responds again.
 """
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,10 +34,6 @@ TIMEOUT_S = 1.0
 SERVING_TIMEOUT_S = 5.0
 """The query timeout for a daemon that serves its API. After a timeout, a container starts without its labels and its
 gateway, which a busy host must not cause."""
-LOCKED_S = 0.05
-"""The extra latency of an inspect request that indicates a starting container, which Docker keeps locked."""
-MAX_INSPECTED = 64
-"""The maximum number of containers that are inspected to find the starting container."""
 MAX_CONFIG_BYTES = 4 << 20
 UNRESPONSIVE_INTERVAL_S = 0.5
 """The poll interval for a daemon that has stopped responding."""
@@ -331,29 +327,6 @@ class DockerDaemon:
                 self.on_joining(joining, network)
                 return joining
         return None
-
-    async def find_starting_containers(self, names: Collection[str]) -> frozenset[str]:
-        """Return the containers in `names` that Docker is starting right now.
-
-        Docker locks a container while starting it. So a container counts as starting if a request to inspect it blocks.
-        """
-        blocked = set(sorted(names)[:MAX_INSPECTED])
-
-        async def request(name: str) -> None:
-            with suppress(EnvironmentFailure):
-                await self.engine.call("GET", "containers", name, "json")
-            blocked.discard(name)
-
-        with trio.move_on_after(TIMEOUT_S):
-            async with trio.open_nursery() as nursery:
-                for name in sorted(blocked):
-                    nursery.start_soon(request, name)
-                await self.engine.call("GET", "version")
-                with trio.move_on_after(LOCKED_S):
-                    while blocked:  # noqa: ASYNC110 - the tasks above remove the names that Docker has returned
-                        await trio.sleep(LOCKED_S / 10)
-                nursery.cancel_scope.cancel()
-        return frozenset(blocked)
 
 
 def parse_network_info(description: Mapping[str, Any]) -> DockerNetworkInfo:

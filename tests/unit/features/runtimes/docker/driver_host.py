@@ -43,6 +43,7 @@ class FakeEngine:
         self.created: list[object] = []
         self.info: dict[str, object] = {}
         self.locked: set[str] = set()
+        self.inspected: list[str] = []
         self.is_silent = False
 
     async def find_container_by_endpoint(self, _network: str, _endpoint: str) -> JoiningContainer:
@@ -62,6 +63,10 @@ class FakeEngine:
     async def inspect(self, *_segments: str, **_options: object) -> dict[str, object]:
         return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": 0}, "NetworkSettings": {}}
 
+    async def negotiate_api_version(self) -> str:
+        await self.call("GET", "_ping")
+        return "1.41"
+
     async def call(
         self, method: str, *segments: str, query: object = None, body: object = None, deadline_s: float = 5.0
     ) -> object:
@@ -69,6 +74,8 @@ class FakeEngine:
         if self.is_silent:
             await trio.sleep(deadline_s)
             raise RequestTimeout("no answer")
+        if segments[0] == "containers" and segments[1] != "json":
+            self.inspected.append(segments[1])
         with trio.move_on_after(deadline_s) as timeout:
             await poll_until(lambda: segments[0] != "containers" or segments[1] not in self.locked, 0.01)
         if timeout.cancelled_caught:

@@ -10,11 +10,11 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import fake_host
 from tests.unit.features.runtimes.docker.driver_host import ENDPOINT, POOL, FakeEngine, call, made
 from weave.errors import EnvironmentFailure
-from weave.features.runtimes.docker.driver.network import PUBLISH_DELAY_S
 from weave.features.runtimes.docker.driver.policy_labels import inherit_policy_labels
 from weave.features.runtimes.docker.engine import JoiningContainer
 from weave.model.labels import LABELS_UNKNOWN, Labels
 from weave.model.policy_labels import read_policy_labels
+from weave.system.reconciler import BURST_DEBOUNCE_S
 
 INIT = {
     "com.docker.compose.project": "shop",
@@ -101,7 +101,7 @@ async def test_an_init_container_is_restricted_from_its_start(autojump_clock: Mo
         assert read_policy_labels(joined.labels) == ({"weave.allow": "", "weave.egress": ""} if is_late else POLICY)
         assert (LABELS_UNKNOWN in joined.labels) == is_late, "`weave check` reports this mark as labels-unknown"
         engine.fails_to_list = False
-        await trio.sleep(2 * PUBLISH_DELAY_S)
+        await trio.sleep(2 * BURST_DEBOUNCE_S)
         [resynced] = home.containers.attachments()
         assert read_policy_labels(resynced.labels) == POLICY
         assert LABELS_UNKNOWN not in resynced.labels

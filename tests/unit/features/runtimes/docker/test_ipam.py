@@ -19,7 +19,7 @@ from weave.controllers.networks.previous_addresses import Reservation, Reservati
 from weave.features.runtimes.docker.driver import sandboxes
 from weave.features.runtimes.docker.driver.ipam import DEFERRED, UNUSED_S
 from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS, DockerDriver
-from weave.features.runtimes.docker.driver.restart_queue import MAX_WAIT_S
+from weave.features.runtimes.docker.driver.restart_queue import MAX_TURN_S
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.names import PROVISIONAL
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
@@ -199,7 +199,34 @@ async def test_containers_that_restart_together_keep_their_ips(autojump_clock: M
         assert addresses == ["10.32.0.7/24", "10.32.0.5/24", "10.32.0.9/24"]
 
 
-@pytest.mark.parametrize(("hangs", "limit_s"), [(False, 0.2), (True, MAX_WAIT_S + 0.2)], ids=["stop", "hanging start"])
+async def test_forty_containers_keep_their_ips_however_long_they_wait(autojump_clock: MockClock) -> None:
+    async def start(_name: str) -> object:
+        await trio.sleep(1)
+        return (await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"]
+
+    last_bytes = {f"s{number}": (number,) for number in range(90, 50, -1)}
+    async with running_driver() as (_, engine, driver):
+        addresses = await stop_together(engine, driver, last_bytes, start)
+        assert addresses == [f"10.32.0.{number}/24" for (number,) in last_bytes.values()]
+
+
+async def test_the_requests_of_a_burst_share_the_inspections(autojump_clock: MockClock) -> None:
+    names = [f"s{number}" for number in range(10)]
+    async with running_driver() as (_, engine, driver):
+        engine.containers, engine.locked = [*map(listed, names)], set(names)
+        for number, name in enumerate(names, 50):
+            await driver._ipam_driver.save_addresses_for_restart(name, [[parse_ip_interface(f"10.32.0.{number}/24")]])
+        await call(driver, "IpamDriver.RequestAddress", PoolID=POOL)
+        proved_at = trio.current_time()
+        for _ in names[1:]:
+            await call(driver, "IpamDriver.RequestAddress", PoolID=POOL)
+        assert trio.current_time() == proved_at
+        assert sorted(engine.inspected) == names
+
+
+@pytest.mark.parametrize(
+    ("hangs", "limit_s"), [(False, 0.2), (True, 3 * MAX_TURN_S + 0.2)], ids=["stop", "hanging start"]
+)
 async def test_a_container_that_does_not_start_again_delays_the_others_only_briefly(
     hangs: bool, limit_s: float, autojump_clock: MockClock
 ) -> None:

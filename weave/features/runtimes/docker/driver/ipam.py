@@ -5,8 +5,11 @@
     docker run       RequestAddress   allocates an address to a temporary owner until the container joins
     docker stop      ReleaseAddress   releases the address if no container joined; otherwise `Leave` has released it
 
+No call waits for the disk, because Docker holds the network's lock. If a crash loses a provisional allocation, Docker
+may have one IP for two starting containers. `Join` claims and stores the IP, so the second container fails to start.
+
 A restarted container gets its previous address. Docker does not identify the container in `RequestAddress`, so the
-driver detects which container is starting (`Daemon.find_starting_containers`). The previous address and the static IPs
+driver detects which container is starting (`ContainerLockProbe`). The previous address and the static IPs
 of a container stay reserved for it on this host. After its removal, a new container of the same name gets the address
 if it is free. Previous addresses never keep a container from starting: a full pool reclaims them. The `RestartQueue`
 makes containers that restart together start one at a time.
@@ -34,6 +37,7 @@ from weave.controllers.networks.previous_addresses import PREVIOUS_KINDS, Reserv
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
+from weave.features.runtimes.docker.driver.container_locks import ContainerLockProbe
 from weave.features.runtimes.docker.driver.protocol import Request
 from weave.features.runtimes.docker.driver.restart_queue import RestartQueue
 from weave.logs import fields
@@ -93,6 +97,7 @@ class DockerIpamDriver:
         daemon: DockerDaemon,
         containers: AttachmentManager,
     ) -> None:
+        self.container_locks = ContainerLockProbe(daemon.engine)
         self._attachment_manager = containers
         self._address_manager = address_manager
         self._network_registry = networks.registry
@@ -100,7 +105,7 @@ class DockerIpamDriver:
         self._previous_address_store = networks.previous_addresses
         self._allocation_timeouts = networks.allocation_timeouts
         self._daemon = daemon
-        self._restart_queue = RestartQueue(daemon, self._has_previous_ips)
+        self._restart_queue = RestartQueue(daemon, self.container_locks, self._has_previous_ips)
         self._reclaim_lock = trio.Lock()
         self._awaiting_join_since: dict[str, float] = {}
         self._containers_with_static_ip: frozenset[str] = frozenset()
@@ -192,7 +197,7 @@ class DockerIpamDriver:
 
     async def _allocate_static(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
         self._subnet_allocator.check_static_ip(address, subnet)
-        return await self._address_manager.allocate(
+        return await self._address_manager.allocate_provisionally(
             _new_provisional_owner_id(), StaticIpRequest(parse_ip_interface(f"{address}/{subnet.prefixlen}"))
         )
 
@@ -203,7 +208,7 @@ class DockerIpamDriver:
 
         async def allocate() -> None:
             try:
-                allocated.append(await self._address_manager.allocate(owner_id, DynamicIpRequest(pool)))
+                allocated.append(await self._address_manager.allocate_provisionally(owner_id, DynamicIpRequest(pool)))
             finally:
                 reclaiming.cancel()
 
@@ -296,12 +301,19 @@ class DockerIpamDriver:
         several = {
             container.name for container in containers if len(container.network_names) > 1 and is_common
         } & stopped
-        candidates = last.keys() & stopped | several
-        starting = candidates & {self._starting_container_name} or (
-            await self._daemon.find_starting_containers(candidates) if candidates else set()
+        return await self._identify_starting_container(last.keys() & stopped | several, last, several)
+
+    async def _identify_starting_container(
+        self, candidates: set[str], previous_ips: Mapping[str, IPAddress], in_several_networks: set[str]
+    ) -> StartingContainerIpConfig:
+        """Return the settings of the candidate that starts. Of two or more candidates, none gets its previous IP."""
+        find_locked = self.container_locks.find_locked
+        starting = candidates & {self._starting_container_name} or await find_locked(candidates, limit=2)
+        if len(starting) > 1:
+            return StartingContainerIpConfig(None, bool(await find_locked(in_several_networks, limit=1)))
+        return StartingContainerIpConfig(
+            previous_ips.get(min(starting, default="")), bool(starting & in_several_networks)
         )
-        name = next(iter(starting)) if len(starting) == 1 else ""
-        return StartingContainerIpConfig(last.get(name), bool(starting & several))
 
     async def release_address(self, request: Request) -> Mapping[str, object]:
         """Release a container's IP if Docker never called `Join`. Otherwise `Leave` releases the IP.
@@ -309,7 +321,7 @@ class DockerIpamDriver:
         The response waits for the container's turn to restart.
         """
         address = parse_address(str(request.get("Address") or "").partition("/")[0])
-        await self.release_provisional_addresses([address])
+        self.release_provisional_addresses([address])
         for name in self._previous_address_store.list_container_names():
             if address in self._previous_address_store.list_previous_ips(name):
                 await self._restart_queue.wait_for_turn(name)
@@ -319,12 +331,11 @@ class DockerIpamDriver:
     def _has_previous_ips(self, name: str) -> bool:
         return self._list_local_ips().issuperset(self._previous_address_store.list_previous_ips(name))
 
-    async def release_provisional_addresses(self, addresses: Collection[IPAddress]) -> None:
+    def release_provisional_addresses(self, addresses: Collection[IPAddress]) -> None:
         """Release the provisional IPAM allocations of these IPs, at Docker's `Join` or after a failed start."""
         for owner, held in self.provisional_allocations():
             if held.ip in addresses:
-                with suppress(NotFound):
-                    await self._address_manager.release(owner, held.ip)
+                self._address_manager.ipam.start_release(owner, held.ip)
 
     async def release_ips_on_join_timeout(self, now: float) -> None:
         """Release the IPs of containers for which Docker never called `Join`."""

@@ -56,7 +56,7 @@ from weave.model.policy_labels import override_labels
 from weave.model.withheld_labels import public_labels
 from weave.net import Datapath
 from weave.net.naming import container_mac, validate_interface_name
-from weave.system.reconciler import Reconciler, defer_reconcilers
+from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler, defer_reconcilers
 
 log = logging.getLogger("weave.docker")
 
@@ -73,8 +73,6 @@ DRIVER_OPTIONS = "com.docker.network.generic"
 MULTICAST = "224.0.0.0/4"
 ON_LINK = 1
 """Docker's type of a route without a gateway."""
-PUBLISH_DELAY_S = 2.0
-"""The delay between a container change and the resync that publishes the running Compose services."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +174,7 @@ class DockerDriver:
             self._nursery = nursery
             self._daemon.on_connected.subscribe(self._reconciler.trigger, self._identifier.reconciler.trigger)
             await nursery.start(self._daemon.run)
+            await nursery.start(self._ipam_driver.container_locks.run)
             nursery.start_soon(self._identifier.reconciler.run)
             task_status.started()
             await self._reconciler.run()
@@ -394,7 +393,7 @@ class DockerDriver:
         async with self._connectivity.join(endpoint, settings, created.mac, options.get(PORTS)):
             ips = [address.ip for address in created.addresses]
             with self._network_controller.previous_addresses.reserve_while_joining(ips):
-                await self._ipam_driver.release_provisional_addresses(ips)
+                self._ipam_driver.release_provisional_addresses(ips)
                 attachment = await self._sandboxes.join(sandbox, endpoint, spec, temporary_ifname)
         self._run_in_background(
             self._dns_controller.intercept_dns, DOCKER_PREFIX + endpoint, attachment.mac, spec.netns
@@ -483,7 +482,7 @@ class DockerDriver:
         return next((attachment for attachment in attachments if attachment.network == DOCKER_PREFIX + endpoint), None)
 
     def _schedule_resync(self) -> None:
-        self._reconciler.trigger_at(trio.current_time() + PUBLISH_DELAY_S)
+        self._reconciler.trigger_at(trio.current_time() + BURST_DEBOUNCE_S)
 
     def _run_in_background(self, job: Callable[..., Awaitable[None]], *arguments: object) -> None:
         """Run a job in the background, after the response to the current request. Failures are logged."""

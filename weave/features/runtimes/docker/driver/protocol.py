@@ -6,6 +6,7 @@ The protocol is described at https://docs.docker.com/engine/extend/plugin_api/ a
 import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from math import inf
 
 import trio
 from starlette.responses import Response
@@ -19,7 +20,9 @@ log = logging.getLogger("weave.docker")
 
 MEDIA_TYPE = "application/vnd.docker.plugins.v1.1+json"
 DEADLINE_S = 25.0
-"""The deadline for a plugin request: below Docker's timeout of 30 s, so that Docker can show the driver's error."""
+"""The deadline for a plugin request, after which Docker shows the driver's error."""
+QUEUED_METHOD = "IpamDriver.ReleaseAddress"
+"""The request that waits in the `RestartQueue`, which has a longer deadline of its own."""
 
 Request = Mapping[str, object]
 Handler = Callable[[Request], Awaitable[Mapping[str, object]]]
@@ -64,7 +67,7 @@ async def _handle_request(
 
 async def _call_handler(method: str, handler: Handler, request: Request) -> Mapping[str, object]:
     try:
-        with trio.fail_after(DEADLINE_S):
+        with trio.fail_after(inf if method == QUEUED_METHOD else DEADLINE_S):
             return await handler(request)
     except trio.TooSlowError:
         reason = "timed out waiting for an address or for Docker; to see the reason, run `weave status` on this host"

@@ -9,20 +9,21 @@ Containers that were already stopped release nothing, so `docker compose start` 
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from math import inf
 
 import trio
 
-from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerDaemon
+from weave.features.runtimes.docker.driver.container_locks import ContainerLockProbe
 from weave.logs import fields
 from weave.system.concurrency import poll_until
 
 log = logging.getLogger("weave.docker")
 
-MAX_WAIT_S = 20.0
-"""The longest delay of a release, which is less than the deadline of a plugin request."""
+MAX_WAIT_S = 180.0
+"""The longest delay of a release. It covers 40 turns on a slow host. Docker waits for a plugin without a deadline."""
+MAX_TURN_S = 10.0
+"""The time after which a container that hangs in its stop or start no longer delays the next container."""
 POLL_INTERVAL_S = 0.01
 """The poll interval for the IPs of a starting container. Each turn takes up to this much longer."""
 RESTART_GAP_S = 0.03
@@ -32,9 +33,12 @@ RESTART_GAP_S = 0.03
 class RestartQueue:
     """Gives one stopping container at a time its turn to start again."""
 
-    def __init__(self, daemon: DockerDaemon, has_previous_ips: Callable[[str], bool]) -> None:
+    def __init__(
+        self, daemon: DockerDaemon, container_locks: ContainerLockProbe, has_previous_ips: Callable[[str], bool]
+    ) -> None:
         """`has_previous_ips` returns whether all previous IPs of the named container are allocated."""
         self._daemon = daemon
+        self._container_locks = container_locks
         self._has_previous_ips = has_previous_ips
         self._lock = trio.Lock()
         self._current_name = ""
@@ -62,12 +66,9 @@ class RestartQueue:
             nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + MAX_TURN_S
             nursery.start_soon(wait_for_ips)
-            await self._wait_until_unlocked(name)  # the stop is complete
+            await self._container_locks.wait_until_unlocked(name)  # the stop is complete
             await trio.sleep(RESTART_GAP_S)
-            await self._wait_until_unlocked(name)  # the start is complete, if there is one
+            await self._container_locks.wait_until_unlocked(name)  # the start is complete, if there is one
             nursery.cancel_scope.cancel()
-
-    async def _wait_until_unlocked(self, name: str) -> None:
-        with suppress(EnvironmentFailure):  # the container was removed or hangs, or Docker is stopping
-            await self._daemon.engine.call("GET", "containers", name, "json")
