@@ -19,6 +19,8 @@ NFNL_SUBSYS_CTNETLINK = 1
 IPCTNL_MSG_CT_NEW = 0
 IPCTNL_MSG_CT_GET = 1
 IPCTNL_MSG_CT_DELETE = 2
+IPCTNL_MSG_CT_GET_STATS = 5
+CTA_STATS_GLOBAL_ENTRIES = 1
 CTA_TUPLE_ORIG = 1
 CTA_TUPLE_REPLY = 2
 CTA_STATUS = 3
@@ -132,6 +134,16 @@ class NatEntry(NamedTuple):
     def is_tcp_with_reply(self) -> bool:
         """Return whether this is a TCP connection that its server has answered, which cannot move to another server."""
         return self.has_seen_reply and self.protocol == IPPROTO_TCP
+
+
+def get_entry_count() -> Message:
+    """Request the number of conntrack entries in the socket's network namespace."""
+    return Message(_message_type(IPCTNL_MSG_CT_GET_STATS), 0, GENERIC.pack(0, 0, 0))
+
+
+def read_entry_count(body: bytes) -> int:
+    """Decode the reply to `get_entry_count`."""
+    return int.from_bytes(read_attributes(body, GENERIC.size)[CTA_STATS_GLOBAL_ENTRIES])
 
 
 def dump_entries(*, has_dnat: bool | None = None) -> Message:

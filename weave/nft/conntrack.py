@@ -17,7 +17,15 @@ import trio
 
 from weave.model.addresses import IPAddress
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import NatEntry, delete_entry, dump_entries, read_entry, read_packed_tuple_ips
+from weave.netlink.conntrack import (
+    NatEntry,
+    delete_entry,
+    dump_entries,
+    get_entry_count,
+    read_entry,
+    read_entry_count,
+    read_packed_tuple_ips,
+)
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.system.reconciler import Reconciler
 
@@ -65,6 +73,8 @@ def delete_entries(netlink: Netlink, entries: Iterable[NatEntry]) -> None:
 
 def delete_stale(netlink: Netlink, test: StaleEntryFilter) -> None:
     """Delete the stale conntrack entries of the socket's network namespace."""
+    if not read_entry_count(netlink.query(get_entry_count(), "count conntrack entries")):
+        return  # a dump walks the hash table of all namespaces, which takes 10 ms for each new container
     entries = read_entries(netlink, addresses=test.involved_addresses, has_dnat=test.has_dnat)
     delete_entries(netlink, filter(test.is_stale, entries))
 

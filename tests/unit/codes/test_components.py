@@ -213,7 +213,7 @@ async def test_problems_that_the_kubernetes_agent_reports(code: str, verdict: Se
 
 async def test_a_service_label_without_a_port() -> None:
     labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), AsyncHook())
-    await labels.handle_event(ContainerEvent("start", CONTAINER))
+    await labels.handle_event(ContainerEvent("start", CONTAINER, attribute_keys=frozenset(["weave.service"])))
     unused: dict[str, Any] = {field.name: None for field in fields(DockerIntegration)}
     docker = DockerIntegration(**unused | {"service_labels": labels, "hairpin_rule": HairpinRule(is_enabled=False)})
     assert_replayed("service-label-invalid", BROKEN, docker.component.warnings())

@@ -17,7 +17,12 @@ from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
 from weave.errors import LocalError
 from weave.hooks import Hook
-from weave.model.foreign_interfaces import ForeignInterface, drop_duplicate_addresses, select_valid_addresses
+from weave.model.foreign_interfaces import (
+    DOCKER_GATEWAY,
+    ForeignInterface,
+    drop_duplicate_addresses,
+    select_valid_addresses,
+)
 from weave.net.host import inspection
 from weave.net.host.bridges import find_private_runtime_bridges
 from weave.net.host.namespace import namespace
@@ -30,7 +35,8 @@ from weave.netlink.replies import NetworkDevice, read_link, read_namespace_id
 from weave.system.reconciler import Reconciler
 
 SETTLE_S = 2.0
-"""For this long, a new interface is read again with backoff: CNI plugins add the IPs after the link is up."""
+"""For this long, a new interface is read again with backoff: CNI plugins add the IPs after the link is up. Docker adds
+all IPs before."""
 MIN_POLL_INTERVAL_S = 0.02
 RESYNC_S = 60.0
 """The kernel does not notify the host of IP changes in a container, such as those of SLAAC."""
@@ -191,7 +197,8 @@ class ForeignInterfaceTracker:
             return None
         identified_at = now if known is None else known.identified_at
         age_s = now - identified_at
-        return _TrackedPort(interface, identified_at, None if age_s > SETTLE_S else now + age_s + MIN_POLL_INTERVAL_S)
+        is_settled = age_s > SETTLE_S or (bridge.name == DOCKER_GATEWAY and bool(interface.addresses))
+        return _TrackedPort(interface, identified_at, None if is_settled else now + age_s + MIN_POLL_INTERVAL_S)
 
     def _publish_bridges(self, bridges: frozenset[str]) -> None:
         if bridges != self.runtime_bridges:

@@ -54,6 +54,7 @@ class BridgeNameTracker:
         while self._stale_containers and self._daemon.is_serving_api():
             container = next(iter(self._stale_containers))
             del self._stale_containers[container]
+            before = self._names_by_container.get(container)
             try:
                 await self._inspect_container(container)
             except NoSuchObject:
@@ -61,7 +62,8 @@ class BridgeNameTracker:
             except BaseException:
                 self._stale_containers[container] = None
                 raise
-            self._network_controller.dns_interceptor.invalidate_container_networks()
+            if self._names_by_container.get(container) != before:
+                self._network_controller.dns_interceptor.invalidate_container_networks()
 
     async def _inspect_container(self, container: str) -> None:
         description = await self._daemon.engine.inspect("containers", container, "json", deadline_s=START_DEADLINE_S)

@@ -48,6 +48,8 @@ class ContainerEvent:
     """The container's id; empty for a network event without a container."""
     network: str = ""
     """The network's id, in a network event."""
+    attribute_keys: frozenset[str] = frozenset()
+    """The keys of a container event's attributes, which include the container's labels. They save an inspection."""
 
 
 class DockerEventWatcher:
@@ -143,7 +145,7 @@ def parse_event(line: bytes) -> ContainerEvent:
     with translate_parse_errors("an event"):
         event = json.loads(line)
         kind = str(event["Action"]).partition(":")[0]  # as in `health_status: unhealthy`
+        actor = event["Actor"]
         if event.get("Type") == "network":
-            actor = event["Actor"]
             return ContainerEvent(f"network-{kind}", str(actor["Attributes"].get("container", "")), str(actor["ID"]))
-        return ContainerEvent(kind, str(event["Actor"]["ID"]))
+        return ContainerEvent(kind, str(actor["ID"]), attribute_keys=frozenset(actor.get("Attributes") or ()))

@@ -83,7 +83,8 @@ class DockerSecondaryNetworks:
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Create the secondary interfaces of a container that has started, or delete those of a removed container."""
-        if event.action == "start":
+        has_stored_interfaces = any(container == event.container for container, _ in self._stored_interfaces)
+        if event.action == "start" and (LABEL in event.attribute_keys or has_stored_interfaces):
             await self._connect_container(event.container)
         elif event.action == "destroy":
             await self._secondary_interfaces.remove(event.container, owner="")

@@ -27,7 +27,7 @@ class ServiceLabelController:
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Define the service of a container that started."""
-        if event.action == "start":
+        if event.action == "start" and LABEL in event.attribute_keys:
             await self.define_service_from_label(event.container)
         elif event.action == "destroy":
             self._labelled_services.forget(event.container)

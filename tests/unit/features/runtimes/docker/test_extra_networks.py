@@ -61,7 +61,7 @@ async def start(directory: Path, label: str | None) -> FakeExtras:
 
     await secondary_networks.handle_event(ContainerEvent("rename", CONTAINER))
     assert extras.made == []
-    await secondary_networks.handle_event(ContainerEvent("start", CONTAINER))
+    await secondary_networks.handle_event(ContainerEvent("start", CONTAINER, attribute_keys=frozenset([LABEL])))
     await secondary_networks.connect_labelled_containers()
     return extras
 

@@ -14,6 +14,8 @@ from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.service_labels import ServiceLabelController
 from weave.model.addresses import parse_network
 
+STARTED = ContainerEvent("start", CONTAINER, attribute_keys=frozenset([LABEL]))
+
 
 async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:
     """Start the container, then have the daemon answer again; return what was defined."""
@@ -26,7 +28,7 @@ async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:
 
     await services.handle_event(ContainerEvent("rename", CONTAINER))
     assert not defined
-    await services.handle_event(ContainerEvent("start", CONTAINER))
+    await services.handle_event(STARTED)
     await services.define_labelled_services()
     return defined
 
@@ -47,7 +49,7 @@ async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:
 
 async def test_a_label_without_effect_is_a_warning_until_the_container_is_removed() -> None:
     labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), None)  # type: ignore[arg-type]
-    await labels.handle_event(ContainerEvent("start", CONTAINER))
+    await labels.handle_event(STARTED)
     assert "weave.service='shop' of container c0ffeec0ffee has no effect" in labels.warnings()[0].cause
     await labels.handle_event(ContainerEvent("destroy", CONTAINER))
     assert not labels.warnings()

@@ -47,7 +47,7 @@ from weave.features.runtimes.docker.events import HEALTH_STATUS, ContainerEvent
 from weave.model.addresses import IPAddress, ip_interface, mac_bytes
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.model.runtime_containers import PublishedPort, RuntimeContainer
-from weave.system.reconciler import Reconciler
+from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler
 
 DEBOUNCE_S = 1.0
 """The delay before Docker is queried for the findings. It keeps the queries out of the recreation of a network."""
@@ -169,7 +169,8 @@ class ConnectivityController:
             self._poll_until = trio.current_time() + SETTLE_S
             self._reconciler.trigger_at(trio.current_time())
         elif event.action != HEALTH_STATUS:
-            self._reconciler.trigger()
+            delay_s = DEBOUNCE_S if self._records.endpoints else BURST_DEBOUNCE_S
+            self._reconciler.trigger_at(trio.current_time() + delay_s)
 
     async def handle_connected(self) -> None:
         """Query a Docker daemon that has begun to serve its API."""

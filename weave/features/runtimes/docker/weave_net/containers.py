@@ -21,7 +21,7 @@ from weave.features.runtimes.docker.weave_net.record import TakeoverRecord, read
 from weave.hooks import AsyncHook
 from weave.model.addresses import IPInterface
 from weave.net.weave_net.devices import container_veth_names
-from weave.system.reconciler import Reconciler
+from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler
 from weave.system.text_files import read_file
 
 MAX_RESOLV_CONF_BYTES = 64 << 10
@@ -41,7 +41,10 @@ class WeaveNetContainers:
     ) -> None:
         self.on_dns_address_found = AsyncHook[[IPInterface]]()
         self.reconciler = Reconciler(
-            "weave-net-containers", self._reconcile, impact="the containers of Weave Net are not checked"
+            "weave-net-containers",
+            self._reconcile,
+            impact="the containers of Weave Net are not checked",
+            debounce_s=BURST_DEBOUNCE_S,
         )
         self._store = store
         self._daemon = daemon
