@@ -175,7 +175,7 @@ test-without-root: setup-check
 test-without-labs: setup
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS)" -n 2 --dist worksteal
 
-ci:              ## what CI runs; PART=NAME runs one part. A test that cannot run fails (needs root and micromamba, and 45 minutes)
+ci:              ## what CI runs; PART=NAME runs one part. A test that cannot run fails (needs root and micromamba, and 40 minutes)
 	@.ci/run $(PART)
 
 ci-parts:        ## list the parts of `make ci`

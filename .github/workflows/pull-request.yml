@@ -48,12 +48,12 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       # User-mode Linux is built only if the runner's kernel lacks WireGuard or ESP.
       - id: kernel
-        if: matrix.part == 'wan'
+        if: matrix.part == 'wan' || matrix.part == 'tunnels'
         run: |
           key=$(scripts/uml.sh --key)
           echo "key=$key" >> "$GITHUB_OUTPUT"
       - uses: actions/cache@v4
-        if: matrix.part == 'wan'
+        if: matrix.part == 'wan' || matrix.part == 'tunnels'
         with:
           path: ~/.cache/weave
           key: ${{ steps.kernel.outputs.key }}

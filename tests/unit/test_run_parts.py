@@ -113,8 +113,10 @@ def test_only_the_stage_of_the_guest_leaves_the_last_core_free() -> None:
 
 
 def test_lint_and_make_test_come_first() -> None:
-    parts = sorted(read_parts(TABLE["ci"]).values(), key=lambda part: part.stage)
-    assert [part.name for part in parts if part.lane == "main" and not part.prepares][:2] == ["lint", "test"]
+    parts = read_parts(TABLE["ci"])
+    stage = max(parts["lint"].stage, parts["test"].stage)
+    early = {part.name for part in parts.values() if part.stage <= stage and not part.prepares}
+    assert early == {"docs", "lint", "test"}
 
 
 def test_every_nightly_part_runs_within_a_week() -> None:
