@@ -41,6 +41,8 @@ _TYPE_OFFSET, _FAMILY_OFFSET, _IFINDEX_OFFSET = 4, 16, 20
 """The offsets of `nlmsg_type`, `ndm_family` and `ndm_ifindex` in a neighbour notification."""
 _PORT_ID_OFFSET, _PREFIX_LENGTH_OFFSET = 12, 17
 """The offsets of `nlmsg_pid`, and of `rtm_dst_len` in a route notification."""
+_DESTINATION_OFFSET = 40
+"""The offset of the value of RTA_DST, which follows RTA_TABLE in a route notification."""
 _FLAGS_OFFSET, _CHANGED_FLAGS_OFFSET, _NAME_OFFSET = 24, 28, 32
 """The offsets of `ifi_flags`, `ifi_change` and the first attribute, IFLA_IFNAME, in a link notification."""
 _WHOLE_MESSAGE = 0xFFFFFFFF
@@ -138,16 +140,23 @@ def ignore_changes_by(listener: socket.socket, port_id: int) -> None:
     )
 
 
-def ignore_routes_except_default(listener: socket.socket) -> None:
-    """Ask the kernel to drop the notifications of routes with a prefix. Each new veth pair adds such a route."""
+def ignore_routes_except_default_and_global_ipv6(listener: socket.socket) -> None:
+    """Ask the kernel to drop the notifications of routes with a prefix, unless it is IPv6 and in `::/2`.
+
+    Each new veth pair adds link-local and multicast routes.
+    """
     _try_attach_filter(
         listener,
         [
             (LOAD_HALF, 0, 0, _TYPE_OFFSET),
             (JUMP_IF_EQUAL, 1, 0, socket.htons(RTM_NEWROUTE)),
-            (JUMP_IF_EQUAL, 0, 2, socket.htons(RTM_DELROUTE)),
+            (JUMP_IF_EQUAL, 0, 6, socket.htons(RTM_DELROUTE)),
             (LOAD_BYTE, 0, 0, _PREFIX_LENGTH_OFFSET),
-            (JUMP_IF_EQUAL, 0, 1, 0),
+            (JUMP_IF_EQUAL, 4, 0, 0),
+            (LOAD_BYTE, 0, 0, _FAMILY_OFFSET),
+            (JUMP_IF_EQUAL, 0, 3, socket.AF_INET6),
+            (LOAD_BYTE, 0, 0, _DESTINATION_OFFSET),
+            (JUMP_IF_SET, 1, 0, 0b1100_0000),
             (RETURN, 0, 0, _WHOLE_MESSAGE),
             (RETURN, 0, 0, 0),
         ],

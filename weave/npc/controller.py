@@ -405,7 +405,10 @@ class PolicyController:
             can_list_services=self.policy_store.source_health.can_list_services,
             subnets=subnets_of(endpoints) if self.pod_source is PodSource.CONTAINERS else (),
         )
-        return self._input_builder.build(known, endpoints, hosts.hosts, self.endpoint_store.host_network)
+        host_network = self.endpoint_store.host_network
+        if not hosts.is_complete:  # `@internet` would include the public IPs of the missing hosts
+            host_network = replace(host_network, local_networks=None)
+        return self._input_builder.build(known, endpoints, hosts.hosts, host_network)
 
     def _build_compiler_input(self, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""

@@ -108,6 +108,8 @@ class HostNetwork:
     is_reported: bool = False
     """False with the router of an earlier release, which identifies no bridge port."""
     bridge_services: BridgeServices = ()
+    local_networks: tuple[IPNetwork, ...] | None = None
+    """weave's ranges and the host's public on-link prefixes; None if the router has not reported them."""
 
 
 def subnets_of(endpoints: Sequence[NetworkEndpoint]) -> list[IPNetwork]:
@@ -141,16 +143,18 @@ def parse_host_network(value: object) -> HostNetwork:
     """Parse the host's own network in the response to `GET /endpoints`. Routers of earlier releases omit it."""
     try:
         assert isinstance(value, Mapping)
+        networks = value.get("local_networks")
         return HostNetwork(
             tuple(map(foreign_interface_from_json, value.get("foreign_interfaces", ()))),
             tuple(ip_address(str(text)) for text in value.get("resolvers", ())),
             "foreign_interfaces" in value,
             bridge_services_from_json(value.get("bridge_services", ())),
+            None if networks is None else tuple(ip_network(str(text)) for text in networks),
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(
-            f"the router sent an invalid interface or resolver ({exc!r}); run the same version of the router and "
-            "weave-npc"
+            f"the router sent an invalid interface, resolver or network ({exc!r}); run the same version of the router "
+            "and weave-npc"
         ) from exc
 
 

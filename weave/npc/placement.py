@@ -30,9 +30,10 @@ from weave.api.text.ids import short_id
 from weave.model.addresses import IPAddress
 from weave.model.bridge_services import BridgeServices
 from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.internet import select_public_networks
 from weave.model.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
 from weave.model.policy_labels import has_policy_labels, override_labels
-from weave.npc.endpoints import ContainerKey, HostNetwork, MeshHost, NetworkEndpoint
+from weave.npc.endpoints import ContainerKey, HostNetwork, MeshHost, NetworkEndpoint, subnets_of
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
 from weave.npc.policy.manifests import NAME_LABEL
@@ -41,6 +42,7 @@ from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterSnapshot,
     HostDns,
+    LocalNetworks,
     Namespace,
     NamespacedName,
     Node,
@@ -215,7 +217,11 @@ class CompilerInputBuilder:
         if (dns := HostDns(_sort_addresses(others), host_network.resolvers)) != self._host_dns:
             self._host_dns = dns
         everything = replace(
-            cluster, pods=made, namespaces=self._all_namespaces(cluster, made), host_dns=self._host_dns
+            cluster,
+            pods=made,
+            namespaces=self._all_namespaces(cluster, made),
+            host_dns=self._host_dns,
+            local_networks=_find_local_networks(endpoints, host_network),
         )
         local_pods = LocalPods(
             local,
@@ -239,6 +245,15 @@ class CompilerInputBuilder:
     def _intern_pod(self, key: NamespacedName, pod: Pod) -> Pod:
         known = self._interned_pods.get(key)
         return known if known is not None and known == pod else pod
+
+
+def _find_local_networks(endpoints: Sequence[NetworkEndpoint], host_network: HostNetwork) -> LocalNetworks | None:
+    """Add the containers' subnets, which can be outside weave's ranges, to the networks that the router reports."""
+    if host_network.local_networks is None:
+        return None
+    nickname = next((endpoint.peer_nickname for endpoint in endpoints if endpoint.is_local), "")
+    prefixes = select_public_networks([*host_network.local_networks, *subnets_of(endpoints)])
+    return LocalNetworks(_truncate_pod_name(nickname), prefixes)
 
 
 def _add_bridge_addresses(hosts: Sequence[MeshHost], endpoints: Sequence[NetworkEndpoint]) -> list[MeshHost]:

@@ -412,6 +412,7 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
             "addresses": list(map(str, cluster.host_dns.weave_dns_addresses)),
             "resolvers": list(map(str, cluster.host_dns.resolvers)),
         },
+        "local_networks": None if cluster.local_networks is None else cluster.local_networks.to_json(),
         "domains": {name: sorted(map(str, addresses)) for name, addresses in cluster.addresses_by_domain.items()},
         "frontends": [frontend.to_json() for frontend in controller.destination_watcher.frontends],
     }

@@ -32,7 +32,7 @@ from weave.ipam.requests.takeovers import peer_alive_error
 from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.limits import HOST_DEAD_AFTER_S
-from weave.model.addresses import IPAddress, IPInterface, ip_interface
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_interface
 from weave.model.bridge_services import BridgeServices
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.names import PeerName
@@ -226,6 +226,11 @@ class RouterControl:
     def host_resolvers(self) -> Sequence[IPAddress]:
         """Return the name servers that the host, and so Docker's resolver, uses."""
         return read_host_resolvers(self._core.settings.resolv_conf)
+
+    def local_networks(self) -> Sequence[IPNetwork] | None:
+        """Return weave's ranges and this host's public on-link prefixes; None until the prefixes are read."""
+        settings, prefixes = self._core.settings, self._core.hosts.public_prefixes
+        return None if prefixes is None else (*settings.ipalloc_range, *settings.network_range, *prefixes)
 
     def policy_selector_keys(self) -> Sequence[str] | None:
         """Return the keys of Traefik's labels that this host's policies select on; None if they are unknown."""

@@ -730,6 +730,9 @@ class FakeControl:
     def bridge_services(self):
         return ()
 
+    def local_networks(self):
+        return []
+
     def host_resolvers(self):
         return []
 

@@ -1,17 +1,20 @@
 """If the kernel does not support the subscription, the error names the failed operation."""
 
 from collections.abc import Callable
+from ipaddress import ip_network
 from socket import AF_INET, AF_INET6, AF_UNIX, SOCK_DGRAM, socket, socketpair
 
 import pytest
 
-from weave.netlink.codec import HEADER, string_attribute
+from weave.netlink.codec import HEADER, attribute, string_attribute
 from weave.netlink.connection import NetlinkFailure
 from weave.netlink.constants import (
     AF_BRIDGE,
     IFF_UP,
     IFLA_IFNAME,
     NEW_DEVICE,
+    RTA_DST,
+    RTA_TABLE,
     RTM_DELLINK,
     RTM_DELNEIGH,
     RTM_DELROUTE,
@@ -24,7 +27,7 @@ from weave.netlink.listener import (
     ignore_changes_by,
     ignore_link_updates,
     ignore_neighbours_except,
-    ignore_routes_except_default,
+    ignore_routes_except_default_and_global_ipv6,
     link_update_filter,
     listen,
     receive_notifications,
@@ -118,20 +121,25 @@ def test_link_filters_can_be_combined(name: str, is_received: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("message_type", "prefix_length", "is_received"),
+    ("message_type", "destination", "is_received"),
     [
-        (RTM_NEWROUTE, 0, True),
-        (RTM_DELROUTE, 0, True),
-        (RTM_NEWROUTE, 8, False),
-        (RTM_DELROUTE, 8, False),
-        (RTM_NEWADDR, 8, True),
+        (RTM_NEWROUTE, "::/0", True),
+        (RTM_DELROUTE, "0.0.0.0/0", True),
+        (RTM_NEWROUTE, "2a00:1::/64", True),
+        (RTM_DELROUTE, "2a00:1::/64", True),
+        (RTM_NEWROUTE, "fe80::/64", False),
+        (RTM_DELROUTE, "ff00::/8", False),
+        (RTM_NEWROUTE, "10.0.0.0/8", False),
+        (RTM_NEWADDR, "10.0.0.0/8", True),
     ],
 )
-def test_the_route_filter_drops_only_routes_with_a_prefix(
-    message_type: int, prefix_length: int, is_received: bool
+def test_the_route_filter_passes_only_default_and_global_ipv6_routes(
+    message_type: int, destination: str, is_received: bool
 ) -> None:
-    body = ROUTE.pack(AF_INET6, prefix_length, 0, 0, 0, 0, 0, 0, 0)
-    assert passes(ignore_routes_except_default, message_type, body) == is_received
+    network = ip_network(destination)
+    body = ROUTE.pack(AF_INET if network.version == 4 else AF_INET6, network.prefixlen, 0, 0, 0, 0, 0, 0, 0)
+    body += attribute(RTA_TABLE, bytes(4)) + attribute(RTA_DST, network.network_address.packed)
+    assert passes(ignore_routes_except_default_and_global_ipv6, message_type, body) == is_received
 
 
 @pytest.mark.parametrize("own", [4711, 0xFFFFEFFF])

@@ -1,6 +1,6 @@
 """Hosts without Kubernetes for the tests: containers, policies of each origin, and the verdict for a connection."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from ipaddress import ip_address
@@ -8,11 +8,11 @@ from ipaddress import ip_address
 import yaml
 
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
-from weave.model.addresses import IPAddress
+from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.bridge_services import BridgeServices
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, check_labels
 from weave.model.withheld_labels import public_labels
-from weave.npc.endpoints import HOST, HostNetwork, NetworkEndpoint
+from weave.npc.endpoints import HOST, HostNetwork, MeshHost, NetworkEndpoint
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
@@ -79,14 +79,21 @@ class Host:
 
 
 def host(
-    containers: Iterable[Labels], files: str = "", network: str = "", bridge_services: BridgeServices = ()
+    containers: Iterable[Labels],
+    files: str = "",
+    network: str = "",
+    bridge_services: BridgeServices = (),
+    *,
+    local_networks: tuple[IPNetwork, ...] | None = (),
+    hosts: Sequence[MeshHost] = (),
 ) -> Host:
     """Return a host that runs these containers, with the addresses 10.32.0.1, 10.32.0.2 and so on."""
     bridge = NetworkEndpoint("02:00:00:00:00:fe", HOST, (ip_address(BRIDGE),), True, "h1", {}, "peer-h1")
     placed = CompilerInputBuilder(PodSource.CONTAINERS).build(
         OriginMerger().merge(parse(files), parse(network)),
         [bridge, *(endpoint(number, labels) for number, labels in enumerate(containers, 1))],
-        host_network=HostNetwork(resolvers=(ip_address(RESOLVER),), bridge_services=bridge_services),
+        hosts,
+        HostNetwork(resolvers=(ip_address(RESOLVER),), bridge_services=bridge_services, local_networks=local_networks),
     )
     cluster = UnknownLabelRewriter().add_deny_rules(placed.cluster)
     return Host(cluster, RulesetCompiler().compile(cluster, replace(placed.local_pods, detects_snat_clients=False)))

@@ -1,11 +1,13 @@
 """Resolve services to their backends. Network policy and recorded flows refer to backends, not to services."""
 
+import socket
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
 from weave.api.client import Refused, Unreachable
 from weave.cli.common import router_client
 from weave.cli.containers.workloads import find_workload_endpoints
+from weave.model.addresses import IPAddress, ip_address, is_address
 
 if TYPE_CHECKING:
     from weave.api.exports import ServiceImportListReport
@@ -42,6 +44,15 @@ def resolve_own_name(name: str) -> list[str]:
         return []
 
 
+def resolve_external_name(name: str) -> list[IPAddress]:
+    """Return the IPs of a domain name from this host's resolver; none if the lookup fails."""
+    try:
+        answers = socket.getaddrinfo(f"{name}.", None, type=socket.SOCK_STREAM)
+    except (socket.gaierror, UnicodeError):
+        return []
+    return [ip_address(str(sockaddr[0])) for *_, sockaddr in answers]
+
+
 def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
     """Resolve the name of a container in another cluster to its IP. Return any other argument unchanged.
 
@@ -50,7 +61,6 @@ def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
     from weave.api.clusters import joined_cluster_name_for_ip
     from weave.api.text.names import diagnose_name, joined_cluster_for_dns_name
     from weave.errors import LocalError
-    from weave.model.addresses import ip_address, is_address
 
     if (
         is_address(argument)

@@ -22,7 +22,12 @@ from weave.cli.common import (
     with_output_options,
 )
 from weave.cli.policy.apply import apply
-from weave.cli.policy.backends import resolve_own_name, resolve_remote_cluster_ip, resolve_service_backend
+from weave.cli.policy.backends import (
+    resolve_external_name,
+    resolve_own_name,
+    resolve_remote_cluster_ip,
+    resolve_service_backend,
+)
 from weave.cli.policy.controller import npc_option, query_npc
 from weave.cli.policy.listing import get_policies, list_policies, remove_policies
 from weave.cli.policy.manifests import (
@@ -178,7 +183,22 @@ def _resolve_connection_arguments(
         for address in (resolve_own_name(name) if name else ())
         if ip_address(address).version in versions
         for connection in resolve_connection_query(policies, sender, address, selected, namespace)
-    ] or connections
+    ] or [resolved for connection in connections for resolved in _resolve_for_internet_entry(policies, connection)]
+
+
+def _resolve_for_internet_entry(policies: "PolicyIndex", connection: "PodConnection") -> "list[PodConnection]":
+    """Add the IPs of the destination's name if the source has `@internet`, whose verdict depends on the IP."""
+    from weave.npc.policy.label_policies import has_internet_entry
+
+    name, source = connection.destination.domain_name, connection.source
+    if not name or source.address is None or not has_internet_entry(policies.snapshot, source.pod):
+        return [connection]
+    servers = (
+        dataclasses.replace(policies.endpoint_at(address), domain_name=name)
+        for address in resolve_external_name(name)
+        if address.version == source.address.version
+    )
+    return [dataclasses.replace(connection, destination=server) for server in servers] or [connection]
 
 
 def _resolve_source_and_destination(policies: "PolicyIndex", source: str, destination: str) -> tuple[str, str]:

@@ -1,5 +1,6 @@
 """Query the policy controller of this host."""
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -8,10 +9,10 @@ import click
 from weave.api.client import Client, NotRunning
 from weave.defaults import DEFAULT_NPC_SOCKET
 from weave.errors import RemoteError
-from weave.model.addresses import ip_address
+from weave.model.addresses import ip_address, ip_network
 
 if TYPE_CHECKING:
-    from weave.npc.policy.model import ClusterSnapshot
+    from weave.npc.policy.model import ClusterSnapshot, LocalNetworks
 
 npc_option = click.option(
     "--npc-socket",
@@ -65,7 +66,7 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
             cluster = add_network_policies(cluster, build_snapshot(list(map(parse_manifest, added))), origin)
     containers = state.get("containers")
     if isinstance(containers, dict) and containers:
-        cluster = restore_containers(cluster, containers)
+        cluster = restore_containers(replace(cluster, local_networks=_parse_local_networks(state)), containers)
     learned = {name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()}
     rows = state.get("frontends")  # earlier releases omit it
     frontends = [ServiceFrontend.from_json(row) for row in rows] if isinstance(rows, list) else []
@@ -78,6 +79,15 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
         joined_cluster_endpoints=parse_joined_cluster_endpoints(state)[1] or (),
         host_dns=HostDns(*servers),
     )
+
+
+def _parse_local_networks(state: Mapping[str, object]) -> "LocalNetworks | None":
+    from weave.npc.policy.model import LocalNetworks
+
+    networks = state.get("local_networks")  # earlier releases omit it
+    if not isinstance(networks, dict):
+        return None
+    return LocalNetworks(networks["node"], tuple(map(ip_network, networks["prefixes"])))
 
 
 def restore_containers(cluster: "ClusterSnapshot", containers: dict[str, Any]) -> "ClusterSnapshot":

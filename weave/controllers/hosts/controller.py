@@ -1,7 +1,7 @@
 """Publish this host's addresses and former nicknames in the mesh, and keep the directory of hosts up to date.
 
 `weave-npc` gets the addresses of all hosts. These addresses and this host's default gateways are also the protected
-addresses, which must not work as VIPs.
+addresses, which must not work as VIPs. `weave-npc` also gets this host's on-link prefixes, which `@internet` excludes.
 """
 
 import socket
@@ -23,15 +23,15 @@ from weave.controllers.synced import InitialGossipSync
 from weave.hooks import Hook
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.service import MeshService
-from weave.model.addresses import IPAddress
+from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.internet import has_public_addresses, select_public_networks
 from weave.model.names import PeerName
 from weave.net.host import inspection
 from weave.netlink import constants as nl
-from weave.netlink import messages
-from weave.netlink.codec import KernelReply, read_fixed_header
+from weave.netlink.codec import KernelReply
 from weave.netlink.connection import Netlink
-from weave.netlink.listener import ignore_routes_except_default, listen, receive_notifications
-from weave.netlink.replies import Address, read_address
+from weave.netlink.listener import ignore_routes_except_default_and_global_ipv6, listen, receive_notifications
+from weave.netlink.replies import Address, KernelRoute, read_address, read_route
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.1
@@ -79,6 +79,8 @@ class HostController:
         self._unstored_rows: list[Change] = []
         self._local_addresses = self._read_addresses()
         self._default_gateways = frozenset[IPAddress]()
+        self.public_prefixes: tuple[IPNetwork, ...] | None = None
+        """This host's on-link prefixes that have public addresses; None until they are read."""
         self.on_protected_addresses = Hook[[Mapping[IPAddress, str]]]()
         """Called with the addresses of all hosts and this host's gateways, each with a description."""
         self._host_addresses: list[HostAddresses] = []
@@ -222,13 +224,17 @@ class HostController:
             self._report_addresses()
         with Netlink() as netlink:
             gateways = inspection.default_gateways(netlink)
+            prefixes = select_public_networks(inspection.on_link_prefixes(netlink))
+        if prefixes != self.public_prefixes:
+            self.public_prefixes = prefixes
+            self._on_changed()
         if gateways != self._default_gateways:
             self._default_gateways = gateways
             self._report_addresses()
 
     async def _watch_address_changes(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         with listen(nl.NETLINK_ROUTE, _GROUPS) as listener:
-            ignore_routes_except_default(listener)
+            ignore_routes_except_default_and_global_ipv6(listener)
             task_status.started()
             while True:
                 await trio.lowlevel.wait_readable(listener)
@@ -237,10 +243,10 @@ class HostController:
                     self._publish_reconciler.trigger()
 
     def _is_relevant_change(self, notification: KernelReply) -> bool:
-        """Return whether a netlink notification is about a default route or a published address."""
+        """Return whether a netlink notification is about a relevant route or a published address."""
         if notification.message_type in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
-            _, prefix_length, *_ = read_fixed_header(messages.ROUTE, notification.body)
-            return not prefix_length
+            route = read_route(notification.body)
+            return route is not None and _is_relevant_route(route)
         address = read_address(notification.body)
         return address is not None and self._should_publish_address(address)
 
@@ -262,3 +268,10 @@ class HostController:
         except OSError:  # the device was deleted
             device = ""
         return device == self._bridge if ip.version == 6 and ip.is_link_local else device != IPVS_DEVICE
+
+
+def _is_relevant_route(route: KernelRoute) -> bool:
+    """Return whether a route is a default route, or is for a public on-link prefix."""
+    if not route.destination.prefixlen:
+        return True
+    return inspection.is_on_link_ipv6_route(route) and has_public_addresses(route.destination)

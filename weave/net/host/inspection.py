@@ -2,7 +2,7 @@
 
 import errno
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -38,6 +38,8 @@ from weave.netlink.replies import (
 from weave.system.procfs import list_pids
 
 NAMESPACE_DIRECTORIES = (Path("/run/netns"), Path("/run/docker/netns"))
+MIN_ON_LINK_PREFIX_LENGTH = 16
+"""A shorter IPv6 route without a gateway is a part of a VPN's default route, such as `::/1` or `2000::/3`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,13 +149,32 @@ def find_underlay_route(netlink: Netlink, address: IPAddress, source: IPAddress 
 
 def default_gateways(netlink: Netlink) -> frozenset[IPAddress]:
     """Return the gateways of the default routes in all tables. The many routes of a routing daemon are not read."""
+    routes = _configured_routes(netlink, enabled_ip_versions())
+    return frozenset(route.gateway for route in routes if route.gateway and not route.destination.prefixlen)
+
+
+def on_link_prefixes(netlink: Netlink) -> set[IPNetwork]:
+    """Return the subnets of the host's addresses, and the destinations of its on-link IPv6 routes in all tables."""
+    routes = _configured_routes(netlink, {6}.intersection(enabled_ip_versions()))
+    subnets = {address.cidr.network for address in list_addresses(netlink)}
+    return subnets | {route.destination for route in routes if is_on_link_ipv6_route(route)}
+
+
+def is_on_link_ipv6_route(route: KernelRoute) -> bool:
+    """Return whether a route is for an on-link IPv6 prefix. An address from DHCPv6 is a /128, and does not show it."""
+    prefix = route.destination
+    is_direct = route.gateway is None and route.ifindex != 0  # a multipath route has neither attribute
+    return is_direct and prefix.version == 6 and prefix.prefixlen >= MIN_ON_LINK_PREFIX_LENGTH
+
+
+def _configured_routes(netlink: Netlink, versions: Iterable[int]) -> Iterator[KernelRoute]:
     routes = (
         read_route(body)
-        for version in enabled_ip_versions()
+        for version in versions
         for protocol in sorted(CONFIGURED_PROTOCOLS)
-        for body in netlink.dump(vips.dump_routes(version, protocol), "list the default routes")
+        for body in netlink.dump(vips.dump_routes(version, protocol), "list the configured routes")
     )
-    return frozenset(route.gateway for route in routes if route and route.gateway and not route.destination.prefixlen)
+    return filter(None, routes)
 
 
 def lan_neighbours(netlink: Netlink, own_devices: Collection[str]) -> list[uplink.LanNeighbour] | None:

@@ -20,6 +20,7 @@ from weave.npc.policy.evaluator import (
     evaluate,
     evaluate_direction,
 )
+from weave.npc.policy.label_policies import INTERNET, has_internet_entry
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
     PodConnection,
@@ -114,9 +115,24 @@ def connection_verdict_text(policies: PolicyIndex, connection: PodConnection) ->
         lines += [
             f"  it opens other requests: {text}" for text in _allowed_http_request_lines(policies, connection, decision)
         ]
-    if connection.destination.domain_name and not verdict.is_allowed:
+    if connection.destination.is_unresolved_name and not verdict.is_allowed:
         lines += ["", "Rules by address are not considered for a name. To include them, trace to an address."]
+    if connection.destination.pod is None and has_internet_entry(policies.snapshot, connection.source.pod):
+        lines += ["", *_internet_notes(policies.snapshot, connection)]
     return "\n".join(lines)
+
+
+def _internet_notes(cluster: ClusterSnapshot, connection: PodConnection) -> Iterator[str]:
+    """Yield what `@internet` excludes, and what the verdict assumes."""
+    local, source = cluster.local_networks, connection.source.pod
+    assert local is not None
+    assert source is not None
+    prefixes = f", and on {local.node} also {', '.join(map(str, local.prefixes))}" if local.prefixes else ""
+    yield f"{INTERNET} excludes private and other special-purpose ranges, and the IPs of weave hosts{prefixes}."
+    if source.node != local.node:
+        yield f"{source.node} enforces the label, with its own on-link prefixes. For its verdict, trace on that host."
+    if connection.destination.is_unresolved_name:
+        yield "The name is not resolved, so the verdict assumes a public IP that is not excluded."
 
 
 def _describe_other_cluster(policies: PolicyIndex, endpoint: ConnectionEndpoint) -> str:
@@ -182,6 +198,8 @@ def summarise_allowed_connection(policies: PolicyIndex, connection: PodConnectio
 def _describe_endpoint(endpoint: ConnectionEndpoint) -> str:
     if endpoint.is_unknown_client:
         return "an unknown client (docker-proxy)"
+    if endpoint.domain_name and endpoint.address is not None:
+        return f"{endpoint.domain_name} ({endpoint.address})"
     if endpoint.pod is None:
         return endpoint.domain_name or str(endpoint.address)
     name = f"{endpoint.pod.namespace}/{endpoint.pod.name}"
@@ -292,6 +310,8 @@ def describe_peer(peer: Peer) -> str:
             return f"{block}" + (f" except {', '.join(map(str, excepts))}" if excepts else "")
         case DomainPeer(names):
             return " or ".join(names)
+        case ExternalPeer(CidrPeer(block), is_internet=True):
+            return f"the IPv{block.version} internet"
         case ExternalPeer(addresses):
             return f"{describe_peer(addresses)} (outside)"
         case NodePeer(nodes):

@@ -7,7 +7,7 @@ split at the boundaries of all port ranges.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from itertools import pairwise
 
@@ -113,6 +113,13 @@ class PolicyReferences:
     services: set[ServicePeer] = field(default_factory=set)
     multi_cluster_peers: set[MultiClusterPeer] = field(default_factory=set)
     icmp_types: set[int] = field(default_factory=set)
+    internet_exclusions: set[IPNetwork] = field(default_factory=set)
+    """The blocks that `@internet` excludes."""
+
+    @property
+    def all_cidrs(self) -> set[IPNetwork]:
+        """Return all blocks at whose boundaries a verdict can change."""
+        return self.cidrs | self.internet_exclusions
 
 
 def collect_references(clusters: Iterable[ClusterSnapshot]) -> PolicyReferences:
@@ -165,6 +172,9 @@ def _record_peers_and_ports(
                 mentions.services.add(peer)
             case DomainPeer(names):
                 mentions.domains.update(names)
+            case ExternalPeer(CidrPeer(block, excepts), is_internet=True):
+                mentions.internet_exclusions.update(excepts)
+                _record_peers_and_ports(mentions, [ExternalPeer(CidrPeer(block))], ())
             case ExternalPeer(addresses):
                 mentions.has_node_peers = mentions.mentions_other_clusters = True
                 _record_peers_and_ports(mentions, [addresses], ())
@@ -185,11 +195,11 @@ def group_endpoints(cluster: ClusterSnapshot, mentions: PolicyReferences, family
 
     Each domain name in a policy forms a separate group, which can only be a destination.
     """
-    blocks = _CidrIndex(mentions.cidrs, family)
+    blocks = _CidrIndex(mentions.all_cidrs, family)
     return [
         *_group_pods(cluster, mentions, family, blocks),
         *_group_nodes(cluster, mentions, family, blocks),
-        *blocks.endpoint_groups(),
+        *_merge_internet_exclusions(blocks.endpoint_groups(), mentions, family),
         *(
             EndpointGroup(EndpointGroupKind.DOMAINS, (name,), ConnectionEndpoint(None, domain_name=name))
             for name in sorted(mentions.domains)
@@ -197,9 +207,26 @@ def group_endpoints(cluster: ClusterSnapshot, mentions: PolicyReferences, family
     ]
 
 
+def _merge_internet_exclusions(
+    groups: Iterable[EndpointGroup], mentions: PolicyReferences, family: int
+) -> Iterable[EndpointGroup]:
+    """Merge the groups of the blocks that `@internet` excludes, unless another rule distinguishes them."""
+    if not mentions.internet_exclusions:
+        return groups
+    named_blocks = _CidrIndex(mentions.cidrs, family)
+    merged: dict[object, EndpointGroup] = {}
+    for group in groups:
+        address = group.representative.address
+        assert address is not None
+        key = named_blocks.blocks_containing(address), any(address in block for block in mentions.internet_exclusions)
+        first = merged.setdefault(key, replace(group, member_names=()))
+        merged[key] = replace(first, member_names=first.member_names + group.member_names)
+    return merged.values()
+
+
 def group_learned_domain_ips(cluster: ClusterSnapshot, mentions: PolicyReferences, family: int) -> list[EndpointGroup]:
     """Return the IPs learned for the policies' domain names, in groups that all policies treat alike."""
-    blocks = _CidrIndex(mentions.cidrs, family)
+    blocks = _CidrIndex(mentions.all_cidrs, family)
     names: dict[IPAddress, list[str]] = {}
     for name in sorted(mentions.domains):
         for address in cluster.addresses_by_domain.get(name, ()):
@@ -261,7 +288,7 @@ def group_node_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences, f
             tuple(str(ip_network(address)) for _, address in members),
             ConnectionEndpoint(members[0][1]),
         )
-        for members in _group_equivalent_nodes(cluster, mentions, family, _CidrIndex(mentions.cidrs, family))
+        for members in _group_equivalent_nodes(cluster, mentions, family, _CidrIndex(mentions.all_cidrs, family))
     ]
 
 

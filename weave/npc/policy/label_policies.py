@@ -2,7 +2,7 @@
 
     label  = entry, entry, ...
     entry  = PEER[:PORT[-PORT][/PROTOCOL]]
-    PEER   = SERVICE | PROJECT/SERVICE | IP | CIDR | [IPv6 address or CIDR] | domain name (egress only)
+    PEER   = SERVICE | PROJECT/SERVICE | IP | CIDR | [IPv6 address or CIDR] | domain name or @internet (egress only)
 
 A label isolates its container in one direction, and allows only its entries. Egress also allows DNS queries to the
 container's host and to that host's resolvers. A label with any invalid entry allows none of its entries, because a
@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 
 from weave.defaults import MAX_PORT
 from weave.model.addresses import ip_network, is_address
+from weave.model.internet import INTERNET_BLOCKS, SPECIAL_PURPOSE_RANGES
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, is_label_value
 from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES, read_policy_labels
 from weave.model.protocols import DNS_PORT
@@ -24,7 +25,9 @@ from weave.npc.policy.model import (
     CidrPeer,
     ClusterSnapshot,
     DomainPeer,
+    ExternalPeer,
     HostPeer,
+    LocalNetworks,
     NamespacedName,
     NetworkPolicy,
     Operator,
@@ -43,6 +46,7 @@ from weave.npc.policy.selectors import EVERYTHING, select_by_labels, selector_ma
 SUBJECT_LABEL = "weave.local/policy-subject"
 """Has a unique value on each pod with policy labels. `weave-npc` sets this label; a container cannot."""
 NAME_PREFIX = "label:"
+INTERNET = "@internet"
 _DNS_RULE = PolicyRule(
     (HostPeer(is_local=True),),
     (PortRange(Protocol.UDP, DNS_PORT, DNS_PORT), PortRange(Protocol.TCP, DNS_PORT, DNS_PORT)),
@@ -64,11 +68,11 @@ class LabelPolicyBuilder:
 
     def add_policies(self, cluster: ClusterSnapshot) -> ClusterSnapshot:
         """Return the cluster with a policy for each container that has policy labels."""
-        previous = self._policies_by_pod
+        previous, networks = self._policies_by_pod, cluster.local_networks
         self._policies_by_pod = {
             key: previous[key]
-            if key in previous and previous[key][0] == (pod.labels, pod.bridge_services)
-            else ((pod.labels, pod.bridge_services), parse_label_policy(pod))
+            if key in previous and previous[key][0] == (pod.labels, pod.bridge_services, networks)
+            else ((pod.labels, pod.bridge_services, networks), parse_label_policy(pod, networks))
             for key, pod in cluster.pods.items()
             if SUBJECT_LABEL in pod.labels
         }
@@ -89,6 +93,15 @@ def list_label_policies(cluster: ClusterSnapshot) -> Iterator[tuple[NetworkPolic
             yield policy, pod, read_policy_labels(pod.labels)
 
 
+def has_internet_entry(cluster: ClusterSnapshot, pod: Pod | None) -> bool:
+    """Return whether a container has a valid label with `@internet`."""
+    if pod is None:
+        return False
+    policy = cluster.policies.get(NamespacedName(pod.namespace, PolicyOrigin.LABEL.qualify(NAME_PREFIX + pod.name)))
+    rules = () if policy is None else policy.egress or ()
+    return any(isinstance(peer, ExternalPeer) and peer.is_internet for rule in rules for peer in rule.peers or ())
+
+
 def omit_remote_label_policies(cluster: ClusterSnapshot, local_pods: Iterable[NamespacedName]) -> list[NetworkPolicy]:
     """Return a cluster's policies, except the label policies whose selector requires the subject of a remote pod."""
     local_subjects = {cluster.pods[key].labels.get(SUBJECT_LABEL) for key in local_pods if key in cluster.pods}
@@ -102,13 +115,13 @@ def omit_remote_label_policies(cluster: ClusterSnapshot, local_pods: Iterable[Na
     return [policy for policy in cluster.policies.values() if not is_remote(policy)]
 
 
-def parse_label_policy(pod: Pod) -> NetworkPolicy:
+def parse_label_policy(pod: Pod, local_networks: LocalNetworks | None) -> NetworkPolicy:
     """Return the policy of a pod that has `SUBJECT_LABEL`. Errors are listed in the policy's `problems`."""
     rules: dict[str, tuple[PolicyRule, ...]] = {}
     problems = []
     for label, text in read_policy_labels(pod.labels).items():
         try:
-            rules[label] = _parse_label(label, text, pod)
+            rules[label] = _parse_label(label, text, pod, local_networks)
         except ManifestError as exc:
             rules[label] = ()
             problems.append(f"{exc}; the label allows none of its entries.")
@@ -123,21 +136,46 @@ def parse_label_policy(pod: Pod) -> NetworkPolicy:
     )
 
 
-def _parse_label(label: str, text: str, pod: Pod) -> tuple[PolicyRule, ...]:
+def _parse_label(label: str, text: str, pod: Pod, local_networks: LocalNetworks | None) -> tuple[PolicyRule, ...]:
     if len(text.encode()) > MAX_TEXT_BYTES:
         raise ManifestError(f"{label} is longer than {MAX_TEXT_BYTES} bytes, which is the limit")
     entries = filter(None, map(str.strip, text.split(",")))
-    return tuple(_parse_entry(label, entry, pod) for entry in entries)
+    return tuple(_parse_entry(label, entry, pod, local_networks) for entry in entries)
 
 
-def _parse_entry(label: str, entry: str, pod: Pod) -> PolicyRule:
+def _parse_entry(label: str, entry: str, pod: Pod, local_networks: LocalNetworks | None) -> PolicyRule:
     place = f"the entry {quote(entry)} of {label}"
     if not entry.isascii() or not entry.isprintable() or " " in entry or "%" in entry:
         raise ManifestError(f"{place} has a space or an invalid character; separate entries with commas")
     peer_text, ports_text = _split_entry(entry, place)
-    peer = _parse_peer(peer_text, pod.labels.get(COMPOSE_PROJECT, ""), place, allows_domains=label == EGRESS_LABEL)
+    is_egress = label == EGRESS_LABEL
+    if peer_text.startswith("@"):
+        peers = _parse_internet(peer_text, local_networks, place, is_egress=is_egress)
+    else:
+        peer = _parse_peer(peer_text, pod.labels.get(COMPOSE_PROJECT, ""), place, allows_domains=is_egress)
+        peers = (peer, *_list_bridge_peers(peer, pod))
     ports = None if ports_text is None else (_parse_ports(ports_text, place),)
-    return PolicyRule((peer, *_list_bridge_peers(peer, pod)), ports, field_path=f"{label}={entry}")
+    return PolicyRule(peers, ports, field_path=f"{label}={entry}")
+
+
+def _parse_internet(
+    text: str, local_networks: LocalNetworks | None, place: str, *, is_egress: bool
+) -> tuple[Peer, ...]:
+    """Return a peer for each IP family: Cilium's `world` without the special-purpose ranges and the local networks."""
+    if text.lower() != INTERNET:
+        raise ManifestError(f"{place} is unknown; the only name that starts with @ is {INTERNET}")
+    if not is_egress:
+        raise ManifestError(f"{place} is valid only in {EGRESS_LABEL}; to admit any client, write 0.0.0.0/0, ::/0")
+    if local_networks is None:
+        raise ManifestError(
+            f"{place} needs the addresses of the hosts, which the router has not reported yet (if this lasts, run the "
+            "same version of the router and weave-npc)"
+        )
+    excluded = (*SPECIAL_PURPOSE_RANGES, *local_networks.prefixes)
+    return tuple(
+        ExternalPeer(CidrPeer(block, tuple(filter(block.overlaps, excluded))), is_internet=True)
+        for block in INTERNET_BLOCKS
+    )
 
 
 def _list_bridge_peers(peer: Peer, pod: Pod) -> Iterator[CidrPeer]:

@@ -52,9 +52,14 @@ class ConnectionEndpoint:
     """None for a pod that has no address of this family yet; such a pod matches no CIDR block."""
     pod: Pod | None = None
     domain_name: str = ""
-    """The domain name that the source connects to, in lower case; empty for an address."""
+    """The domain name that the source connects to, in lower case. If it is resolved, `address` is set too."""
     is_unknown_client: bool = False
     """A proxy or SNAT has replaced the client's address (`weave.npc.policy.unknown_clients`)."""
+
+    @property
+    def is_unresolved_name(self) -> bool:
+        """Return whether only the domain name of the endpoint is known."""
+        return bool(self.domain_name) and self.address is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,7 +261,7 @@ def matches_peer(
         case MultiClusterPeer():
             return _matches_multi_cluster_peer(policies, peer, endpoint)
         case CidrPeer():
-            if endpoint.domain_name:
+            if endpoint.is_unresolved_name:
                 return peer.cidr.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
             return endpoint.address is not None and peer.contains(endpoint.address)
         case NodePeer():
@@ -273,19 +278,25 @@ def matches_peer(
             if endpoint.domain_name:
                 return any(matches_domain(name, endpoint.domain_name) for name in names)
             return any(endpoint.address in policies.snapshot.addresses_by_domain.get(name, ()) for name in names)
-        case ExternalPeer(addresses):
-            is_node = any(
-                not peer.matches_router_reported_ips or endpoint.address in node.addresses
-                for node in policies.nodes_with_address(endpoint.address)
-            )
-            is_excluded = is_node or (not peer.matches_other_clusters and is_in_other_cluster(policies, endpoint))
-            return (
-                endpoint.pod is None
-                and not is_excluded
-                and matches_peer(policies, addresses, endpoint, own_namespace=None)
-            )
+        case ExternalPeer():
+            return _matches_external_peer(policies, peer, endpoint)
         case InvalidRuleEntry():
             return False
+
+
+def _matches_external_peer(policies: PolicyIndex, peer: ExternalPeer, endpoint: ConnectionEndpoint) -> bool:
+    if peer.is_internet and endpoint.is_unresolved_name:
+        return True  # assume a public address
+    is_node = any(
+        not peer.matches_router_reported_ips or endpoint.address in node.addresses
+        for node in policies.nodes_with_address(endpoint.address)
+    )
+    is_excluded = is_node or (not peer.matches_other_clusters and is_in_other_cluster(policies, endpoint))
+    return (
+        endpoint.pod is None
+        and not is_excluded
+        and matches_peer(policies, peer.cidr_or_domain, endpoint, own_namespace=None)
+    )
 
 
 def _matches_multi_cluster_peer(policies: PolicyIndex, peer: MultiClusterPeer, endpoint: ConnectionEndpoint) -> bool:

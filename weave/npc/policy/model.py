@@ -310,6 +310,8 @@ class ExternalPeer:
     """The peer does not exclude the ranges of other clusters."""
     stands_for_unknown_pods: bool = False
     """The controller has added the peer to a selector, for the pods that the router does not list."""
+    is_internet: bool = False
+    """The peer is one IP family of the label entry `@internet`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -537,6 +539,20 @@ class HostDns:
 
 
 @dataclass(frozen=True, slots=True)
+class LocalNetworks:
+    """The networks with public addresses that `@internet` excludes on this host."""
+
+    node: str
+    """The name of this host, as in `Pod.node`."""
+    prefixes: tuple[IPNetwork, ...]
+    """weave's ranges and subnets, and the host's on-link prefixes."""
+
+    def to_json(self) -> Mapping[str, object]:
+        """Return the networks as in the output of `weave-npc` for `policy state`."""
+        return {"node": self.node, "prefixes": list(map(str, self.prefixes))}
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterSnapshot:
     """A snapshot of everything that policy evaluation depends on."""
 
@@ -555,3 +571,5 @@ class ClusterSnapshot:
     host_dns: HostDns = HostDns()
     frontends_by_domain: Mapping[str, Sequence[ServiceFrontend]] = field(default_factory=dict)
     """The services at the addresses of `addresses_by_domain`."""
+    local_networks: LocalNetworks | None = None
+    """None on Kubernetes, and until the router has reported these networks and the IPs of all hosts."""

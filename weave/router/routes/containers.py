@@ -271,6 +271,7 @@ async def _list_endpoints(control: RouterControl, call: ApiCall) -> ApiReply:
     generation, endpoints, selector_keys = snapshot or await _read_endpoints(control, None)
     hosts, is_complete = control.host_addresses()
     is_synced = control.are_endpoints_synced()
+    local_networks = control.local_networks()
     return ApiReply(
         json_value={
             **await _joined_cluster_json_fields(control, after, joined_after),
@@ -291,6 +292,7 @@ async def _list_endpoints(control: RouterControl, call: ApiCall) -> ApiReply:
             "foreign_interfaces": list(map(foreign_interface_to_json, control.foreign_interfaces())),
             "bridge_services": bridge_services_to_json(control.bridge_services()),
             "resolvers": list(map(str, control.host_resolvers())),
+            "local_networks": None if local_networks is None else list(map(str, local_networks)),
         }
     )
 
