@@ -42,7 +42,7 @@ Version: $debian_version
 Architecture: $arch
 Maintainer: $MAINTAINER
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
-Depends: libc6 (>= 2.$MAX_GLIBC_MINOR), libgcc-s1, python3 (>= 3.11), python3 (<< 3.15), nftables, kmod
+Depends: libc6 (>= 2.$MAX_GLIBC_MINOR), libgcc-s1, python3 (>= 3.11), python3 (<< 3.15), nftables, kmod, ca-certificates
 Suggests: haproxy (>= 2.6), iproute2
 Section: net
 Priority: optional

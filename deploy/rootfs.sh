@@ -10,7 +10,7 @@ arch=${ARCH:-$(native_arch)}
 SUITE=trixie
 PYTHON=3.13
 PACKAGES=(
-    python3 nftables iptables iproute2 kmod haproxy containernetworking-plugins
+    python3 nftables iptables iproute2 kmod haproxy containernetworking-plugins ca-certificates
     base-files base-passwd bash coreutils dash findutils grep libc-bin mount sed util-linux
 )
 # Sets created by nft 1.1.2 or newer crash the older nft of a node or of kube-proxy (kubernetes#136786).
@@ -57,6 +57,7 @@ configure() {
     cp "$root/usr/share/base-passwd/passwd.master" "$root/etc/passwd"
     cp "$root/usr/share/base-passwd/group.master" "$root/etc/group"
     cp "$root/usr/share/libc-bin/nsswitch.conf" "$root/etc"
+    awk 1 "$root"/usr/share/ca-certificates/mozilla/*.crt > "$root/etc/ssl/certs/ca-certificates.crt"
     rm -rf "$root"/var/{run,lock}
     ln -s /run "$root/var/run"
     ln -s /run/lock "$root/var/lock"

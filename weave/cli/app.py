@@ -68,6 +68,7 @@ GROUPS = {
         "ping": ("diagnosis.check", "ping", "Send ICMP probes to a container or a host."),
         "trace": ("diagnosis.trace", "trace", "Inspect the path between two endpoints."),
         "flows": ("status.flows", "flows", "List recent connections between containers."),
+        "notify": ("notify", "notify", "Send a message when a host or a container fails."),
         "report": ("status.commands", "report", "Print the router's full state as JSON."),
         "version": ("status.commands", "version", "Print the versions of this command and of the router."),
     },

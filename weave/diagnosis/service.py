@@ -236,6 +236,12 @@ class DiagnosisService:
         )
         return report
 
+    async def check_unattended(self) -> tuple[CheckReport, Sequence[Finding]]:
+        """Check all hosts without probing applications. Also return each host's findings, which the report merges."""
+        self._cached_status.invalidate()
+        observed = await self._observe_network_and_sites(probes_workloads=False)
+        return build_report(observed), observed.findings
+
     async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
         """Request a site through each proxy, and probe the proxies' ports and external IPs."""
         self._cached_status.invalidate()

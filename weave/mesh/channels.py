@@ -38,6 +38,7 @@ VIPS = _declare("outside", is_negotiated=False)
 SERVICES = _declare("services", is_durable=True, is_negotiated=False)
 
 EXTERNAL_NAMES = _declare("external-names", is_durable=True)
+NOTIFY = _declare("notify", is_durable=True)
 POLICY = _declare("policy")
 PUBLISHED_PORTS = _declare("published_ports")
 SITE_CONTAINERS = _declare("site_containers")

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from weave.api import codes
+from weave.api.check import CheckReport
 from weave.api.control import Invitation
+from weave.api.findings import Finding
 from weave.api.report import MODE_SLEEVE, Report
 from weave.controllers.cni.server import CniServer
 from weave.controllers.component import (
@@ -33,6 +35,7 @@ from weave.features.flows import feature as flows
 from weave.features.flows.cache import feature as flow_cache
 from weave.features.guest_bridges import feature as guest_bridges
 from weave.features.guest_bridges.controller import bridges_filtered_by_weave
+from weave.features.notify import feature as notify
 from weave.features.policy.policy_guard import feature as policy_guard
 from weave.features.policy.policy_rollback import feature as policy_rollback
 from weave.features.policy.policy_set import feature as policy_set
@@ -109,6 +112,7 @@ class RouterComponents:
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller, ports.controller),
             via.build(core, balancer.controller),
             sites.build(core, balancer.controller, vips.controller),
+            notify.build(core, self.report, self._check_unattended, vips.controller.controller.drained_hosts),
         )
         self.cni = CniServer(secondary.controller.cni_plugins, core.spool.drop_spooled_del, netavark.controller)
         self.secondary_interfaces = secondary.controller.interfaces
@@ -180,6 +184,9 @@ class RouterComponents:
         loses_sleeve = is_in_pod and not core.settings.standalone_sleeve
         if not (loses_sleeve and any(link.mode == MODE_SLEEVE for link in core.link_manager.links)):
             core.component_registry.prepare_stop(is_restart=is_restart)
+
+    async def _check_unattended(self) -> tuple[CheckReport, Sequence[Finding]]:
+        return await self.diagnosis.check_unattended()
 
     def _container_runtimes_component(self) -> Component:
         async def run_spooled_requests(task_status: trio.TaskStatus[None]) -> None:

@@ -81,11 +81,19 @@ class Wan(WanUnderlay):
 
     def restart_router(self, host: str) -> None:
         """Restart a router as systemd does: send SIGTERM, wait for the exit, and start it again."""
+        self.kill_router(host, signal.SIGTERM)
+        self.start_router(host)
+
+    def kill_router(self, host: str, signal_number: signal.Signals = signal.SIGKILL) -> None:
+        """Send a signal to a router, and wait for its exit."""
         with socket.socket(socket.AF_UNIX) as api:
             api.connect(f"/proc/{self._pids[host]}/root/run/weave/weave.sock")
             pid = api.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
-        os.kill(pid, signal.SIGTERM)
+        os.kill(pid, signal_number)
         self.until(lambda: pid in kernel.pids_in(self.netns(host)), False.__eq__, f"the router of {host} does not exit")
+
+    def start_router(self, host: str) -> None:
+        """Start a router that has exited."""
         self.succeed(host, "rm -f /run/weave/weave.sock && systemctl restart weave")
 
     def cut_power(self, host: str) -> None:

@@ -152,3 +152,12 @@ class WanUnderlay(Machines):
             yield
         finally:
             kernel.run("ip", "-n", self._switch_of(host), "link", "set", host, "master", kernel.BRIDGE)
+
+    @contextmanager
+    def uplink_cut(self, site: str) -> Iterator[None]:
+        """Disconnect a site's gateway from the internet while the block runs."""
+        kernel.run("ip", "-n", self.netns("backbone"), "link", "set", site, "nomaster")
+        try:
+            yield
+        finally:
+            kernel.run("ip", "-n", self.netns("backbone"), "link", "set", site, "master", kernel.BRIDGE)

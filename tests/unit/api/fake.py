@@ -14,6 +14,7 @@ import trio
 
 from tests.programs import PROJECT
 from tests.unit.diagnosis.builders import check_report, finding, step
+from tests.unit.features.notify.router import FakeNotifyLoader
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.check import CheckReport, PathCheckReport, ProbeResultReport
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
@@ -510,6 +511,7 @@ class FakeControl:
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
     policy_set: FakePolicySet = field(default_factory=FakePolicySet)
     services: FakeServices = field(default_factory=FakeServices)
+    notify: FakeNotifyLoader = field(default_factory=FakeNotifyLoader)
     sites: FakeSites = field(default_factory=FakeSites)
     own_names: FakeOwnNames = field(default_factory=FakeOwnNames)
     egress: FakeEgress = field(default_factory=FakeEgress)
@@ -537,6 +539,7 @@ class FakeControl:
             "egress": (self.egress,),
             "flows": (self.flows,),
             "load_balancers": (self.load_balancers,),
+            "notify": (self.notify, True),
             "policy_guard": (self.policy_guard,),
             "policy_rollback": (self.policy_changes.start,),
             "policy_set": (self.policy_set,),

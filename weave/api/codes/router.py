@@ -10,6 +10,12 @@ RECONCILE_FAILED = FindingType(
     remedy="the router retries until the error is resolved; `weave logs` has the details",
     meaning="a control loop of the router keeps failing; the finding quotes its error",
 )
+NOTIFICATION_FAILED = FindingType(
+    "notification-failed",
+    "router",
+    "the last notification from this host to the receiver {receiver} was not delivered: {reason}",
+    remedy="check the receiver, and run `weave notify test {receiver}` on this host",
+)
 HOST_CLONED = FindingType(
     "host-cloned",
     "router",

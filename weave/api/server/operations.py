@@ -207,6 +207,7 @@ PATH_PARAMETERS = {
     "invitation": ("ID of an open invitation, as `GET /invite` lists it.", "5f2c9a01"),
     "change": ("Name of a policy change, as `PUT /policy/change` answered it.", "5f2c9a01d4e7b386"),
     "part": ("targets, connections, peers, dns, ipam, endpoints, links, routes or services.", "connections"),
+    "receiver": ("Name of a receiver of notifications.", "phone"),
     "service": ("Name of a service.", "shop"),
     "name": ("A DNS name; the domain is optional.", "c1.weave.local."),
 }

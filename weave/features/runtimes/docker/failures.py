@@ -235,8 +235,11 @@ class DockerFailures:
 def _crash_finding(container: DockerContainerInfo, status: str) -> Finding:
     """Return a warning, because no client may need the container."""
     crash = codes.CONTAINER_NOT_RUNNING.finding(THIS_HOST, container=container.name, status=status)
-    reference = ContainerRef(container.container_id, container.name, compose_workload_of(container.labels))
-    return replace(crash, container=reference).qualified(Qualifier.UNCONFIRMED)
+    return replace(crash, container=_reference_to(container)).qualified(Qualifier.UNCONFIRMED)
+
+
+def _reference_to(container: DockerContainerInfo) -> ContainerRef:
+    return ContainerRef(container.container_id, container.name, compose_workload_of(container.labels))
 
 
 def _start_failure_finding(
@@ -253,7 +256,7 @@ def _start_failure_finding(
     if not container.network_names.issuperset(weave_networks):
         finding = replace(finding, remedy=RECREATE_REMEDY)
     return (
-        replace(finding, container=ContainerRef(container.container_id, container.name))
+        replace(finding, container=_reference_to(container))
         .qualified_if(DEFERRED in error, Qualifier.STARTING)  # see `late_start`
         .qualified_if(not (_is_declared(container, description) or is_recent), Qualifier.STOPPED)
     )

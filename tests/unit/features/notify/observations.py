@@ -1,0 +1,50 @@
+"""Build the input of a round. The real judge turns the findings of the hosts into the report of the check."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from weave.api import codes
+from weave.api.findings import ContainerRef, Finding, Qualifier
+from weave.controllers.presence.view import Presence
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.observations import DependencyObservations, NetworkObservations
+from weave.features.notify.survey import Observations
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.names import PeerName
+
+
+def container(host: str, service: str = "db") -> ContainerRef:
+    return ContainerRef(f"{service}-of-{host}", f"shop-{service}-1", f"shop/{service}")
+
+
+def crash(host: str, service: str = "db") -> Finding:
+    """Return the warning that a host reports about a crashed container."""
+    reference = container(host, service)
+    finding = codes.CONTAINER_NOT_RUNNING.finding(host, container=reference.name, status="Exited (3) 5 seconds ago")
+    return replace(finding, container=reference).qualified(Qualifier.UNCONFIRMED)
+
+
+def endpoint(peer: str, host: str, service: str = "db") -> dict[str, Any]:
+    labels = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: service}
+    return {"ContainerID": container(host, service).container_id, "Peer": peer, "Labels": labels}
+
+
+def observe(
+    nicknames: Mapping[PeerName, str],
+    presence: Presence,
+    findings: Iterable[Finding] = (),
+    dependencies: Sequence[DependencyObservations] = (),
+    **report_rows: object,
+) -> Observations:
+    findings = [*findings]
+    silent = {finding.host for finding in findings if finding.has_code(codes.ROUTER_UNRESPONSIVE)}
+    checked = [name for peer, name in nicknames.items() if peer in presence.connected and name not in silent]
+    report: Any = {"DNS": None, "Endpoints": [], **report_rows}
+    return Observations(
+        check=build_report(NetworkObservations(findings, checked, dependencies=dependencies)),
+        host_findings=findings,
+        report=report,
+        nicknames=nicknames,
+        presence=presence,
+    )

@@ -1,0 +1,46 @@
+"""The bodies that receivers get."""
+
+import json
+
+import pytest
+
+from weave.api.notify import ReceiverFormat
+from weave.features.notify.messages import describe_all_clear, encode_body
+from weave.features.notify.survey import Outcome
+
+
+def encode(*lines: str, receiver_format: ReceiverFormat = ReceiverFormat.JSON) -> str:
+    body = encode_body(lines, receiver_format)
+    assert body is not None
+    return body.data.decode()
+
+
+def test_one_json_body_serves_all_receivers() -> None:
+    texts = dict.fromkeys(("text", "content", "message", "body"), "first\nsecond")
+    assert json.loads(encode("first", "second")) == {**texts, "allowed_mentions": {"parse": []}}
+
+
+def test_a_label_mentions_no_user_and_hides_no_link() -> None:
+    document = json.loads(encode("@all <!channel> & [docs](https://example.com)"))
+    assert document["text"] == "@\u200ball &lt;!channel&gt; &amp; [docs]\u200b(https://example.com)"
+    assert document["content"] == "@\u200ball <!channel> & [docs]\u200b(https://example.com)"
+
+
+def test_a_label_cannot_start_a_line() -> None:
+    assert encode("db\r\nok again\u2028\x1b[2J", receiver_format=ReceiverFormat.TEXT) == "db  ok again  [2J"
+
+
+def test_a_long_message_counts_what_it_omits() -> None:
+    content = json.loads(encode(*["@é" * 500] * 7))["content"]
+    assert len(content.encode()) <= 2000
+    assert content.splitlines()[2:] == ["and 5 more changes; run `weave check`"]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"), [(-5, "1 minute"), (725, "12 minutes"), (3 * 3600, "3 hours"), (9 * 86_400, "9 days")]
+)
+def test_an_all_clear_has_the_duration(seconds: int, text: str) -> None:
+    assert (
+        describe_all_clear("shop-db-1 on home2", Outcome.RECOVERED, seconds)
+        == f"ok again after {text}: shop-db-1 on home2"
+    )

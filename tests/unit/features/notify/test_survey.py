@@ -1,0 +1,118 @@
+"""Which findings open an incident, and which evidence ends it."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.api.fake import SERVICE
+from tests.unit.features.notify.observations import container, crash, endpoint, observe
+from weave.api import codes
+from weave.api.findings import Finding, Qualifier
+from weave.controllers.presence.view import Presence
+from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
+from weave.features.notify.gossip import Absence, Incident, Scope, Subject
+from weave.features.notify.messages import describe_fault
+from weave.features.notify.survey import NETWORK, Outcome, Survey, build_survey
+from weave.model.names import PeerName
+
+P1, P2, P3 = map(PeerName, ("p1", "p2", "p3"))
+NICKNAMES = {P1: "vps", P2: "home2", P3: "office1"}
+DATABASE = Subject(Scope.WORKLOAD, P2, "shop/db")
+HOME2 = Subject(Scope.HOST, P2)
+LINK = Subject(Scope.LINK, P1, P2)
+RUNNING = [endpoint(P2, "home2")]
+FULL_DISK = codes.STATE_NOT_STORED.finding("home2", message="the disk is full")
+LINK_DOWN = codes.LINK_DOWN.finding("home2", other_host="vps", peer="vps", reason="no tunnel")
+START_FAILED = replace(
+    codes.CONTAINER_START_FAILED.finding("home2", container="shop-db-1", networks="shop", error="no address"),
+    container=container("home2"),
+)
+SITE_DOWN = codes.SITE_DOWN.finding(name="shop.example.com", states="shop-web-1 on home2 is unreachable")
+
+
+def survey(*findings: Finding, lost: PeerName | None = None, absences=None, **inputs) -> Survey:
+    presence = Presence.of_connected(P1, NICKNAMES.keys() - {lost})
+    return build_survey(observe(NICKNAMES, presence, findings, **inputs), absences or {})
+
+
+def outcome(result: Survey, subject: Subject, code: str = "") -> Outcome | None:
+    return result.outcome_of(Incident("phone", subject, "", code, 0))
+
+
+def test_a_crash_names_the_sites_of_its_project() -> None:
+    sites = [{"Name": f"{project}.example.com", "Project": project, "Backends": []} for project in ("shop", "blog")]
+    assert {
+        subject: describe_fault(fault) for subject, fault in survey(crash("home2"), Sites=sites).faults.items()
+    } == {
+        DATABASE: "BROKEN on home2: the container shop-db-1 has crashed. It affects shop.example.com. "
+        "Fix: start the container; if it keeps exiting, read `docker logs shop-db-1`"
+    }
+
+
+def test_a_client_that_crashes_with_its_server_is_no_root_cause() -> None:
+    connection = ConnectionObservations(
+        "shop/web", "shop/db", "vps", findings=[replace(crash("home2"), qualifiers=frozenset())]
+    )
+    dependency = DependencyObservations("web-of-vps", "shop/web does not reach shop/db", "shop/db", connection)
+    result = survey(crash("home2"), crash("vps", "web"), dependencies=[dependency])
+    assert [*result.faults] == [DATABASE]
+    assert outcome(result, Subject(Scope.WORKLOAD, P1, "shop/web")) is None
+
+
+def test_a_lost_host_hides_its_symptoms() -> None:
+    unreachable = codes.PEER_UNREACHABLE.finding("vps", other_host="home2", peer="home2")
+    assert [*survey(unreachable, SITE_DOWN, lost=P2).faults] == [Subject(Scope.REACHABILITY, P2)]
+    assert [*survey(SITE_DOWN).faults] == [NETWORK]
+
+
+def test_a_warning_and_a_drained_host_are_no_faults() -> None:
+    assert not survey(FULL_DISK.qualified(Qualifier.DEGRADED), lost=P3, absences={P3: Absence(is_removed=False)}).faults
+
+
+def test_a_merged_finding_is_a_fault_of_each_host() -> None:
+    assert {*survey(FULL_DISK, replace(FULL_DISK, host="office1")).faults} == {HOME2, Subject(Scope.HOST, P3)}
+
+
+def test_both_ends_report_the_same_link() -> None:
+    reverse = replace(LINK_DOWN, host="vps", other_host="home2")
+    assert [*survey(LINK_DOWN).faults] == [*survey(reverse).faults] == [LINK]
+
+
+def test_a_service_without_a_healthy_backend_is_a_fault_of_the_backend() -> None:
+    backend = {"ContainerID": "db-of-home2", "NickName": "home2", "State": "down", "Reason": "connection refused"}
+    service = {**SERVICE, "Backends": [backend]}
+    assert [*survey(Services=[service], Endpoints=RUNNING).faults] == [DATABASE]
+
+
+def test_a_container_outside_compose_recovers_by_its_dns_name() -> None:
+    dns = {"Entries": [{"ContainerID": "c0ffee", "Hostname": f"{name}.weave.local."} for name in ("alias", "redis")]}
+    result = survey(DNS=dns, Endpoints=[{"ContainerID": "c0ffee", "Peer": P2, "Labels": {}}])
+    assert outcome(result, Subject(Scope.WORKLOAD, P2, "redis")) is Outcome.RECOVERED
+
+
+@pytest.mark.parametrize(
+    ("subject", "result", "expected"),
+    [
+        (DATABASE, survey(Endpoints=RUNNING), Outcome.RECOVERED),
+        (DATABASE, survey(), Outcome.REMOVED),
+        (DATABASE, survey(crash("home2"), Endpoints=RUNNING), None),
+        (DATABASE, survey(START_FAILED), None),
+        (DATABASE, survey(START_FAILED.qualified(Qualifier.STOPPED)), None),
+        (DATABASE, survey(codes.RUNTIME_UNRESPONSIVE.finding("home2"), Endpoints=RUNNING), None),
+        (DATABASE, survey(codes.ADDRESS_NOT_TESTED.finding("home2", target="a container", error="timeout")), None),
+        (DATABASE, survey(codes.ROUTER_UNRESPONSIVE.finding("home2", host="home2"), Endpoints=RUNNING), None),
+        (DATABASE, survey(lost=P2, Endpoints=RUNNING), None),
+        (DATABASE, survey(lost=P2, absences={P2: Absence(is_removed=False)}), None),
+        (DATABASE, survey(lost=P2, absences={P2: Absence(is_removed=True)}), Outcome.REMOVED),
+        (DATABASE, survey(lost=P2, Revoked=[P2]), Outcome.REMOVED),
+        (HOME2, survey(), Outcome.RECOVERED),
+        (HOME2, survey(FULL_DISK.qualified(Qualifier.DEGRADED)), None),
+        (HOME2, survey(codes.RECONCILE_FAILED.finding("home2", message="another error")), None),
+        (HOME2, survey(codes.HOST_NOT_CHECKED.finding("home2", error="timeout")), None),
+        (LINK, survey(), Outcome.RECOVERED),
+        (LINK, survey(lost=P2), None),
+        (NETWORK, survey(lost=P2), None),
+    ],
+)
+def test_an_incident_ends_only_with_evidence(subject: Subject, result: Survey, expected: Outcome | None) -> None:
+    assert outcome(result, subject, FULL_DISK.code) is expected

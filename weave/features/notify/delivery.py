@@ -1,0 +1,104 @@
+"""Send one HTTP request to a receiver: verify TLS, follow no redirect, and use no proxy.
+
+The connection goes to an address that was validated, so a second DNS answer cannot redirect it. No error quotes the
+URL, its host, or the response, because errors become findings and log lines.
+"""
+
+import os
+import socket
+import ssl
+
+import h11
+import trio
+
+from weave import __version__
+from weave.errors import EnvironmentFailure
+from weave.features.notify.messages import Body
+from weave.features.notify.url import ReceiverUrl, require_remote_address
+from weave.model.addresses import ip_address
+
+RESOLVE_TIMEOUT_S = 5.0
+CONNECT_TIMEOUT_S = 4.0
+"""The time for each address of the receiver."""
+DELIVERY_TIMEOUT_S = 20.0
+_NAME_MISMATCHES = (62, 64)
+"""OpenSSL's verification errors whose message quotes the host name or the IP."""
+
+
+async def resolve(url: ReceiverUrl) -> list[str]:
+    """Return a receiver's IPs. Raise `LocalError` if one is forbidden, or `EnvironmentFailure` if there is none."""
+    try:
+        with trio.fail_after(RESOLVE_TIMEOUT_S):
+            answers = await trio.socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
+    except (OSError, trio.TooSlowError):
+        raise EnvironmentFailure("cannot resolve the URL's host") from None
+    addresses = [*dict.fromkeys(str(answer[4][0]) for answer in answers)]
+    for address in addresses:
+        require_remote_address(ip_address(address.partition("%")[0]))
+    return addresses
+
+
+async def deliver(url: ReceiverUrl, body: Body | None) -> None:
+    """POST a body, or send a GET request without one; raise `WeaveError` unless the status is 2xx."""
+    with trio.move_on_after(DELIVERY_TIMEOUT_S):
+        async with await _connect(await resolve(url), url.port) as stream:
+            await send_request(stream, url, body)
+        return
+    raise EnvironmentFailure(f"no response in {DELIVERY_TIMEOUT_S:g} s")
+
+
+async def _connect(addresses: list[str], port: int) -> trio.SocketStream:
+    reason = "timed out"
+    for address in addresses:
+        with trio.move_on_after(CONNECT_TIMEOUT_S):
+            try:
+                return await trio.open_tcp_stream(address, port)
+            except OSError as exc:
+                reason = _describe(exc)
+    raise EnvironmentFailure(f"cannot connect: {reason}")
+
+
+async def send_request(stream: trio.abc.Stream, url: ReceiverUrl, body: Body | None) -> None:
+    """Send the request on an open connection; raise `EnvironmentFailure` unless the status is 2xx."""
+    try:
+        if url.uses_tls:
+            context = await trio.to_thread.run_sync(ssl.create_default_context)  # it reads the host's CA certificates
+            stream = trio.SSLStream(stream, context, server_hostname=url.host, https_compatible=True)
+        status = await _exchange(stream, url, body)
+    except h11.RemoteProtocolError:
+        raise EnvironmentFailure("the receiver sent no HTTP response") from None
+    except (trio.BrokenResourceError, OSError) as exc:
+        raise EnvironmentFailure(_describe(exc)) from None
+    if status // 100 == 3:
+        raise EnvironmentFailure(f"the receiver redirects (HTTP {status}); weave follows no redirect")
+    if status // 100 != 2:
+        raise EnvironmentFailure(f"the receiver responded with HTTP {status}")
+
+
+async def _exchange(stream: trio.abc.Stream, url: ReceiverUrl, body: Body | None) -> int:
+    headers = [("Host", url.host_header), ("User-Agent", f"weave/{__version__}"), ("Connection", "close")]
+    if url.authorization:
+        headers.append(("Authorization", url.authorization))
+    if body is not None:
+        headers += [("Content-Type", body.content_type), ("Content-Length", str(len(body.data)))]
+    connection = h11.Connection(h11.CLIENT)
+    request = h11.Request(method="GET" if body is None else "POST", target=url.target, headers=headers)
+    await stream.send_all(connection.send(request) + (b"" if body is None else body.data))
+    while not isinstance(event := connection.next_event(), h11.Response):
+        if event is h11.NEED_DATA:
+            connection.receive_data(bytes(await stream.receive_some()))
+    return event.status_code
+
+
+def _describe(error: BaseException) -> str:
+    """Describe the innermost cause, because trio wraps the error of each layer."""
+    if isinstance(error, BaseExceptionGroup):
+        return _describe(error.exceptions[0])
+    if isinstance(error, ssl.SSLCertVerificationError):
+        reason = "it is for another host" if error.verify_code in _NAME_MISMATCHES else error.verify_message
+        return f"the TLS certificate is not valid: {reason}"
+    if isinstance(error, ssl.SSLError):
+        return "the TLS handshake failed"
+    if isinstance(error, OSError) and error.errno:
+        return os.strerror(error.errno).lower()
+    return "the connection broke" if error.__cause__ is None else _describe(error.__cause__)

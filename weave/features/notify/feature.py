@@ -1,0 +1,79 @@
+"""Register notifications with the router. Their modules are loaded once the cluster has a receiver."""
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from random import SystemRandom
+from typing import TYPE_CHECKING
+
+from weave.api.check import CheckReport
+from weave.api.errors import RouterNotReady
+from weave.api.findings import Finding
+from weave.api.report import Report
+from weave.controllers.component import Component, Stage
+from weave.controllers.lazy import LazyFeature
+from weave.controllers.router_core import RouterCore
+from weave.features.notify import routes
+from weave.mesh import channels
+from weave.mesh.gossip.entries import ChannelChange
+from weave.model.names import PeerName
+
+if TYPE_CHECKING:
+    from weave.features.notify.controller import NotifyController
+
+
+def build(
+    core: RouterCore,
+    report: Callable[[], Report],
+    check: Callable[[], Awaitable[tuple[CheckReport, Sequence[Finding]]]],
+    drained_hosts: Callable[[], Collection[str]],
+) -> Component:
+    """Build the loader of the controller. `check` returns a check's report, and the findings of each host."""
+    backlog: dict[tuple[PeerName, bytes], ChannelChange] = {}
+
+    def build_controller() -> "NotifyController":
+        from weave.features.notify.controller import NetworkView, NotifyController
+        from weave.features.notify.survey import Observations
+
+        async def observe() -> Observations:
+            result, host_findings = await check()
+            known = {*core.mesh.core.nicknames(), *core.ipam_controller.ring_owners()}
+            return Observations(
+                check=result,
+                host_findings=host_findings,
+                report=report(),
+                nicknames={peer: nickname for peer, nickname in core.hosts.nicknames().items() if peer in known},
+                presence=core.presence.current,
+            )
+
+        network = NetworkView(
+            presence=lambda: core.presence.current,
+            nicknames=core.hosts.nicknames,
+            drained_hosts=drained_hosts,
+            observe=observe,
+        )
+        controller = NotifyController(core.mesh, core.state_store, core.synced, network, rng=SystemRandom())
+        core.presence.on_changed.subscribe(controller.record_change)
+        core.runtime_inventory.on_changed.subscribe(controller.record_change)
+        controller.replica.receive([*backlog.values()])
+        backlog.clear()
+        return controller
+
+    notify = LazyFeature("`weave notify`", build_controller, core.component_registry)
+
+    def receive_entries(changes: Sequence[ChannelChange]) -> None:
+        if notify.loaded is not None:
+            notify.loaded.replica.receive(changes)
+            return
+        backlog.update({(change.owner, change.key): change for change in changes})
+        if any(change.value is not None for change in changes):
+            with suppress(RouterNotReady):  # `LazyFeature` retries, and reports the error
+                notify.load()
+
+    return replace(
+        notify.component,
+        stage=Stage.AFTER_LINKS,
+        gossip_handlers={channels.NOTIFY: receive_entries},
+        capabilities={channels.NOTIFY: {}},
+        api_operations=routes.api_operations(notify, bool(core.settings.passwords)),
+    )
