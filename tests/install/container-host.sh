@@ -80,6 +80,7 @@ load_images() {
     local busybox
     image=$(runtime load --quiet --input="$archive" | awk 'END { print $NF }')
     runtime run --rm --network=none "$image" cat /opt/weave/share/weave/examples/containers/weave > "$disk/weave"
+    runtime run --rm --network=none "$image" python3 -c 'import ssl; assert ssl.create_default_context().get_ca_certs()'
     busybox=$(find "$project"/build/programs/root/{usr/,}bin/busybox /bin/busybox -print -quit 2>/dev/null || true)
     tar -C "${busybox%/*}" -c busybox | runtime import -c 'CMD ["/busybox", "sleep", "3600"]' - box >/dev/null 2>&1
 }

@@ -29,7 +29,7 @@ CREATE_CERTIFICATE = (
     "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout receiver.key -out receiver.pem "
     f"-subj /CN={RECEIVER} -addext subjectAltName=DNS:{RECEIVER}"
 )
-CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
+TRUST_CERTIFICATE = "cp receiver.pem /etc/ssl/certs/$(openssl x509 -hash -noout -in receiver.pem).0"
 MESSAGE_GOAL_S = 120.0
 ALL_CLEAR_S = 300.0
 """Includes the backoff with which the hosts dial each other after an outage."""
@@ -66,7 +66,7 @@ def receiver(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pat
     wan.succeed("internet", f"cd {directory} && touch requests && {CREATE_CERTIFICATE}")
     for host in HOSTS:
         names = f"echo {INTERNET_IP} {RECEIVER} other.example.com >> /etc/hosts"
-        wan.succeed(host, f"{names} && cat {directory}/receiver.pem >> {CA_BUNDLE}")
+        wan.succeed(host, f"{names} && cd {directory} && {TRUST_CERTIFICATE}")
     with wan.running("internet", f"cd {directory} && exec {script('tcp/webhook_receiver')} 2> log") as server:
         assert server.stdout is not None
         assert server.stdout.readline() == "ready\n"

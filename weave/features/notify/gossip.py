@@ -7,7 +7,7 @@
     absence PEER    an unreachable host is drained or removed. The mesh forgets both facts
 
 Each incident has a random ID and is never rewritten. So an all-clear in one partition cannot delete the incident of
-another partition. Times are seconds of the wall clock, because they must outlast the sender.
+another partition. Times are Unix times, because they must outlast the sender.
 """
 
 from collections.abc import Mapping

@@ -48,13 +48,13 @@ PENALTY_S = 1800.0
 
 
 class Instant(NamedTuple):
-    """One moment on both clocks. The timers are local; only the times in gossip need the wall clock."""
+    """One moment on both clocks. The timers are local; only the times in gossip are Unix times."""
 
     monotonic: float
     unix: float
 
     def unix_time_of(self, monotonic: float) -> int:
-        """Convert an earlier time to the wall clock."""
+        """Convert an earlier time to Unix time."""
         return max(round(self.unix - (self.monotonic - monotonic)), 0)
 
 
