@@ -20,7 +20,7 @@ from weave.controllers.hosts.directory import FEATURE, HOSTS, MAX_ADDRESSES, Hos
 from weave.controllers.hosts.nicknames import FORMER_NICKNAMES, retain_former_nicknames
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import InitialGossipSync
-from weave.hooks import Hook
+from weave.hooks import Hook, QueryHook
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork
@@ -83,6 +83,8 @@ class HostController:
         """This host's on-link prefixes that have public addresses; None until they are read."""
         self.on_protected_addresses = Hook[[Mapping[IPAddress, str]]]()
         """Called with the addresses of all hosts and this host's gateways, each with a description."""
+        self.needed_hosts = QueryHook[[], Collection[PeerName]]()
+        """A source returns hosts that the directory must keep, so that `weave rmpeer` still finds them."""
         self._host_addresses: list[HostAddresses] = []
         self._is_host_list_complete = False
         self._started_at = trio.current_time()
@@ -186,7 +188,9 @@ class HostController:
         rows, self._unstored_rows = self._unstored_rows, []
         known = {peer.name for peer in self._mesh.core.peers()}
         if self.directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
-            rows += self.directory.retain_peers(known.union(self._ipam_range_owners()))
+            rows += self.directory.retain_peers(
+                known.union(self._ipam_range_owners(), *self.needed_hosts.all_results())
+            )
         rows += self._forget_removed_hosts()
         was_complete = self._is_host_list_complete
         self._is_host_list_complete = self._is_host_list_complete or self._initial_sync.is_finished()

@@ -85,10 +85,10 @@ class NotifyController:
         self._deliver = deliver
         self._read_unix_time = read_unix_time
         self._local_peer = network.presence().local_peer
-        self._state = NotifyState()
-        self._sender = Sender(self._local_peer, self._state, rng)
+        self.state = NotifyState()
+        self._sender = Sender(self._local_peer, self.state, rng)
         self._advertised: Advertisement = {}
-        self.replica = ReplicatedMap(mesh, self._local_peer, store, CODEC, self._state, self._on_entries_changed)
+        self.replica = ReplicatedMap(mesh, self._local_peer, store, CODEC, self.state, self._on_entries_changed)
         self._reconciler = Reconciler(
             "notifications", self._reconcile, impact="notifications are not sent", debounce_s=ELECTION_DEBOUNCE_S
         )
@@ -120,7 +120,7 @@ class NotifyController:
         """Add or replace a receiver on all hosts, and return the warnings for the operator."""
         if not RECEIVER_NAME.fullmatch(name):  # the message omits the name, which may be a misplaced URL
             raise LocalError("the name of a receiver has up to 32 lower-case letters, digits, dots, - and _")
-        if len({*self._state.receivers(), name}) > MAX_RECEIVERS:
+        if len({*self.state.receivers(), name}) > MAX_RECEIVERS:
             raise Conflict(f"limit of {MAX_RECEIVERS} receivers reached; remove one with `weave notify rm`")
         warnings = [
             f"{peer.nickname or peer.name} runs weave {peer.version}: it cannot send notifications, pass this setting "
@@ -139,12 +139,12 @@ class NotifyController:
         """Remove a receiver and its incidents from all hosts."""
         self._require_receiver(name)
         await self.replica.put((RECEIVER, name), None)
-        for key in self._state.list_orphans():
+        for key in self.state.list_orphans():
             await self.replica.put(key, None)
 
     async def pause(self, duration_s: int) -> None:
         """Send no message for this time; 0 ends a pause."""
-        if not self._state.receivers():
+        if not self.state.receivers():
             raise NotFound(NO_RECEIVER)
         await self.replica.put(PAUSE_KEY, Pause(ceil(self._read_unix_time()) + duration_s) if duration_s else None)
 
@@ -163,21 +163,21 @@ class NotifyController:
         """Return the receivers, with their senders and their open incidents."""
         unix_time, advertisements = self._read_unix_time(), self._sender.advertisements
         rows = []
-        for name, receiver in self._state.receivers().items():
+        for name, receiver in self.state.receivers().items():
             sender = elect_sender(name, advertisements)
             row: ReceiverReport = {
                 "Name": name,
                 "Format": receiver.format,
                 "Sender": "" if sender is None else self._nickname_of(sender),
                 "Failing": sorted(self._nickname_of(peer) for peer in advertisements if advertisements[peer].get(name)),
-                "IsRateLimited": self._state.remaining_rate_limit_s(name, unix_time) > 0,
-                "Incidents": sorted({incident.display_name for incident in self._state.incidents(name).values()}),
+                "IsRateLimited": self.state.remaining_rate_limit_s(name, unix_time) > 0,
+                "Incidents": sorted({incident.display_name for incident in self.state.incidents(name).values()}),
             }
             rows.append({**row, "URL": receiver.url} if includes_urls else row)
-        return {"Receivers": rows, "PausedSeconds": ceil(self._state.remaining_pause_s(unix_time))}
+        return {"Receivers": rows, "PausedSeconds": ceil(self.state.remaining_pause_s(unix_time))}
 
     def _require_receiver(self, name: str) -> Receiver:
-        if (receiver := self._state.receivers().get(name)) is None:
+        if (receiver := self.state.receivers().get(name)) is None:
             raise NotFound("there is no receiver with that name; to list the receivers, run `weave notify ls`")
         return receiver
 
@@ -229,7 +229,7 @@ class NotifyController:
         if self._sender.elected_for:
             names = self._network.drained_hosts()
             drained = [peer for peer, nickname in self._network.nicknames().items() if nickname in names]
-            self._publish([*self._state.plan_absences(self._network.presence(), drained)])
+            self._publish([*self.state.plan_absences(self._network.presence(), drained)])
 
     async def _run_round(self) -> None:
         self._sender.begin_round(trio.current_time())
@@ -244,7 +244,7 @@ class NotifyController:
             with trio.fail_after(CHECK_TIMEOUT_S):
                 observed = await self._network.observe()
             self._elect()  # the check has taken seconds
-            return build_survey(observed, self._state.absences())
+            return build_survey(observed, self.state.absences())
         except Exception:  # a supervisor: a bug in a check must not end one sender's router after the other
             log.exception("cannot check the network for notifications")
         for name in self._sender.elected_for:
@@ -266,10 +266,10 @@ class NotifyController:
     def _publish(self, writes: Iterable[Write]) -> None:
         """Write entries without waiting for the disk, so that a full disk does not repeat a message in each round."""
         for key, value in writes:
-            self.replica.publish(key, VersionedValue(self._state.next_version(key), value))
+            self.replica.publish(key, VersionedValue(self.state.next_version(key), value))
 
     async def _compact(self) -> None:
         """Withdraw superseded entries, and delete what this host wrote before it learnt of a receiver's removal."""
         await self.replica.compact()
-        written = self._state.published_by(self._local_peer)
-        self._publish((key, None) for key in self._state.list_orphans() if key in written)
+        written = self.state.published_by(self._local_peer)
+        self._publish((key, None) for key in self.state.list_orphans() if key in written)

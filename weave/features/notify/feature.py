@@ -55,6 +55,7 @@ def build(
         controller = NotifyController(core.mesh, core.state_store, core.synced, network, rng=SystemRandom())
         core.presence.on_changed.subscribe(controller.record_change)
         core.runtime_inventory.on_changed.subscribe(controller.record_change)
+        core.hosts.needed_hosts.subscribe(controller.state.hosts_with_incidents)
         controller.replica.receive([*backlog.values()])
         backlog.clear()
         return controller

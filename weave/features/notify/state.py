@@ -41,6 +41,10 @@ class NotifyState(LwwMap[EntryKey, Value]):
             if receiver in (None, incident.receiver)
         }
 
+    def hosts_with_incidents(self) -> set[PeerName]:
+        """Return the hosts whose removal would end an incident."""
+        return {peer for incident in self.incidents().values() for peer in incident.subject.peers}
+
     def absences(self) -> dict[PeerName, Absence]:
         """Return the hosts that are unreachable on purpose."""
         return {PeerName(peer): absence for peer, absence in self._values_of(Absence).items()}
@@ -75,7 +79,7 @@ class NotifyState(LwwMap[EntryKey, Value]):
     def plan_absences(self, presence: Presence, drained: Collection[PeerName]) -> Iterator[Write]:
         """Yield the writes that record each absence for as long as an incident could be opened or ended by it."""
         recorded = self.absences()
-        with_incident = {peer for incident in self.incidents().values() for peer in incident.subject.peers}
+        with_incident = self.hosts_with_incidents()
         removed = presence.in_state(HostState.REMOVED).union(peer for peer in recorded if recorded[peer].is_removed)
         desired: Mapping[PeerName, Absence] = {
             peer: Absence(is_removed=peer in removed)
