@@ -66,6 +66,9 @@ class FlowReport(TypedDict):
     """Nickname of the host that recorded the flow."""
     Probe: NotRequired[bool]
     """Present and true if the denied packets were probes of `weave check`."""
+    DNSNames: NotRequired[list[str]]
+    """The sorted names that the client has resolved to a server outside weave. The first is also the server's `Name`.
+    The client has chosen these names, so they prove nothing."""
     ProbeID: NotRequired[int]
     """Only between routers: the id of a denied packet that claims to be a probe."""
 
@@ -91,6 +94,8 @@ class FlowsReport(TypedDict):
     """Hosts whose flows are not complete, and why."""
     LeftOut: int
     """Number of flows that did not fit into the response."""
+    Watched: NotRequired[dict[str, int]]
+    """By container ID: the seconds since the first recorded connection of its workload, at most the requested time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,24 +126,51 @@ class FlowQuery:
             (not self.only_denied or flow["Verdict"] == "denied")
             and set(filter(None, self.port.lower().split("/"))) <= {str(flow["Port"]), flow["Protocol"]}
             and _matches_service_or_endpoint(self.source_backends, self.source, flow["From"])
-            and _matches_service_or_endpoint(self.destination_backends, self.destination, flow["To"])
+            and (
+                _matches_service_or_endpoint(self.destination_backends, self.destination, flow["To"])
+                or _matches_dns_name(self.destination, flow)
+            )
         )
 
 
 def matches_client_or_server(flow: FlowReport, selectors: Collection[str]) -> bool:
     """Return whether any of the filter values in `selectors` matches the client or the server of a flow."""
-    return any(_matches_endpoint(word, end) for word in selectors if word for end in (flow["From"], flow["To"]))
+    return any(
+        matches_endpoint(selector, flow["From"])
+        or matches_endpoint(selector, flow["To"])
+        or _matches_dns_name(selector, flow)
+        for selector in filter(None, selectors)
+    )
+
+
+def _matches_dns_name(selector: str, flow: FlowReport) -> bool:
+    return selector.lower().removesuffix(".") in flow.get("DNSNames", ())
+
+
+def add_dns_names(flow: FlowReport, names: Collection[str]) -> FlowReport:
+    """Return a flow with the names that its client has resolved to its server."""
+    if not names:
+        return flow
+    return {**flow, "To": {**flow["To"], "Name": min(names)}, "DNSNames": sorted(names)}
+
+
+def list_flow_containers(flows: Iterable[FlowReport]) -> dict[str, FlowEndpointReport]:
+    """Return the clients and the servers of flows by container ID, except those outside weave."""
+    endpoints = {endpoint["ContainerID"]: endpoint for flow in flows for endpoint in (flow["From"], flow["To"])}
+    endpoints.pop("", None)
+    return endpoints
 
 
 def _matches_service_or_endpoint(
     containers: Collection[str] | None, selector: str, endpoint: FlowEndpointReport
 ) -> bool:
     if containers is None:
-        return _matches_endpoint(selector, endpoint)
+        return matches_endpoint(selector, endpoint)
     return endpoint["Name"] in containers or endpoint["Address"] in containers
 
 
-def _matches_endpoint(selector: str, endpoint: FlowEndpointReport) -> bool:
+def matches_endpoint(selector: str, endpoint: FlowEndpointReport) -> bool:
+    """Return whether a value of `--from` or `--to` selects an endpoint. An empty value selects all."""
     if not selector or selector in (endpoint["Name"], endpoint["NickName"], endpoint["Address"]):
         return True
     if selector in (endpoint["ContainerID"], endpoint.get("Workload")):
@@ -217,10 +249,11 @@ def flow_group_key(client: FlowEndpointReport, server: FlowEndpointReport, proto
 
     All containers of one workload count as one client or server.
     """
-    return _workload_or_address(client), _workload_or_address(server), protocol, port, ":" in server["Address"]
+    return workload_or_address(client), workload_or_address(server), protocol, port, ":" in server["Address"]
 
 
-def _workload_or_address(endpoint: FlowEndpointReport) -> str:
+def workload_or_address(endpoint: FlowEndpointReport) -> str:
+    """Return the workload of a container, or the address of any other endpoint."""
     if not endpoint["ContainerID"]:
         return endpoint["Address"]
     return endpoint.get("Workload") or workload_name_of(endpoint["Name"])

@@ -31,6 +31,7 @@ from weave.model.labels import (
     pod_key_of,
     workload_name_of,
 )
+from weave.model.protocols import DNS_PORT
 
 SHORT_ID = 12
 _NUMBER = re.compile(r"(?<=.)[-_.][0-9]{1,9}\Z|(?<=[a-z]{2})[0-9]{1,9}\Z")
@@ -166,6 +167,11 @@ def workload_of_flow_endpoint(endpoint: FlowEndpointReport, workloads: Mapping[s
     return _strip_pod_suffix(endpoint["Name"])
 
 
+def is_query_to_weave_dns(flow: FlowReport) -> bool:
+    """Return whether a flow is allowed, and goes to port 53 of a host's IP in the weave network."""
+    return flow["Verdict"] == "allowed" and flow["Port"] == DNS_PORT and flow["To"]["ContainerID"] == EXPOSE
+
+
 def group_flows_by_workload(report: FlowsReport, workloads: Mapping[str, str]) -> FlowsReport:
     """Merge the flows that have the same client workload, server workload, port and verdict. Keep their order."""
     groups: dict[tuple[object, ...], list[FlowReport]] = {}
@@ -178,6 +184,7 @@ def group_flows_by_workload(report: FlowsReport, workloads: Mapping[str, str]) -
             flow["Verdict"],
             flow["Policy"],
             flow.get("Probe"),
+            *flow.get("DNSNames", ()),
         )
         groups.setdefault(key, []).append(flow)
     return {**report, "Flows": [_merge_flow_group(flows, workloads) for flows in groups.values()]}

@@ -373,6 +373,7 @@ class RouterCore:
             dns_server=None if self.name_servers is None else self.name_servers.server,
             api_socket=settings.socket,
             synced=self.synced,
+            logs_dns_replies=not settings.no_flows,
         )
         self.sibling_subnets = SiblingSubnetController(
             self._network_registry, self.datapath, self.list_overlay_interfaces, self.synced

@@ -52,6 +52,8 @@ class ContainerView:
     """The container's Compose project, if it has one."""
     addresses: frozenset[IPAddress] = frozenset()
     """The container's own IPs."""
+    container: str = ""
+    """The container's ID; empty until its endpoint is published."""
 
 
 View: TypeAlias = ServerView | ContainerView

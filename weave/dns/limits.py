@@ -83,6 +83,20 @@ ORPHAN_LIFETIME_S = 1800.0
 MARKER_POLL_S = 0.2
 """The interval at which a process without a router checks its marker files and its containers."""
 
+# --- the names that containers resolve, for their flows -----------------------------------------------------------
+MAX_RESOLVED_IPS = 1024
+"""The number of IPs whose names are kept for each container: usually 0.2 MB, and at most 1.5 MB."""
+MAX_PARSED_REPLIES = 128
+"""The size of the cache of parsed replies. Most containers repeat a few queries."""
+REPLY_LOG_CPU_SHARE = 0.05
+"""The fraction of a core that the DNS process spends on the replies of one container: about 1,000 new replies/s."""
+REPLY_LOG_BURST_S = 0.25
+"""The CPU time that the replies of a container may take at once, as when the container starts."""
+MAX_STATUS_NAME_BYTES = 50_000
+"""The size of the names in one status, which must fit into the send buffer of a unix socket."""
+NAME_FETCH_TIMEOUT_S = 0.5
+"""How long a flow query waits for the latest names. The DNS process usually replies within a millisecond."""
+
 # --- upstream ---------------------------------------------------------------------------------------------------
 SECOND_TRY_AFTER_S = 0.8
 """If a server has not answered after this time, the next server is queried too."""

@@ -154,7 +154,7 @@ FEATURE_OPTIONS = (
     ),
     KernelOption(
         "CONFIG_NFT_LOG with CONFIG_NETFILTER_NETLINK_LOG",
-        "domain name rules, reports of denied connections, and weave policy apply",
+        "domain name rules, names in flows, reports of denied connections, and weave policy apply",
         _nft_probe("log group 1"),
     ),
     KernelOption("CONFIG_NFT_DUP_IPV4", "the ICMP relay of external IPs", _nft_probe("dup to 192.0.2.1", "ip")),

@@ -80,4 +80,5 @@ FORMER_REPLY_PRIORITIES = tuple(
 DNS_FALLBACK_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 40000, "DNS queries that have no route")
 DNS_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6783, "DNS queries while the DNS process is replaced")
 STANDBY_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6784, "DNS queries, for the DNS process")
+RESOLVER_REPLIES = _reserve(NumberKind.LOG_GROUP, Namespace.CONTAINER, 6783, "DNS replies, for the names in flows")
 TPROXY_TABLE = _reserve(NumberKind.TABLE, Namespace.PROXY, 100, "local delivery of redirected connections")

@@ -10,14 +10,14 @@ check   the findings of `weave check`
 
 import json
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import trio
 
 from weave.api.check import FindingReport
 from weave.api.codes import advised_router_option
-from weave.api.flows import FlowQuery, FlowsReport
+from weave.api.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.workloads import workload_of_flow_endpoint
 from weave.config.advice import config_command_hint
 from weave.defaults import DEFAULT_SOCKET
@@ -104,6 +104,13 @@ def _add_config_hint(finding: FindingReport) -> FindingReport:
     return {**finding, "Remedy": f"{finding['Remedy']}. {hint.removesuffix('.')}"} if hint else finding
 
 
+def _list_ips_with_conflicting_names(flows: Sequence[FlowReport]) -> set[str]:
+    """Return the IPs that flows name differently. One container must not choose the name in the flows of another."""
+    names = {flow["To"]["Address"]: flow["To"]["Name"] for flow in flows if "DNSNames" in flow}
+    endpoints = (endpoint for flow in flows for endpoint in (flow["From"], flow["To"]))
+    return {end["Address"] for end in endpoints if names.get(end["Address"], end["Name"]) != end["Name"]}
+
+
 def to_compact_flows_report(flows_report: FlowsReport, overview: OverviewRenderer) -> Mapping[str, object]:
     """Return the flows in the web UI's compact format: one array per flow, about a sixth of the usual size.
 
@@ -116,6 +123,8 @@ def to_compact_flows_report(flows_report: FlowsReport, overview: OverviewRendere
         for end in (row["From"], row["To"])
         if end["Address"] not in overview.listed_container_ips
     }
+    for address in _list_ips_with_conflicting_names(flows_report["Flows"]) & ends.keys():
+        ends[address] = {**ends[address], "Name": address}
     return {
         "Pairs": [
             (

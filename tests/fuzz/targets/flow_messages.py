@@ -4,7 +4,13 @@ from contextlib import suppress
 
 from weave.api.flows import FlowQuery, merge_flows
 from weave.api.text.flows import render_flows
-from weave.features.flows.messages import QUERY, decode_flows, decode_http_request_counts, encode_flows
+from weave.features.flows.messages import (
+    QUERY,
+    decode_flows,
+    decode_http_request_counts,
+    decode_watched_seconds,
+    encode_flows,
+)
 from weave.wire import WireError, expect_map, pack, unpack
 
 
@@ -19,7 +25,7 @@ def target(data: bytes) -> None:
     with suppress(WireError):
         flows, left_out, why = decode_flows(body, "h1")
         requests = decode_http_request_counts(body, "h1")
-        answer = dict(encode_flows(flows, why, requests))
+        answer = dict(encode_flows(flows, why, requests, watched_s=dict(decode_watched_seconds(body))))
         reported, more, _ = decode_flows(answer, "h1")
         assert sorted(map(str, decode_http_request_counts(answer, "h1"))) == sorted(map(str, requests))
         assert len(reported) + more == len(flows)
@@ -34,6 +40,8 @@ SEEDS: list[bytes] = [
             "e": [_END, ["10.0.0.1", "10.0.0.1", "", ""]],
             "n": 0,
             "w": "",
+            "d": [[0, ["a.example", "b.example"]]],
+            "t": [["c0ffee", 60]],
             "r": [["x/y", 7, 1]],
             "f": [[0, 1, "tcp", 80, 7, 900, 12, False, ""], [1, 0, "udp", 53, 1, None, 0, True, "x/y"]],
         }

@@ -15,8 +15,9 @@ from weave.netlink.nftables import (
     element_transaction,
     read_table_fingerprint,
 )
+from weave.netlink.packet_log import PAYLOAD, PREFIX, ULOG_PACKET
 from weave.npc.endpoints import parse_router_endpoints
-from weave.npc.kernel.reports import PAYLOAD, PREFIX, ULOG_PACKET, parse_denied_packets
+from weave.npc.kernel.reports import parse_denied_packets
 
 NOTICES, REPORTS, ENDPOINTS = range(3)
 

@@ -11,10 +11,13 @@ import trio
 
 from tests.unit.api.fake import FakeControl, report
 from tests.unit.api.harness import DEADLINE_S
+from tests.unit.npc.flows import end, flow
 from tests.unit.page.networks import Network, healthy
+from weave.api.flows import add_dns_names, merge_flows
 from weave.errors import EnvironmentFailure
 from weave.page import AccessControl, page_routes
 from weave.page.document import bundle_es_modules
+from weave.page.feed import to_compact_flows_report
 from weave.page.overview import MAX_ROWS, OverviewRenderer
 from weave.page.queries import CHECKS_PER_MINUTE
 from weave.router.http_servers import page_source, serve
@@ -239,6 +242,14 @@ async def test_pairs_name_the_workloads_of_removed_containers(tmp_path):
         pairs = (await first_events(tmp_path / "s", "/events?pairs"))["pairs"]
     assert pairs["Pairs"] == [["10.32.0.1", "10.32.0.2", "tcp", 5432, 12, 50_000, 1, False, "", "h1", False]]
     assert pairs["Ends"]["10.32.0.1"]["Workload"] == "job"
+
+
+@pytest.mark.parametrize(("other_names", "title"), [(["a.example"], "a.example"), ([], "192.0.2.1")])
+def test_pairs_name_a_server_only_if_all_its_clients_agree(other_names: list[str], title: str) -> None:
+    db, web, server = end("10.32.0.1"), end("10.32.0.2"), end("192.0.2.1")
+    flows = [add_dns_names(flow(db, server), other_names), add_dns_names(flow(web, server), ["a.example"])]
+    pairs = to_compact_flows_report(merge_flows(flows, {}, 0), OverviewRenderer(json.dumps))
+    assert pairs["Ends"]["192.0.2.1"]["Name"] == title
 
 
 OWN_PAGE = ("Host: localhost:6782", "X-Weave-UI: 1")

@@ -21,7 +21,7 @@ def _format_flow_row(flow: FlowReport) -> tuple[str, ...]:
     verdict = f"denied by {flow['Policy']}" if flow["Policy"] else flow["Verdict"]
     return (
         flow["From"]["Name"],
-        flow["To"]["Name"],
+        ",".join((flow["To"]["Name"], *flow.get("DNSNames", ())[1:])),
         port,
         str(flow["Connections"]),
         "-" if flow["Bytes"] is None else format_size(flow["Bytes"]),

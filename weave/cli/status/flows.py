@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     "destination",
     metavar="WORD",
     shell_complete=completion.make_report_completer("endpoint_names"),
-    help="Only these servers. Takes the same values as --from.",
+    help="Only these servers. Takes the same values as --from, or a domain name.",
 )
 @click.option("--port", metavar="[PROTOCOL/]PORT", help="Only this server port.")
 @click.option("--denied", is_flag=True, help="Only connections that network policy denied.")
@@ -63,10 +63,13 @@ def flows(
     """List the recent connections of all hosts, newest first.
 
     On a terminal, containers are grouped by workload: `web (3) on h1` is three containers of the workload web. BYTES is
-    the sum of both directions. Bytes are not counted for clients outside the container network.
+    the sum of both directions. Bytes are not counted for clients outside the container network. A server outside weave
+    is listed by the names that the Docker container has resolved to its IP. A terminal hides the queries to weave DNS,
+    unless you pass --port or --to.
     """
     from weave.api.flows import parse_duration
     from weave.api.text.flows import render_flows
+    from weave.model.domain_names import is_host_name
 
     if is_watching and as_json:
         raise click.UsageError("--watch cannot be combined with JSON output")
@@ -77,7 +80,8 @@ def flows(
         "since": str(parse_duration(since)),
         "denied": "true" if denied else None,
     }
-    fetch = partial(_fetch_flows, {name: word for name, word in given.items() if word})
+    hides_weave_dns = detect_terminal() is not None and not (as_json or port or destination)
+    fetch = partial(_fetch_flows, {name: word for name, word in given.items() if word}, hides_weave_dns=hides_weave_dns)
 
     render_for_terminal = _render_by_container if by_container else _render_by_workload
     render = render_flows if detect_terminal() is None else render_for_terminal
@@ -89,12 +93,15 @@ def flows(
         print_json(flows_report)
         return
     if not flows_report["Flows"]:
-        _require_known_endpoints([word for word in (source, destination) if word])
+        server = None if is_host_name((destination or "").lower().removesuffix(".")) else destination
+        _require_known_endpoints([word for word in (source, server) if word])
     click.echo(format_ports_for_output(render(flows_report)), nl=False)
 
 
-def _fetch_flows(query: dict[str, str]) -> "FlowsReport":
+def _fetch_flows(query: dict[str, str], *, hides_weave_dns: bool) -> "FlowsReport":
     """Fetch the flows that match a query. The router does not know workloads, so this function filters by them."""
+    from weave.api.workloads import is_query_to_weave_dns
+
     addresses = {name: _workload_addresses(value) for name, value in query.items() if name in ("from", "to")}
     router_query = {name: value for name, value in query.items() if not addresses.get(name)}
     report = cast("FlowsReport", router_client().request_json("GET", "flows", query=router_query))
@@ -103,7 +110,9 @@ def _fetch_flows(query: dict[str, str]) -> "FlowsReport":
     report["Flows"] = [
         flow
         for flow in report["Flows"]
-        if (not clients or flow["From"]["Address"] in clients) and (not servers or flow["To"]["Address"] in servers)
+        if (not clients or flow["From"]["Address"] in clients)
+        and (not servers or flow["To"]["Address"] in servers)
+        and not (hides_weave_dns and is_query_to_weave_dns(flow))
     ]
     return report
 

@@ -43,6 +43,7 @@ class NetworkController:
         dns_server: DnsServer | None,
         api_socket: Path,
         synced: InitialGossipSync,
+        logs_dns_replies: bool,
     ) -> None:
         """`used_addresses` returns the addresses that are in use on any host.
 
@@ -60,6 +61,7 @@ class NetworkController:
             api_socket=api_socket,
             synced=synced,
             server=dns_server,
+            logs_replies=logs_dns_replies,
         )
         self._endpoint_publisher = endpoint_publisher
         self._list_remote_endpoints = remote_endpoints

@@ -6,10 +6,12 @@ the queries continue to the name server, so that public names still resolve.
 """
 
 import errno
+import logging
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -22,28 +24,33 @@ from weave.controllers.networks.dns_ruleset import (
     LEGACY_CHAIN,
     dns_intercept_transaction,
     get_dns_chain,
+    reply_log_transaction,
     resolver_block_transaction,
     resolver_unblock_transaction,
 )
 from weave.dns.limits import MAX_QUEUED_QUERIES, QUEUE_BUFFER_BYTES, QUEUE_DATAGRAM_BYTES
+from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.model.protocols import DNS_PORT
 from weave.net.containers.veth import LOOPBACK
 from weave.net.host import sysctl
 from weave.net.host.namespace import namespace_identity, open_namespace, run_in_netns_async
 from weave.netlink import policy_routing
-from weave.netlink.codec import encode_message
+from weave.netlink.codec import Message, encode_message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER, NETLINK_NO_ENOBUFS, SOL_NETLINK
 from weave.netlink.messages import set_link_up
+from weave.netlink.packet_log import bind_log_group
 from weave.netlink.packet_queue import bind_queue
-from weave.nft.routing import DNS_FALLBACK_PRIORITY, DNS_FALLBACK_TABLE
+from weave.nft.routing import DNS_FALLBACK_PRIORITY, DNS_FALLBACK_TABLE, RESOLVER_REPLIES
 from weave.system.sockets import set_buffer_size
+
+log = logging.getLogger("weave.networks")
 
 T = TypeVar("T")
 
 COPIED_BYTES = 2048
-"""The copy range of the queue, which exceeds the size of any DNS query."""
+"""The copy range of the queue and the log, which exceeds the size of any DNS query and of unfragmented replies."""
 _UNSUPPORTED = frozenset({errno.ENOENT, errno.EOPNOTSUPP})
 """The errors of a kernel that was built without one of the required nftables expressions."""
 PURPOSE = "answer a container's DNS queries"
@@ -67,14 +74,16 @@ class InterceptedNamespace:
         self._is_resolver_blocked: bool | None = None
         self._unsent_queue: tuple[int, QueueSockets] | None = None
 
-    async def open_queue(self, number: int) -> bool:
+    async def open_queue(self, number: int, *, logs_replies: bool = False) -> bool:
         """Redirect the queries to a queue, unless another socket is bound to it; return whether a queue is unsent.
 
-        Raise `EnvironmentFailure` on failure.
+        With `logs_replies`, also log the replies of Docker's resolver. Raise `EnvironmentFailure` on failure.
         """
         async with self._lock:
             if self._unsent_queue is None:
-                sockets = await self._run_in_netns(partial(open_dns_nfqueue, self.name_server, number))
+                sockets = await self._run_in_netns(
+                    partial(open_dns_nfqueue, self.name_server, number, logs_replies=logs_replies)
+                )
                 self._unsent_queue = None if sockets is None else (number, sockets)
             if self._descriptor is None:  # the container was detached in the meantime
                 self.close_unsent_queue()
@@ -114,18 +123,19 @@ class InterceptedNamespace:
             os.close(descriptor)
 
 
-def open_dns_nfqueue(name_server: IPAddress | None, number: int) -> QueueSockets | None:
+def open_dns_nfqueue(name_server: IPAddress | None, number: int, *, logs_replies: bool = False) -> QueueSockets | None:
     """Queue the current namespace's queries; return None if the queue is in use, or raise `EnvironmentFailure`."""
     try:
         with ExitStack() as on_failure:
-            queue = on_failure.enter_context(
-                socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
-            )
+            queue = on_failure.enter_context(_open_netfilter_socket())
             sockets = open_raw_sockets(queue)
             on_failure.callback(sockets.close)
             if not _bind_nfqueue(queue, number):  # before the rules change, so that no query bypasses the queue
                 return None
-            _redirect_queries(name_server, number)
+            with Netlink(NETLINK_NETFILTER) as rules:  # only one, because closing it can wait for an RCU grace period
+                _redirect_queries(rules, name_server, number)
+                if logs_replies and name_server is not None:
+                    sockets = replace(sockets, reply_log=_open_reply_log(rules, name_server))
             on_failure.pop_all()
     except OSError as exc:
         raise NetlinkFailure(PURPOSE, exc.errno or 0) from exc
@@ -134,17 +144,43 @@ def open_dns_nfqueue(name_server: IPAddress | None, number: int) -> QueueSockets
 
 def _bind_nfqueue(queue: socket.socket, number: int) -> bool:
     """Bind a socket to an NFQUEUE; return False if another socket is bound to that queue."""
-    queue.bind((0, 0))
     set_buffer_size(queue, socket.SO_RCVBUF, QUEUE_BUFFER_BYTES)
-    queue.setsockopt(SOL_NETLINK, NETLINK_NO_ENOBUFS, 1)  # otherwise an overflow drops all until the buffer is empty
-    messages = bind_queue(number, COPIED_BYTES, MAX_QUEUED_QUERIES)
-    queue.send(b"".join(encode_message(message, sequence) for sequence, message in enumerate(messages, 1)))
     try:
-        with suppress(BlockingIOError):  # the kernel replies at once, and only with an error
-            raise_netlink_error(queue.recv(QUEUE_DATAGRAM_BYTES, socket.MSG_PEEK))
+        _bind_packet_socket(queue, bind_queue(number, COPIED_BYTES, MAX_QUEUED_QUERIES))
     except PermissionError:
         return False
     return True
+
+
+def _open_reply_log(rules: Netlink, resolver: IPAddress) -> socket.socket | None:
+    """Return the NFLOG socket for the resolver's replies. A failure is only logged, because DNS works without it."""
+    try:
+        with ExitStack() as on_failure:
+            replies = on_failure.enter_context(_open_netfilter_socket())
+            _bind_packet_socket(replies, bind_log_group(RESOLVER_REPLIES, COPIED_BYTES))
+            rules.transact(reply_log_transaction(resolver), "add an NFLOG rule")
+            on_failure.pop_all()
+    except (OSError, NetlinkFailure) as exc:
+        log.warning(
+            "cannot read a container's DNS replies, so its flows have no names; load the modules nfnetlink_log and "
+            "nft_log",
+            extra=fields(reason=exc),
+        )
+        return None
+    return replies
+
+
+def _open_netfilter_socket() -> socket.socket:
+    return socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
+
+
+def _bind_packet_socket(reader: socket.socket, messages: Iterable[Message]) -> None:
+    """Send the messages that bind a socket to an NFQUEUE or an NFLOG group; raise `OSError` on failure."""
+    reader.bind((0, 0))
+    reader.setsockopt(SOL_NETLINK, NETLINK_NO_ENOBUFS, 1)  # otherwise an overflow drops all until the buffer is empty
+    reader.send(b"".join(encode_message(message, sequence) for sequence, message in enumerate(messages, 1)))
+    with suppress(BlockingIOError):  # the kernel replies at once, and only with an error
+        raise_netlink_error(reader.recv(QUEUE_DATAGRAM_BYTES, socket.MSG_PEEK))
 
 
 def _load_resolver_block(resolver: IPAddress, *, is_blocked: bool) -> None:
@@ -164,16 +200,15 @@ def _has_chain(rules: Netlink, version: int, name: str) -> bool:
     return True
 
 
-def _load_rules(version: int, name_server: IPAddress | None, queue: int) -> None:
-    with Netlink(NETLINK_NETFILTER) as rules:
-        is_legacy = _has_chain(rules, version, LEGACY_CHAIN)
-        transaction = partial(dns_intercept_transaction, version, name_server, queue=queue, replaces_table=is_legacy)
-        try:
-            rules.transact(transaction(by_iptables=False), PURPOSE)
-        except NetlinkFailure as exc:
-            if exc.code not in _UNSUPPORTED:
-                raise
-            rules.transact(transaction(by_iptables=True), PURPOSE)
+def _load_rules(rules: Netlink, version: int, name_server: IPAddress | None, queue: int) -> None:
+    is_legacy = _has_chain(rules, version, LEGACY_CHAIN)
+    transaction = partial(dns_intercept_transaction, version, name_server, queue=queue, replaces_table=is_legacy)
+    try:
+        rules.transact(transaction(by_iptables=False), PURPOSE)
+    except NetlinkFailure as exc:
+        if exc.code not in _UNSUPPORTED:
+            raise
+        rules.transact(transaction(by_iptables=True), PURPOSE)
 
 
 def _add_dns_fallback_route(version: int) -> None:
@@ -194,11 +229,11 @@ def _add_dns_fallback_route(version: int) -> None:
                 raise NetlinkFailure(PURPOSE, error.code, error.reason)
 
 
-def _redirect_queries(name_server: IPAddress | None, queue: int) -> None:
+def _redirect_queries(rules: Netlink, name_server: IPAddress | None, queue: int) -> None:
     """Load the nftables rules that send the DNS queries of the current namespace to an NFQUEUE."""
     if name_server is not None:
-        _load_rules(name_server.version, name_server, queue)
+        _load_rules(rules, name_server.version, name_server, queue)
     else:
         for version in sysctl.enabled_ip_versions():
-            _load_rules(version, None, queue)
+            _load_rules(rules, version, None, queue)
             _add_dns_fallback_route(version)

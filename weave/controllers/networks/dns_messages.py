@@ -13,7 +13,8 @@ from typing import Any, TypeAlias
 from weave import wire
 from weave.dns.answer import ContainerView
 from weave.dns.replica import Row
-from weave.schema import BOOL, COUNT, PACKED_IP, Codec, lenient, list_of, map_of, row, row_of
+from weave.dns.resolved_names import ResolvedIp
+from weave.schema import BOOL, COUNT, PACKED_IP, Codec, binary, lenient, list_of, map_of, row, row_of
 
 MAX_MESSAGE_BYTES = 1 << 28
 """Enough for a `RecordUpdate` with two million names."""
@@ -41,6 +42,8 @@ class OpenQueue:
     netns_path: str
     marker_path: str
     view: ContainerView
+    has_reply_log: bool = False
+    """Whether the first socket is `QueueSockets.reply_log`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +78,9 @@ class Status:
     """The increments since the last status."""
     errors: tuple[str, ...]
     """The reasons for which queues were closed since the last status."""
+    resolved_ips: tuple[ResolvedIp, ...] = ()
+    """The IPs that containers have resolved, and that this router has not received yet."""
+    has_more_resolved_ips: bool = False
 
 
 Message: TypeAlias = RecordUpdate | OpenQueue | SetView | CloseQueue | StatusRequest | Status
@@ -88,16 +94,35 @@ def _set_of(codec: Codec[Any]) -> Codec[Any]:
 _TEXT = lenient(str, "")
 _ROWS = _set_of(lenient(list, []).convert(tuple, list))
 _VIEW = row_of(
-    ContainerView, networks=_set_of(_TEXT), bridge_names=_set_of(_TEXT), project=_TEXT, addresses=_set_of(PACKED_IP)
+    ContainerView,
+    networks=_set_of(_TEXT),
+    bridge_names=_set_of(_TEXT),
+    project=_TEXT,
+    addresses=_set_of(PACKED_IP),
+    container=_TEXT,
 )
+_RESOLVED_IP = row_of(ResolvedIp, container=_TEXT, packed_ip=binary(), names=list_of(_TEXT))
 _CODECS: dict[type, Codec[Any]] = {
     Status: row_of(
-        Status, identity=_TEXT, queues=list_of(row(COUNT, COUNT)), counters=map_of(COUNT), errors=list_of(_TEXT)
+        Status,
+        identity=_TEXT,
+        queues=list_of(row(COUNT, COUNT)),
+        counters=map_of(COUNT),
+        errors=list_of(_TEXT),
+        resolved_ips=list_of(_RESOLVED_IP),
+        has_more_resolved_ips=BOOL,
     ),
     StatusRequest: row().convert(lambda _: StatusRequest(), lambda _: ()),
     RecordUpdate: row_of(RecordUpdate, added=_ROWS, removed=_ROWS, is_full_sync=BOOL),
     OpenQueue: row_of(
-        OpenQueue, inode=COUNT, number=COUNT, socket_count=COUNT, netns_path=_TEXT, marker_path=_TEXT, view=_VIEW
+        OpenQueue,
+        inode=COUNT,
+        number=COUNT,
+        socket_count=COUNT,
+        netns_path=_TEXT,
+        marker_path=_TEXT,
+        view=_VIEW,
+        has_reply_log=BOOL,
     ),
     SetView: row_of(SetView, inode=COUNT, view=_VIEW),
     CloseQueue: COUNT.convert(CloseQueue, lambda message: message.inode),

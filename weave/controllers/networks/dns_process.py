@@ -7,6 +7,8 @@ While no router is connected, the process closes a queue when its container is g
 after `ORPHAN_LIFETIME_S`. It exits after the last queue. A router of another version deletes each marker once it serves
 that container itself.
 
+The process also records the names that Docker's containers resolve (see `dns_reply_log`).
+
 The process runs one epoll loop without trio, which would double its memory.
 """
 
@@ -19,7 +21,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -35,6 +37,7 @@ from weave.controllers.networks.dns_messages import (
     encode_message,
 )
 from weave.controllers.networks.dns_queues import DnsQueueServer, QueueSockets
+from weave.controllers.networks.dns_reply_log import ReplyLog, take_unsent_names
 from weave.dns.answer import ContainerView
 from weave.dns.limits import MARKER_POLL_S, ORPHAN_LIFETIME_S
 from weave.dns.replica import StoreReplica, StoreSettings
@@ -42,7 +45,7 @@ from weave.dns.reply_cache import NativeReplyCache
 from weave.dns.responder import Responder
 
 _READ_BYTES = 1 << 16
-_MAX_SOCKETS = 3
+_MAX_SOCKETS = 4
 
 
 @dataclass(slots=True)
@@ -52,6 +55,7 @@ class _Queue:
     request: OpenQueue
     sockets: QueueSockets
     view: ContainerView
+    reply_log: ReplyLog | None = None
 
     def is_released(self) -> bool:
         """Return whether the marker is deleted, or the container is gone. The sockets keep its veth pair alive."""
@@ -79,6 +83,8 @@ class DnsProcess:
         self._next_marker_poll_at = 0.0
         self._reported_counters: Counter[str] = Counter()
         self._errors: list[str] = []
+        self._closed_reply_logs: list[ReplyLog] = []
+        """The logs of closed queues, until the router has their names."""
 
     def run(self) -> None:
         """Serve until there is neither a router nor a queue."""
@@ -110,6 +116,8 @@ class DnsProcess:
         self._disconnect_router()
         self._router = connection
         self._watch(connection, partial(self._read_messages, connection, MessageReader()))
+        for log in self._list_reply_logs():
+            log.resend_all()
         self._send_status()
 
     def _disconnect_router(self) -> None:
@@ -142,9 +150,7 @@ class DnsProcess:
             case RecordUpdate():
                 self._replica.update_rows(message.added, message.removed)
             case OpenQueue():
-                sockets = QueueSockets(*self._received_sockets[: message.socket_count])
-                del self._received_sockets[: message.socket_count]
-                self.open_queue(message, sockets)
+                self.open_queue(message, self._take_received_sockets(message))
             case SetView() if message.inode in self._queues_by_inode:
                 self._set_view(self._queues_by_inode[message.inode], message.view)
             case CloseQueue():
@@ -153,12 +159,31 @@ class DnsProcess:
                 self._send_status()
         self._responder.flush_cache_if_stale()
 
+    def _take_received_sockets(self, request: OpenQueue) -> QueueSockets:
+        received = self._received_sockets[: request.socket_count]
+        del self._received_sockets[: request.socket_count]
+        reply_log = received.pop(0) if request.has_reply_log else None
+        return replace(QueueSockets(*received), reply_log=reply_log)
+
+    def _list_reply_logs(self) -> list[ReplyLog]:
+        open_logs = (queue.reply_log for queue in self._queues_by_inode.values() if queue.reply_log is not None)
+        return [*self._closed_reply_logs, *open_logs]
+
     def _send_status(self) -> None:
         if self._router is None:
             return
         counters = self._server.counters()
         queues = tuple((inode, queue.request.number) for inode, queue in self._queues_by_inode.items())
-        status = Status(self._identity, queues, counters - self._reported_counters, tuple(self._errors))
+        logs = self._list_reply_logs()
+        status = Status(
+            self._identity,
+            queues,
+            counters - self._reported_counters,
+            tuple(self._errors),
+            resolved_ips=take_unsent_names(logs),
+            has_more_resolved_ips=any(log.unsent_count for log in logs),
+        )
+        self._closed_reply_logs = [log for log in self._closed_reply_logs if log.unsent_count]
         self._reported_counters = counters
         self._errors = []
         # The router reads each status before it asks for another, so the buffer has room. An exited router is
@@ -174,26 +199,46 @@ class DnsProcess:
         queue = self._queues_by_inode[request.inode] = _Queue(request, sockets, request.view)
         self._responder.flush_cache()  # an earlier container may have had the same descriptor
         self._watch(sockets.queue, partial(self._serve_queue, queue))
+        if sockets.reply_log is not None:
+            queue.reply_log = ReplyLog(sockets.reply_log, request.view)
+            self._watch(sockets.reply_log, partial(self._read_replies, queue, queue.reply_log))
 
     def _set_view(self, queue: _Queue, view: ContainerView) -> None:
         queue.view = view
+        if queue.reply_log is not None:
+            queue.reply_log.set_view(view)
         self._responder.flush_cache()
 
     def _serve_queue(self, queue: _Queue) -> None:
         try:
             self._server.serve_burst(queue.sockets, queue.view)
         except OSError as exc:
-            self._errors.append(f"{queue.request.netns_path}: {exc.strerror}")
+            self._record_error(queue, exc)
             self._close_queue(queue.request.inode)
+
+    def _read_replies(self, queue: _Queue, log: ReplyLog) -> None:
+        try:
+            log.read_batch()
+        except OSError as exc:
+            self._record_error(queue, exc)
+            self._close_queue(queue.request.inode)
+
+    def _record_error(self, queue: _Queue, error: OSError) -> None:
+        self._errors.append(f"{queue.request.netns_path}: {error.strerror}")
 
     def _close_queue(self, inode: int) -> None:
         if (queue := self._queues_by_inode.pop(inode, None)) is None:
             return
         try:
             self._server.drain(queue.sockets, queue.view)
+            if queue.reply_log is not None:
+                queue.reply_log.drain()
         except OSError as exc:
-            self._errors.append(f"{queue.request.netns_path}: {exc.strerror}")
+            self._record_error(queue, exc)
         self._unwatch(queue.sockets.queue)
+        if queue.reply_log is not None:
+            self._unwatch(queue.reply_log.socket)
+            self._closed_reply_logs.append(queue.reply_log)
         queue.sockets.close()
 
     def _close_released_queues(self) -> None:

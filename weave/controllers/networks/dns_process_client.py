@@ -55,9 +55,9 @@ class DnsProcessFiles:
             marker.unlink(missing_ok=True)
 
 
-def encode_identity(settings: StoreSettings) -> str:
+def encode_identity(settings: StoreSettings, *, logs_replies: bool) -> str:
     """Return the text that a process must report to be adopted."""
-    return json.dumps({"package": package_identity(), "settings": asdict(settings)})
+    return json.dumps({"package": package_identity(), "settings": asdict(settings), "logs_replies": logs_replies})
 
 
 class DnsProcessClient:

@@ -14,7 +14,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from select import POLLIN, poll
 
-from weave.controllers.networks.dns_ruleset import build_reply_packet, extract_query, is_from_loopback_to_remote_ip
+from weave.controllers.networks.dns_ruleset import (
+    build_reply_packet,
+    extract_udp_payload,
+    is_from_loopback_to_remote_ip,
+)
 from weave.dns.answer import ContainerView
 from weave.dns.limits import MAX_QUEUED_QUERIES, QUEUE_BURST, QUEUE_DATAGRAM_BYTES
 from weave.dns.message import BadQuery, NotAQuery, parse_query
@@ -36,9 +40,11 @@ class QueueSockets:
     queue: socket.socket
     raw_ipv4: socket.socket
     raw_ipv6: socket.socket | None = None
+    reply_log: socket.socket | None = None
+    """The NFLOG socket. It is closed first, so that the next reader of the queue can bind the NFLOG group too."""
 
     def __iter__(self) -> Iterator[socket.socket]:
-        return filter(None, (self.queue, self.raw_ipv4, self.raw_ipv6))
+        return filter(None, (self.reply_log, self.queue, self.raw_ipv4, self.raw_ipv6))
 
     def close(self) -> None:
         """Close the sockets."""
@@ -116,7 +122,7 @@ class DnsQueueServer:
 
     def _answer_packet(self, sockets: QueueSockets, view: ContainerView, packet: QueuedPacket) -> bytes:
         """Send the reply if weave has one; return the verdict."""
-        query = extract_query(packet.data)
+        query = extract_udp_payload(packet.data)
         key_suffix = b"" if self._cache is None else cache_key_suffix(sockets.queue.fileno())
         reply = self._responder.handle_intercepted_query(query, view, key_suffix) if query else None
         if reply is None and query and is_from_loopback_to_remote_ip(packet.data):

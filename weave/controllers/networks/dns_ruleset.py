@@ -9,6 +9,8 @@ port 53 of that address to another port, after weave's rules. With Podman, the r
 weave's replies are marked `notrack`. Otherwise conntrack would create an entry for a reply, match later queries
 from the same port to that entry, and skip their DNAT to Docker's resolver.
 
+Unless flows are off, a last rule copies the replies of Docker's resolver to NFLOG (see `dns_reply_log`).
+
 Docker's resolver forwards queries from the host's network, outside network policy. So in a container whose policies
 allow no DNS, a second chain drops all packets to that resolver. weave still answers for weave's names.
 """
@@ -37,6 +39,7 @@ from weave.netlink.nftables import (
     wrap_in_batch,
 )
 from weave.nft.hooks import QUERIES, lookup_base_chain
+from weave.nft.routing import RESOLVER_REPLIES
 from weave.system.checksum import checksum, with_checksum
 
 CHAIN = "queries"
@@ -62,6 +65,11 @@ _META_L4PROTO = 16
 _SOURCE_AT = {4: 12, 6: 8}
 _DESTINATION_AT = {4: 16, 6: 24}
 _BYPASS = 1
+_CMP_EQ = 0
+_CMP_NEQ = 1
+_NFTA_LOG_GROUP = 1
+_ANSWER_COUNT_AT = 14
+"""The offset of a DNS message's ANCOUNT from its UDP header."""
 _XT_NFQUEUE = Struct("=HHH2x")
 _BE32 = Struct(">I")
 _SIGNED = Struct(">i")
@@ -90,6 +98,24 @@ def dns_intercept_transaction(
     return wrap_in_batch(
         [*(replace_table if replaces_table else []), *_chain_messages(version, CHAIN, [replies, queries])]
     )
+
+
+def reply_log_transaction(resolver: IPAddress) -> Sequence[Message]:
+    """Return the nftables transaction that appends the NFLOG rule to the chain of `dns_intercept_transaction`.
+
+    The replies of Docker's resolver pass the chain before their source port becomes 53 again. So the rule skips weave's
+    own replies by their port. It also skips replies without an answer.
+    """
+    rule = [
+        *_address_match_expressions(resolver, _SOURCE_AT[resolver.version]),
+        *_udp_match_expressions(),
+        _payload_expression(_TRANSPORT_HEADER, 0, 2),
+        _cmp_expression(_CMP_NEQ, _PORT.pack(DNS_PORT)),
+        _payload_expression(_TRANSPORT_HEADER, _ANSWER_COUNT_AT, 2),
+        _cmp_expression(_CMP_NEQ, bytes(2)),
+        _pack_expression("log", attribute(_NFTA_LOG_GROUP, _PORT.pack(RESOLVER_REPLIES))),
+    ]
+    return wrap_in_batch([_append_rule(resolver.version, CHAIN, rule)])
 
 
 def resolver_block_transaction(resolver: IPAddress) -> Sequence[Message]:
@@ -135,15 +161,13 @@ def _chain_messages(version: int, name: str, rules: Sequence[Sequence[bytes]]) -
         Message(_nft_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
         Message(_nft_message_type(NFT_MSG_NEWCHAIN), NLM_F_CREATE, chain),
         Message(_nft_message_type(NFT_MSG_DELRULE), 0, in_chain),
-        *(
-            Message(
-                _nft_message_type(NFT_MSG_NEWRULE),
-                NLM_F_CREATE | NLM_F_APPEND,
-                in_chain + nested(_NFTA_RULE_EXPRESSIONS, *expressions),
-            )
-            for expressions in rules
-        ),
+        *(_append_rule(version, name, expressions) for expressions in rules),
     ]
+
+
+def _append_rule(version: int, chain: str, expressions: Sequence[bytes]) -> Message:
+    body = string_attribute(NFTA_RULE_CHAIN, chain) + nested(_NFTA_RULE_EXPRESSIONS, *expressions)
+    return Message(_nft_message_type(NFT_MSG_NEWRULE), NLM_F_CREATE | NLM_F_APPEND, _table_header(version) + body)
 
 
 def _nft_message_type(message: int) -> int:
@@ -153,16 +177,22 @@ def _nft_message_type(message: int) -> int:
 def _dns_match_expressions(name_server: IPAddress | None, address_offset: int, port_offset: int) -> list[bytes]:
     """Return nftables expressions that match UDP packets from or to a name server, depending on the header offsets."""
     expressions = [
-        _pack_expression("meta", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(_META_L4PROTO))),
-        _cmp_eq_expression(bytes([IPPROTO_UDP])),
+        *_udp_match_expressions(),
         _payload_expression(_TRANSPORT_HEADER, port_offset, 2),
-        _cmp_eq_expression(_PORT.pack(DNS_PORT)),
+        _cmp_expression(_CMP_EQ, _PORT.pack(DNS_PORT)),
     ]
     return expressions if name_server is None else expressions + _address_match_expressions(name_server, address_offset)
 
 
+def _udp_match_expressions() -> list[bytes]:
+    return [
+        _pack_expression("meta", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(_META_L4PROTO))),
+        _cmp_expression(_CMP_EQ, bytes([IPPROTO_UDP])),
+    ]
+
+
 def _address_match_expressions(address: IPAddress, offset: int) -> list[bytes]:
-    return [_payload_expression(_NETWORK_HEADER, offset, len(address.packed)), _cmp_eq_expression(address.packed)]
+    return [_payload_expression(_NETWORK_HEADER, offset, len(address.packed)), _cmp_expression(_CMP_EQ, address.packed)]
 
 
 def _payload_expression(base: int, offset: int, length: int) -> bytes:
@@ -172,9 +202,9 @@ def _payload_expression(base: int, offset: int, length: int) -> bytes:
     )
 
 
-def _cmp_eq_expression(value: bytes) -> bytes:
+def _cmp_expression(operator: int, value: bytes) -> bytes:
     return _pack_expression(
-        "cmp", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(0)), nested(3, attribute(1, value))
+        "cmp", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(operator)), nested(3, attribute(1, value))
     )
 
 
@@ -217,7 +247,7 @@ def _find_udp_header(packet: bytes) -> int | None:
     return offset if protocol == IPPROTO_UDP and _IPV4.size <= offset <= len(packet) - _UDP_HEADER.size else None
 
 
-def extract_query(packet: bytes) -> bytes:
+def extract_udp_payload(packet: bytes) -> bytes:
     """Return the payload of a UDP packet; empty if the packet is not UDP."""
     offset = _find_udp_header(packet)
     return b"" if offset is None else packet[offset + _UDP_HEADER.size :]

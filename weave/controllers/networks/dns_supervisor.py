@@ -12,7 +12,7 @@ The queue returns to `STANDBY_QUEUE`, because a router of 3.0.0 needs `DNS_QUEUE
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from math import inf
@@ -23,10 +23,12 @@ from weave.controllers.networks.dns_intercept import InterceptedNamespace
 from weave.controllers.networks.dns_messages import CloseQueue, OpenQueue, RecordUpdate, SetView, Status
 from weave.controllers.networks.dns_process_client import DnsProcessClient, DnsProcessFiles, encode_identity
 from weave.dns.answer import ContainerView
-from weave.dns.limits import MARKER_POLL_S, PROCESS_CHECK_INTERVAL_S
+from weave.dns.limits import MARKER_POLL_S, NAME_FETCH_TIMEOUT_S, PROCESS_CHECK_INTERVAL_S
 from weave.dns.record_store import RecordStore
 from weave.dns.replica import Row, export_rows, export_settings
+from weave.dns.resolved_names import ResolvedIp
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.model.networks import NetworkMap
 from weave.nft.routing import DNS_QUEUE, STANDBY_QUEUE
@@ -63,8 +65,13 @@ class DnsProcessSupervisor:
         network_map: Callable[[], NetworkMap],
         build_views: Callable[[], Mapping[int, ContainerView]],
         counters: Counter[str],
+        logs_replies: bool,
     ) -> None:
-        """`build_views` returns the view of each namespace. The process's counts are added to `counters`."""
+        """`build_views` returns the view of each namespace. The process's counts are added to `counters`.
+
+        With `logs_replies`, the process records the names that Docker's containers resolve.
+        """
+        self.on_resolved = Hook[[Sequence[ResolvedIp]]]()
         self.namespaces: dict[int, InterceptedNamespace] = {}
         """By inode."""
         self._files = files
@@ -72,7 +79,9 @@ class DnsProcessSupervisor:
         self._network_map = network_map
         self._build_views = build_views
         self._counters = counters
-        self._identity = encode_identity(export_settings(record_store))
+        self._logs_replies = logs_replies
+        self._identity = encode_identity(export_settings(record_store), logs_replies=logs_replies)
+        self._names_received = trio.Event()
         self._process: _RunningProcess | None = None
         self._views: Mapping[int, ContainerView] | None = None
         self._is_synced = False
@@ -115,6 +124,18 @@ class DnsProcessSupervisor:
         self._is_synced = True
         self._files.remove_markers(except_inodes=self.namespaces)
         self._trigger()
+
+    async def open_queue(self, namespace: InterceptedNamespace) -> bool:
+        """Open a namespace's regular queue, as `InterceptedNamespace.open_queue` does."""
+        return await namespace.open_queue(STANDBY_QUEUE, logs_replies=self._logs_replies)
+
+    async def fetch_resolved_names(self) -> None:
+        """Wait briefly until `on_resolved` has had the names that the process has now."""
+        if self._process is not None and self._reconciler.error is None:
+            with trio.move_on_after(NAME_FETCH_TIMEOUT_S):
+                await self._reconciler.wait_until_idle()  # the status of a running pass may be older
+                self._reconciler.trigger()
+                await self._names_received.wait()
 
     def _trigger(self) -> None:
         if self.namespaces or self._process is not None:
@@ -198,7 +219,7 @@ class DnsProcessSupervisor:
         errors = []
         for inode, namespace in list(self.namespaces.items()):
             try:
-                if numbers.get(inode) == STANDBY_QUEUE or await namespace.open_queue(STANDBY_QUEUE):
+                if numbers.get(inode) == STANDBY_QUEUE or await self.open_queue(namespace):
                     continue
                 if self._is_synced and inode not in numbers and await namespace.open_queue(DNS_QUEUE):
                     self._files.marker(inode).unlink(missing_ok=True)
@@ -245,7 +266,15 @@ class DnsProcessSupervisor:
             with closing(sockets):
                 if number == STANDBY_QUEUE:
                     self._files.create_marker(inode)
-                request = OpenQueue(inode, number, len([*sockets]), str(namespace.path), str(marker), view)
+                request = OpenQueue(
+                    inode,
+                    number,
+                    socket_count=len([*sockets]),
+                    netns_path=str(namespace.path),
+                    marker_path=str(marker),
+                    view=view,
+                    has_reply_log=sockets.reply_log is not None,
+                )
                 await process.client.send(request, sockets)
         elif process.views.get(inode) != view:
             await process.client.send(SetView(inode, view))
@@ -255,5 +284,11 @@ class DnsProcessSupervisor:
         process.queue_numbers = dict(status.queues)
         process.views = {inode: view for inode, view in process.views.items() if inode in process.queue_numbers}
         self._counters.update(status.counters)
+        self.on_resolved(status.resolved_ips)
+        if status.has_more_resolved_ips:
+            self._trigger()
+        else:
+            self._names_received.set()
+            self._names_received = trio.Event()
         for error in status.errors:
             log.warning("a container's DNS queue has failed; opening it again", extra=fields(reason=error))

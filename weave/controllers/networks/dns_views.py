@@ -6,7 +6,7 @@ process answers them (see `dns_supervisor`). A query for another name continues 
 
 import logging
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 
 import trio
@@ -21,13 +21,13 @@ from weave.controllers.synced import CATCH_UP_S, InitialGossipSync
 from weave.dns import DnsServer
 from weave.dns.answer import ContainerView
 from weave.dns.limits import PEER_STATE_TIMEOUT_S
+from weave.dns.resolved_names import ResolvedIp
 from weave.errors import LocalError, WeaveError
-from weave.hooks import QueryHook
+from weave.hooks import Hook, QueryHook
 from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.model.labels import COMPOSE_PROJECT
 from weave.net import Endpoint
-from weave.nft.routing import STANDBY_QUEUE
 
 log = logging.getLogger("weave.networks")
 
@@ -44,8 +44,11 @@ class DnsInterceptor:
         api_socket: Path,
         synced: InitialGossipSync,
         server: DnsServer | None,
+        logs_replies: bool,
     ) -> None:
-        """`server` is None if the router runs without DNS."""
+        """`server` is None if the router runs without DNS. Without `logs_replies`, no names are recorded."""
+        self.on_resolved = Hook[[Sequence[ResolvedIp]]]()
+        """Receives the IPs that Docker's containers have resolved. After a restart, the first calls repeat them all."""
         self.find_bridge_names = QueryHook[[str], frozenset[str]]()
         """Returns the names in a container's networks of other drivers. Call `invalidate_container_networks` after a
         change."""
@@ -66,7 +69,9 @@ class DnsInterceptor:
                 network_map=lambda: registry.network_map,
                 build_views=self._build_views,
                 counters=server.intercepted_counts,
+                logs_replies=logs_replies,
             )
+            self._supervisor.on_resolved.subscribe(self.on_resolved)
         registry.on_changed.subscribe(self.invalidate_container_networks)
 
     @property
@@ -94,6 +99,11 @@ class DnsInterceptor:
                 await self._synced.wait_for_peer_state()
         await trio.sleep(CATCH_UP_S)  # the names of services and sites are derived from the peers' state
         self._supervisor.mark_synced()
+
+    async def fetch_resolved_names(self) -> None:
+        """Wait briefly until `on_resolved` has had the latest names. Otherwise they arrive within a few seconds."""
+        if self._supervisor is not None:
+            await self._supervisor.fetch_resolved_names()
 
     def names_to_fqdns(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the FQDNs in weave's domain for a container's names, omitting names that are not valid in DNS."""
@@ -139,7 +149,7 @@ class DnsInterceptor:
         try:
             await self._block_denied_resolvers([namespace])
             # The supervisor may be waiting for the process to start. The first queries then wait in the queue.
-            await namespace.open_queue(STANDBY_QUEUE)
+            await supervisor.open_queue(namespace)
         except WeaveError:
             supervisor.remove(namespace)
             raise
@@ -203,4 +213,5 @@ class DnsInterceptor:
             ),
             project=next(filter(None, projects), ""),
             addresses=addresses,
+            container=min(containers, default=""),
         )

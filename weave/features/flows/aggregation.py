@@ -12,17 +12,20 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from heapq import nsmallest
 
-from weave.api.flows import COUNTED_S, FlowEndpointReport, FlowQuery, FlowReport
+from weave.api.flows import COUNTED_S, FlowEndpointReport, FlowQuery, FlowReport, add_dns_names
 from weave.api.services import ServiceReport, backend_addresses, find_service, parse_port
 from weave.defaults import MAX_PORT
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.ruleset import PROTOCOLS, Totals, decode_flow_key, encode_flow_key
+from weave.model.domain_names import merge_names
 from weave.model.protocols import IPPROTO_UDP
 from weave.netlink.conntrack import FiveTuple
 
 SLOT_S = 60
 MAX_FLOWS = 30_000
 """The maximum number of stored flows: about 20 MB, including endpoint names."""
+NAME_DELAY_S = 10.0
+"""A name can arrive this long after the poll that has counted its connection."""
 WIDTH = 3
 """The number of integers in a per-minute bucket: minute, connections, bytes."""
 
@@ -69,6 +72,8 @@ class CountedFlow:
     last_seen_at: float = 0.0
     minute_buckets: "array[int]" = field(default_factory=lambda: array("Q"))
     """The counts per minute, oldest first."""
+    dns_names: tuple[str, ...] = ()
+    """The names that the client has resolved to the server, the latest first."""
 
     def try_fill_endpoint_names(self, client: FlowEndpointReport, server: FlowEndpointReport) -> bool:
         """Fill in the flow's missing endpoint names; return False if an IP was reassigned to another container."""
@@ -133,6 +138,7 @@ class FlowStore:
                         name[:-1], key, now, total - before if total > before else total, is_new=not before
                     )
         self.last_counter_totals = totals
+        self._update_dns_names(active_since=self._last_read_at - NAME_DELAY_S)
         self._last_read_at = now
         self._expire_flows(now)
 
@@ -164,21 +170,27 @@ class FlowStore:
                 continue
             connections, byte_count = flow.connections_and_bytes_since(now - since_s)
             _, _, protocol, port = decode_flow_key(flow.key)
-            reports.append(
-                {
-                    "From": flow.client,
-                    "To": flow.server,
-                    "Protocol": PROTOCOLS[protocol],
-                    "Port": port,
-                    "Connections": connections,
-                    "Bytes": None if flow.has_external_client else byte_count,
-                    "SecondsAgo": round(now - flow.last_seen_at, 1),
-                    "Verdict": "allowed",
-                    "Policy": "",
-                    "Host": host,
-                }
-            )
+            report: FlowReport = {
+                "From": flow.client,
+                "To": flow.server,
+                "Protocol": PROTOCOLS[protocol],
+                "Port": port,
+                "Connections": connections,
+                "Bytes": None if flow.has_external_client else byte_count,
+                "SecondsAgo": round(now - flow.last_seen_at, 1),
+                "Verdict": "allowed",
+                "Policy": "",
+                "Host": host,
+            }
+            reports.append(add_dns_names(report, flow.dns_names))
         return reports
+
+    def _update_dns_names(self, active_since: float) -> None:
+        for flow in (*self.flows.values(), *self.flows_of_removed_containers):
+            if flow.last_seen_at < active_since:
+                continue
+            if names := self._name_resolver.dns_names.find(flow.client, flow.server):
+                flow.dns_names = merge_names(names, flow.dns_names)
 
     def _add_counter_delta(self, set_name: str, key: bytes, now: float, number: int, *, is_new: bool) -> None:
         client, server, protocol, _ = decode_flow_key(key)

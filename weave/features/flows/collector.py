@@ -5,7 +5,7 @@ Polls run in a thread, one at a time, because a poll of 20,000 flows takes a fif
 
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -14,7 +14,14 @@ from typing import NamedTuple
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, HttpRequestCountReport
+from weave.api.flows import (
+    COUNTED_S,
+    FlowQuery,
+    FlowReport,
+    HttpRequestCountReport,
+    add_dns_names,
+    list_flow_containers,
+)
 from weave.api.report import EndpointReport
 from weave.clock import sleep_aligned_to_second, sleep_until_multiple_of
 from weave.controllers.change_counter import GenerationCounter
@@ -142,7 +149,7 @@ def _parse_denied_flow(
     }
     if "probe_id" in row:
         flow["ProbeID"] = int(row["probe_id"])
-    return flow
+    return add_dns_names(flow, endpoint_names.dns_names.find(client, server))
 
 
 def flow_snapshot_path(control_socket: Path) -> Path:
@@ -163,14 +170,17 @@ class FlowCollector:
         file: Path,
         history_file: FlowHistoryFile,
         policy_socket: Path,
+        fetch_dns_names: Callable[[], Awaitable[None]],
         take_cached_bytes: Callable[[], Mapping[FiveTuple, int]] = dict,
     ) -> None:
         """Create the collector of this host's flows.
 
         `endpoints` returns the endpoints of all hosts, and `changes` counts endpoint changes. `take_cached_bytes`
-        returns the bytes that the flow cache has forwarded since the previous call.
+        returns the bytes that the flow cache has forwarded since the previous call. `fetch_dns_names` brings the DNS
+        names in `endpoint_names` up to date.
         """
         self._take_flow_cache_byte_counts = take_cached_bytes
+        self._fetch_dns_names = fetch_dns_names
         self._name_resolver = endpoint_names
         self._endpoints = endpoints
         self._endpoint_change_counter = changes
@@ -235,6 +245,7 @@ class FlowCollector:
 
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[HttpRequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""
+        await self._fetch_dns_names()
         flows = [] if query.only_denied else await self._query_allowed_flows(query)
         await self._update_endpoint_names()  # a denial can name a container that has just started
         verdicts = await fetch_npc_flow_reports(self._npc_socket, self._name_resolver, query.since_s, self._nickname)
@@ -244,6 +255,13 @@ class FlowCollector:
             verdicts.http_request_counts,
             self._poll_error or verdicts.unavailable_reason or (FULL if self._is_counter_set_full else ""),
         )
+
+    def watched_seconds(self, flows: Iterable[FlowReport], since_s: int) -> dict[str, int]:
+        """Return for how much of the last `since_s` seconds the workload of each container in `flows` was recorded."""
+        return {
+            container: min(since_s, self._history_file.watched_seconds(endpoint))
+            for container, endpoint in list_flow_containers(flows).items()
+        }
 
     async def _query_allowed_flows(self, query: FlowQuery) -> list[FlowReport]:
         if time.monotonic() - self._counters_read_at > FRESH_S:
@@ -295,6 +313,7 @@ class FlowCollector:
 
     async def _refresh_flow_store(self) -> None:
         await self._update_endpoint_names()
+        self._name_resolver.evict_removed_dns_names()
         if self._flow_store is None:
             self._flow_store = await self._load_or_create_flow_store()
         await self._table.apply()
@@ -331,6 +350,7 @@ class FlowCollector:
         now = self._counters_read_at = time.monotonic()
         store.add_counter_deltas(totals, now)
         store.add_flow_cache_bytes(take_cached_bytes, now)
+        self._history_file.start_watching(store)
         for name, keys in idle.items():
             delete_flow_counters(name, keys)
             store.clear_counter_baselines(name, keys)

@@ -16,6 +16,7 @@ from weave.features.flows.messages import (
     decode_flows,
     decode_http_request_counts,
     decode_probes,
+    decode_watched_seconds,
     encode_flows,
 )
 from weave.features.flows.probes import AgedProbe, ProbeLog, mark_probes
@@ -102,31 +103,35 @@ class FlowController:
                     missing[host] = LACKS_SERVICES
 
         probes: list[AgedProbe] = []
+        watched = [] if self._collector is None else [*self._collector.watched_seconds(flows, query.since_s).items()]
 
         async def query_peer(
             peer: PeerName, host: str
         ) -> tuple[list[FlowReport], int, str, list[HttpRequestCountReport]]:
             answer = await self.rpc.call(peer, QUERY.to_map(query))
             probes.extend(decode_probes(answer))
+            watched.extend(decode_watched_seconds(answer))
             return *decode_flows(answer, host), decode_http_request_counts(answer, host)
 
         answers, unanswered = await call_all_hosts(counting, query_peer, RPC_TIMEOUT_S)
         missing |= unanswered | {host: reason for host, (_, _, reason, _) in answers.items() if reason}
         flows += (flow for host_flows, *_ in answers.values() for flow in host_flows)
         probes += self.probe_log.list_recent(trio.current_time(), query.since_s)
-        return merge_flows(
+        merged = merge_flows(
             mark_probes(flows, probes, self._resolve_services),
             missing,
             sum(more for _, more, *_ in answers.values()),
             [*requests, *(row for *_, host_requests in answers.values() for row in host_requests)],
         )
+        return {**merged, "Watched": dict(sorted(watched))}  # the longest time of each container is sorted last
 
     async def _handle_flow_query(self, request: Body) -> Mapping[str, Plain]:
         if self._collector is None:
             return encode_flows([], OFF)
         query = self._resolve_services(QUERY.from_map(request))
         flows, requests, reason = await self._collector.reports(query)
-        return encode_flows(flows, reason, requests, self.probe_log.list_recent(trio.current_time(), query.since_s))
+        probes = self.probe_log.list_recent(trio.current_time(), query.since_s)
+        return encode_flows(flows, reason, requests, probes, self._collector.watched_seconds(flows, query.since_s))
 
     def _resolve_services(self, query: FlowQuery) -> FlowQuery:
         """Replace the service names in a flow query by the backends of those services."""

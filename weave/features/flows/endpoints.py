@@ -11,6 +11,7 @@ from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport, build_flow_endpo
 from weave.api.report import EndpointReport
 from weave.api.workloads import compose_workload_of
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.features.flows.dns_names import DnsNameStore
 from weave.features.flows.foreign_addresses import ForeignAddressTable
 from weave.model.addresses import IPAddress, IPNetwork, ip_interface
 from weave.model.labels import pod_key_of
@@ -39,6 +40,7 @@ class EndpointNameResolver:
         `joined_names` returns the qualified names of an address in a joined cluster.
         """
         self.foreign_addresses = ForeignAddressTable()
+        self.dns_names = DnsNameStore()
         self._names_in_joined_clusters = joined_names
         self._container_ranges = ranges
         self._domain = f".{domain}"
@@ -116,6 +118,11 @@ class EndpointNameResolver:
             self._flow_endpoint_cache.pop(oldest, None)
             self._assigned_at.pop(oldest, None)
             self._local_addresses.discard(oldest)
+
+    def evict_removed_dns_names(self) -> None:
+        """Bound the DNS names of the containers that no longer run on this host."""
+        endpoints = (self._endpoints_by_address.get(address) for address in self._local_addresses)
+        self.dns_names.evict_removed({endpoint["ContainerID"] for endpoint in endpoints if endpoint is not None})
 
     def endpoint_at(self, address: IPAddress) -> FlowEndpointReport:
         """Return the endpoint that owns an address, or else the address's most recent owner."""

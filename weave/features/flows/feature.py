@@ -30,14 +30,18 @@ def build(core: RouterCore, services: ServiceController, cache: FlowCacheControl
 
 def _build_collector(core: RouterCore, cache: FlowCacheController) -> FlowCollector:
     settings = core.settings
+    endpoint_names = _build_endpoint_name_resolver(core)
+    dns_interceptor = core.networks.dns_interceptor
+    dns_interceptor.on_resolved.subscribe(endpoint_names.dns_names.add)
     collector = FlowCollector(
-        endpoint_names=_build_endpoint_name_resolver(core),
+        endpoint_names=endpoint_names,
         endpoints=core.all_endpoints,
         changes=core.endpoint_watch,
         nickname=settings.nickname,
         file=flow_snapshot_path(settings.socket),
         history_file=FlowHistoryFile(history_path(settings.database_path), settings.nickname),
         policy_socket=settings.socket.with_name(NPC_SOCKET_NAME),
+        fetch_dns_names=dns_interceptor.fetch_resolved_names,
         take_cached_bytes=cache.take_byte_counts,
     )
     tracker = core.foreign_interfaces

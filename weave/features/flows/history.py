@@ -4,21 +4,28 @@ The flow store counts the connections of one hour. The history keeps only the ti
 that nightly and weekly traffic is also listed. It uses wall-clock times, because it survives reboots.
 
 The containers of one workload count as one client or server. Otherwise a frequent job would fill the history.
+Likewise, a server with DNS names has one entry for each name, with its latest IP, so that a CDN cannot fill it.
+
+Routers of 3.0.0 reject a file with further columns. So later additions use the existing columns.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from heapq import nsmallest
+from typing import Any, NamedTuple
 
 from weave.api.flows import (
     MAX_SINCE_S,
     FlowEndpointReport,
     FlowReport,
     PairKey,
+    add_dns_names,
     build_flow_endpoint,
     collect_workloads,
     flow_group_key,
+    workload_or_address,
 )
 from weave.features.flows.aggregation import CountedFlow
 from weave.features.flows.ruleset import PROTOCOLS, decode_flow_key
@@ -26,6 +33,12 @@ from weave.features.flows.ruleset import PROTOCOLS, decode_flow_key
 FORMAT = "weave flows 1"
 WORKLOAD_ROW = "workload"
 """The protocol of a row that has only a container's id and workload. Older routers read it as an expired flow."""
+WATCHED_ROW = "watched"
+"""The protocol of a row that has only a workload and, as its port, the time of its first connection."""
+DNS_NAME_PREFIX = "dns:"
+"""Marks a server's name as a DNS name, in the file and in keys. Older routers keep the name as it is."""
+MAX_NAMES_PER_CLIENT = 2000
+"""The maximum number of a client's entries with a DNS name, so that a flood of names evicts only its own entries."""
 MAX_PAIRS = 20_000
 """The maximum number of flows in the history: about 6 MB on disk and 15 MB of memory."""
 
@@ -40,13 +53,55 @@ class HistoryEntry:
     port: int
     last_seen_at: float
     """Unix time."""
+    dns_name: str = ""
+    """A name that the client has resolved to the server."""
+
+    @property
+    def key(self) -> PairKey:
+        """Return the entry's key in the history."""
+        return _key_by_name(flow_group_key(self.client, self.server, self.protocol, self.port), self.dns_name)
+
+
+class WatchedWorkload(NamedTuple):
+    """A workload, and the Unix time of its first recorded connection."""
+
+    workload: str
+    first_seen_at: float
+
+
+HistoryRow = HistoryEntry | WatchedWorkload
+
+
+def _key_by_name(key: PairKey, dns_name: str) -> PairKey:
+    client, server, protocol, port, is_ipv6 = key
+    return client, DNS_NAME_PREFIX + dns_name if dns_name else server, protocol, port, is_ipv6
 
 
 class FlowHistory:
     """Retains the time of each flow's last connection for several days."""
 
-    def __init__(self, flows: Iterable[HistoryEntry] = ()) -> None:
-        self.flows = {flow_group_key(flow.client, flow.server, flow.protocol, flow.port): flow for flow in flows}
+    def __init__(self, rows: Iterable[HistoryRow] = ()) -> None:
+        self.flows: dict[PairKey, HistoryEntry] = {}
+        self._first_seen_at: dict[str, float] = {}
+        """By workload."""
+        for row in rows:
+            if isinstance(row, WatchedWorkload):
+                self._first_seen_at[row.workload] = row.first_seen_at
+            else:
+                self.flows[row.key] = row
+
+    def rows(self) -> list[HistoryRow]:
+        """Return the contents of the history file. Another thread may call `start_watching` in the meantime."""
+        return [*map(WatchedWorkload._make, self._first_seen_at.copy().items()), *self.flows.values()]
+
+    def start_watching(self, endpoints: Iterable[FlowEndpointReport], now: float) -> None:
+        """Record the first connection of each new workload among these containers."""
+        for endpoint in endpoints:
+            self._first_seen_at.setdefault(workload_or_address(endpoint), round(now))
+
+    def watched_seconds(self, endpoint: FlowEndpointReport, now: float) -> int:
+        """Return the time since the first recorded connection of a container's workload."""
+        return max(0, round(now - self._first_seen_at.get(workload_or_address(endpoint), now)))
 
     def merge_flows(self, counted: Iterable[CountedFlow], beyond: float, offset: float) -> None:
         """Add the flows in `counted` to the history, if they were active after the monotonic time `beyond`.
@@ -57,18 +112,36 @@ class FlowHistory:
             if flow.last_seen_at > beyond:
                 _, _, protocol, port = decode_flow_key(flow.key)
                 entry = HistoryEntry(flow.client, flow.server, PROTOCOLS[protocol], port, flow.last_seen_at + offset)
-                key = flow_group_key(entry.client, entry.server, entry.protocol, port)
-                known = self.flows.get(key)
-                if known is None or known.last_seen_at <= entry.last_seen_at:
-                    self.flows[key] = entry
+                self._add_entry(entry, flow.dns_names)
+
+    def _add_entry(self, unnamed: HistoryEntry, dns_names: Sequence[str]) -> None:
+        if dns_names:
+            self.flows.pop(unnamed.key, None)  # it was recorded before its names
+        for entry in [replace(unnamed, dns_name=name) for name in dns_names] or [unnamed]:
+            key = entry.key
+            known = self.flows.get(key)
+            if known is None or known.last_seen_at <= entry.last_seen_at:
+                self.flows[key] = entry
 
     def expire_flows(self, now: float) -> None:
         """Drop expired flows. Above the size limit, evict the oldest flows, but container-to-container flows last."""
+        self._evict_excess_names()
         old = [key for key, flow in self.flows.items() if now - flow.last_seen_at > MAX_SINCE_S]
         if len(self.flows) - len(old) > MAX_PAIRS:
             old = nsmallest(len(self.flows) - MAX_PAIRS, self.flows, key=lambda key: self._retention_priority(key, now))
         for key in old:
             del self.flows[key]
+        workloads = {workload for client, server, *_ in self.flows for workload in (client, server)}
+        self._first_seen_at = {name: time for name, time in self._first_seen_at.items() if name in workloads}
+
+    def _evict_excess_names(self) -> None:
+        keys_by_client: defaultdict[str, list[PairKey]] = defaultdict(list)
+        for key, flow in self.flows.items():
+            if flow.dns_name:
+                keys_by_client[key[0]].append(key)
+        for keys in keys_by_client.values():
+            for key in nsmallest(len(keys) - MAX_NAMES_PER_CLIENT, keys, key=lambda key: self.flows[key].last_seen_at):
+                del self.flows[key]
 
     def _retention_priority(self, key: PairKey, now: float) -> tuple[bool, bool, float]:
         flow = self.flows[key]
@@ -79,11 +152,15 @@ class FlowHistory:
         self, now: float, since_s: float, host: str, counted: Sequence[FlowReport]
     ) -> Iterator[FlowReport]:
         """Yield the historical flows that no longer have a kernel counter. Their connection count is unknown."""
-        listed = {flow_group_key(flow["From"], flow["To"], flow["Protocol"], flow["Port"]) for flow in counted}
+        listed = {
+            _key_by_name(flow_group_key(flow["From"], flow["To"], flow["Protocol"], flow["Port"]), name)
+            for flow in counted
+            for name in ("", *flow.get("DNSNames", ()))
+        }
         for key, flow in self.flows.items():
             seconds_ago = max(0.0, now - flow.last_seen_at)  # the clock may have been set back
             if key not in listed and seconds_ago <= since_s:
-                yield {
+                report: FlowReport = {
                     "From": flow.client,
                     "To": flow.server,
                     "Protocol": flow.protocol,
@@ -95,23 +172,27 @@ class FlowHistory:
                     "Policy": "",
                     "Host": host,
                 }
+                yield add_dns_names(report, [flow.dns_name] if flow.dns_name else [])
 
 
 # The file
 
 
-def encode_history(flows: Iterable[HistoryEntry]) -> Iterator[str]:
+def encode_history(rows: Iterable[HistoryRow]) -> Iterator[str]:
     """Encode the history file line by line, so that other threads can run in between."""
     yield f"{FORMAT}\n"
     written: set[str] = set()
-    for flow in flows:
+    for flow in rows:
+        if isinstance(flow, WatchedWorkload):
+            yield _encode_row([flow.workload, "", "", "", "", "", "", "", WATCHED_ROW, round(flow.first_seen_at), 0])
+            continue
         for container, workload in collect_workloads((flow.client, flow.server)).items():
             if container not in written:
                 written.add(container)
                 yield _encode_row([workload, "", "", container, "", "", "", "", WORKLOAD_ROW, 0, 0])
         row = [
             *_encode_endpoint(flow.client),
-            *_encode_endpoint(flow.server),
+            *_encode_endpoint(flow.server, flow.dns_name),
             flow.protocol,
             flow.port,
             round(flow.last_seen_at),
@@ -123,12 +204,13 @@ def _encode_row(row: Sequence[object]) -> str:
     return f"{json.dumps(row, separators=(',', ':'))}\n"
 
 
-def _encode_endpoint(endpoint: FlowEndpointReport) -> tuple[str, str, str, str]:
-    return endpoint["Name"], endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"]
+def _encode_endpoint(endpoint: FlowEndpointReport, dns_name: str = "") -> tuple[str, str, str, str]:
+    name = DNS_NAME_PREFIX + dns_name if dns_name else endpoint["Name"]
+    return name, endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"]
 
 
-def decode_history(lines: Iterable[str]) -> Iterator[HistoryEntry]:
-    """Yield the entries of a history file; raise `ValueError` if it is invalid."""
+def decode_history(lines: Iterable[str]) -> Iterator[HistoryRow]:
+    """Yield the rows of a history file; raise `ValueError` if it is invalid."""
     rows = iter(lines)
     if next(rows, "").strip() != FORMAT:
         raise ValueError("invalid flow history: unsupported format in the first line")
@@ -139,6 +221,16 @@ def decode_history(lines: Iterable[str]) -> Iterator[HistoryEntry]:
             raise ValueError(f"invalid flow history: a line has unexpected fields: {line[:80]!r}")
         if row[8] == WORKLOAD_ROW:
             workloads[row[3]] = row[0]
-            continue
-        client, server = build_flow_endpoint(row[:4], workloads), build_flow_endpoint(row[4:8], workloads)
-        yield HistoryEntry(client, server, *row[8:])
+        elif row[8] == WATCHED_ROW:
+            yield WatchedWorkload(row[0], row[9])
+        else:
+            yield _decode_entry(row, workloads)
+
+
+def _decode_entry(row: Sequence[Any], workloads: Mapping[str, str]) -> HistoryEntry:
+    client, server = build_flow_endpoint(row[:4], workloads), build_flow_endpoint(row[4:8], workloads)
+    protocol, port, last_seen_at = row[8:]
+    if not server["Name"].startswith(DNS_NAME_PREFIX):
+        return HistoryEntry(client, server, protocol, port, last_seen_at)
+    dns_name = server["Name"].removeprefix(DNS_NAME_PREFIX)
+    return HistoryEntry(client, {**server, "Name": server["Address"]}, protocol, port, last_seen_at, dns_name)

@@ -7,15 +7,17 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from weave.api.flows import FlowReport
+from weave.api.flows import FlowEndpointReport, FlowReport
 from weave.features.flows.aggregation import FlowStore
-from weave.features.flows.history import FlowHistory, HistoryEntry, decode_history, encode_history
+from weave.features.flows.history import FlowHistory, HistoryRow, decode_history, encode_history
 from weave.logs import fields
 from weave.system.text_files import replace_file
 
 log = logging.getLogger("weave.flows")
 
 MIN_SAVE_INTERVAL_S = 60.0
+MERGE_OVERLAP_S = 30.0
+"""The flows of this time before a merge are merged again, because the next poll may add their DNS names."""
 PAIRS_SAVED_PER_S = 16
 """The write budget in history entries per second (about 0.5 GB a day). A larger history is saved less often."""
 MIN_FREE_BYTES = 20_000_000
@@ -28,7 +30,7 @@ def history_path(database: Path) -> Path:
 
 
 class FlowHistoryFile:
-    """Owns the history and its file. All methods block; only `save` may run concurrently with another method."""
+    """Owns the history and its file. Only `save` and `watched_seconds` may run concurrently with another method."""
 
     def __init__(self, path: Path, nickname: str) -> None:
         self._path = path
@@ -36,7 +38,7 @@ class FlowHistoryFile:
         self._history = FlowHistory()
         self._merged_at = float("-inf")
         self._last_save_error = ""
-        self._saved_entries: list[HistoryEntry] | None = None
+        self._saved_entries: list[HistoryRow] | None = None
         """The contents of the file, or None if the file could not be read."""
 
     @property
@@ -49,7 +51,7 @@ class FlowHistoryFile:
         try:
             with self._path.open(encoding="utf-8") as lines:
                 self._history = FlowHistory(decode_history(lines))
-            self._saved_entries = list(self._history.flows.values())
+            self._saved_entries = self._history.rows()
         except FileNotFoundError:
             log.debug("there is no saved flow history")
             self._saved_entries = []
@@ -63,7 +65,17 @@ class FlowHistoryFile:
             (*store.flows_of_removed_containers, *store.flows.values()), self._merged_at, time.time() - now
         )
         self._history.expire_flows(time.time())
-        self._merged_at = now
+        self._merged_at = now - MERGE_OVERLAP_S
+
+    def start_watching(self, store: FlowStore) -> None:
+        """Record the first connection of each new workload in `store`."""
+        endpoints = {end["ContainerID"]: end for flow in store.flows.values() for end in (flow.client, flow.server)}
+        endpoints.pop("", None)
+        self._history.start_watching(endpoints.values(), time.time())
+
+    def watched_seconds(self, endpoint: FlowEndpointReport) -> int:
+        """Return the time since the first recorded connection of a container's workload. This does not block."""
+        return self._history.watched_seconds(endpoint, time.time())
 
     def flow_reports(self, since_s: float, counted: Sequence[FlowReport]) -> list[FlowReport]:
         """Return the history's flows of the last `since_s` seconds.
@@ -74,7 +86,7 @@ class FlowHistoryFile:
 
     def save(self) -> None:
         """Rewrite the history file if the flow history has changed. A repeated failure is logged only once."""
-        flows = list(self._history.flows.values())
+        flows = self._history.rows()
         if flows == self._saved_entries:
             return
         try:
@@ -88,7 +100,7 @@ class FlowHistoryFile:
                 )
             self._last_save_error = str(exc)
 
-    def _write(self, flows: Sequence[HistoryEntry]) -> None:
+    def _write(self, flows: Sequence[HistoryRow]) -> None:
         disk = os.statvfs(self._path.parent)
         if disk.f_bavail * disk.f_frsize < MIN_FREE_BYTES:
             raise OSError(errno.ENOSPC, f"less than {MIN_FREE_BYTES // 1_000_000} MB are free on disk", str(self._path))

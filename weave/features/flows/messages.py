@@ -8,6 +8,8 @@
               "n": how many flows were left out; "w": why flows are missing, or empty
               "k": optional: the workloads of Compose containers [[index into "e", workload], ...]
               "i": optional: denials that claim to be probes of `weave check` [[index into "f", probe id], ...]
+              "d": optional: the names that clients have resolved to servers [[index into "f", [name, ...]], ...]
+              "t": optional: for how long the workloads have been recorded [[container, seconds], ...]
               "p": optional: unanswered probes that this router has sent [[protocol, probe id, destination or empty,
                    port, tenths of a second ago], ...]
 
@@ -24,8 +26,10 @@ from weave.api.flows import (
     HttpRequestCountReport,
     build_flow_endpoint,
     collect_workloads,
+    list_flow_containers,
 )
 from weave.features.flows.probes import MAX_PROBES, AgedProbe, Probe
+from weave.model.domain_names import MAX_NAMES_PER_IP
 from weave.schema import BOOL, COUNT, PORT, Key, Record, integer, list_of, nullable, row, text
 from weave.wire import Plain, WireError, pack
 
@@ -55,6 +59,8 @@ _FLOWS = list_of(row(COUNT, COUNT, _TEXT, PORT, COUNT, nullable(COUNT), COUNT, B
 _REQUEST_COUNTS = list_of(row(_TEXT, COUNT, COUNT), MAX_REQUEST_COUNTS, truncates=True)
 _WORKLOADS = list_of(row(COUNT, _TEXT), 2 * MAX_FLOWS)
 _PROBE_IDS = list_of(row(COUNT, PORT), MAX_FLOWS)
+_DNS_NAMES = list_of(row(COUNT, list_of(_TEXT, MAX_NAMES_PER_IP, truncates=True)), MAX_FLOWS)
+_WATCHED = list_of(row(_TEXT, COUNT), 2 * MAX_FLOWS)
 _PROBES = list_of(row(_TEXT, PORT, _TEXT, PORT, COUNT), MAX_PROBES)
 
 
@@ -63,6 +69,7 @@ def encode_flows(
     reason: str,
     requests: Sequence[HttpRequestCountReport] = (),
     probes: Sequence[AgedProbe] = (),
+    watched_s: Mapping[str, int] | None = None,
 ) -> Mapping[str, Plain]:
     """Encode as many of the latest flows as fit into one RPC reply."""
     busiest = sorted(requests, key=lambda count: -count["Allowed"] - count["Refused"])
@@ -96,6 +103,11 @@ def encode_flows(
             answer["k"] = _WORKLOADS.encode(tuple(named))
         if probe_ids := tuple((index, flow["ProbeID"]) for index, flow in enumerate(included) if "ProbeID" in flow):
             answer["i"] = _PROBE_IDS.encode(probe_ids)
+        if names := tuple((index, flow["DNSNames"]) for index, flow in enumerate(included) if "DNSNames" in flow):
+            answer["d"] = _DNS_NAMES.encode(names)
+        if watched_s:
+            containers = list_flow_containers(included)
+            answer["t"] = _WATCHED.encode(tuple(pair for pair in watched_s.items() if pair[0] in containers))
         if probes:
             answer["p"] = _PROBES.encode(tuple((*probe, int(age_s * TENTHS)) for probe, age_s in probes))
         if len(pack(answer)) <= MAX_BYTES:
@@ -125,6 +137,11 @@ def decode_probes(body: Mapping[str, object]) -> list[AgedProbe]:
     ]
 
 
+def decode_watched_seconds(body: Mapping[str, object]) -> Sequence[tuple[str, int]]:
+    """Decode for how long a host has recorded each container; raise `WireError` if invalid."""
+    return _WATCHED.decode(body.get("t", []), "recording times")
+
+
 def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport], int, str]:
     """Decode a host's flows, the count of omitted flows, and any warning; raise `WireError` if invalid."""
     rows = _ENDPOINTS.decode(body.get("e"), "endpoints")
@@ -136,6 +153,10 @@ def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport
         if index >= len(flows) or flows[index]["Verdict"] != "denied":
             raise WireError("invalid probe id: it does not refer to a denied flow of the reply")
         flows[index]["ProbeID"] = probe_id
+    for index, names in _DNS_NAMES.decode(body.get("d", []), "DNS names"):
+        if index >= len(flows):
+            raise WireError("invalid DNS names: they do not refer to a flow of the reply")
+        flows[index]["DNSNames"] = list(names)
     return flows, COUNT.decode(body.get("n"), "a number of flows"), _TEXT.decode(body.get("w"), "a warning")
 
 

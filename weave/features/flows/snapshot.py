@@ -40,7 +40,17 @@ def encode_flow_store(store: FlowStore) -> str:
         name: {key.hex(): total for key, total in totals.items()} for name, totals in store.last_counter_totals.items()
     }
     workloads = collect_workloads(endpoint for flow in counted for endpoint in (flow.client, flow.server))
-    return json.dumps({"format": FORMAT, "seen": seen, "ends": list(endpoints), "flows": flows, "workloads": workloads})
+    names = {index: flow.dns_names for index, flow in enumerate(counted) if flow.dns_names}
+    return json.dumps(
+        {
+            "format": FORMAT,
+            "seen": seen,
+            "ends": list(endpoints),
+            "flows": flows,
+            "workloads": workloads,
+            "names": names,
+        }
+    )
 
 
 def decode_flow_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
@@ -52,14 +62,15 @@ def decode_flow_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
             raise ValueError(f"flow snapshot format {document['format']!r} is not supported")
         workloads = {container: str(workload) for container, workload in document.get("workloads", {}).items()}
         known = [build_flow_endpoint([*map(str, columns)], workloads) for columns in document["ends"]]
-        for text_key, client, server, is_served, last, slots in document["flows"]:
+        names = {int(index): tuple(map(str, listed)) for index, listed in document.get("names", {}).items()}
+        for index, (text_key, client, server, is_served, last, slots) in enumerate(document["flows"]):
             key = bytes.fromhex(text_key)
             if decode_flow_key(key).protocol not in PROTOCOLS or len(slots) % WIDTH:
                 raise ValueError("invalid flow")
             if key in store.flows:
                 store.flows_of_removed_containers.append(store.flows[key])
             store.flows[key] = CountedFlow(
-                known[client], known[server], key, bool(is_served), float(last), array("Q", slots)
+                known[client], known[server], key, bool(is_served), float(last), array("Q", slots), names.get(index, ())
             )
         store.set_counter_baseline(
             {

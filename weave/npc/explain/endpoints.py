@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.model.addresses import parse_address
+from weave.model.domain_names import is_domain
 from weave.npc.policy.domain_backends import list_dnat_targets
-from weave.npc.policy.domains import is_domain
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
     PodConnection,

@@ -16,29 +16,15 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address
-from weave.netlink.codec import Message, attribute, encode_message, read_attributes, read_error, split_datagram
-from weave.netlink.constants import NETLINK_NETFILTER, NLM_F_ACK, NLM_F_REQUEST, NLMSG_ERROR
-from weave.netlink.nftables import GENERIC
+from weave.netlink.codec import Message, encode_message, read_error, split_datagram
+from weave.netlink.constants import NETLINK_NETFILTER, NLM_F_ACK, NLMSG_ERROR
+from weave.netlink.packet_log import RECEIVE_BYTES, bind_log_group, parse_nflog_packets
 from weave.nft.hooks import PROBE_TTLS
 from weave.nft.routing import POLICY_REPORTS
 from weave.npc.ruleset.nft_text import REPORT_BYTES
 
-ULOG_PACKET = 4 << 8
-ULOG_CONFIG = 4 << 8 | 1
-CFG_CMD = 1
-CFG_MODE = 2
-CFG_TIMEOUT = 4
-CFG_THRESHOLD = 5
-BIND = 1
-COPY_PACKET = 2
-PAYLOAD = 9
-PREFIX = 10
-FLUSH_CENTISECONDS = 10
-RECEIVE_BYTES = 1 << 17
 TRANSPORTS = {1: "ICMP", 6: "TCP", 17: "UDP", 58: "ICMPv6", 132: "SCTP"}
 WITH_PORTS = frozenset({6, 17, 132})
-_MODE = Struct(">IBx")
-_U32 = Struct(">I")
 _PORTS = Struct(">HH")
 
 
@@ -65,11 +51,6 @@ def open_nflog_socket(
 
     With `is_unbatched`, the kernel delivers each packet immediately instead of in batches.
     """
-    wait = (
-        attribute(CFG_THRESHOLD, _U32.pack(1))
-        if is_unbatched
-        else attribute(CFG_TIMEOUT, _U32.pack(FLUSH_CENTISECONDS))
-    )
     try:
         opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_NETFILTER)
     except OSError as exc:
@@ -77,19 +58,15 @@ def open_nflog_socket(
     with opened:
         opened.bind((0, 0))
         opened.settimeout(5)
-        for number, part in enumerate(
-            (attribute(CFG_CMD, bytes([BIND])), attribute(CFG_MODE, _MODE.pack(copied_bytes, COPY_PACKET)), wait), 1
-        ):
-            _configure_nflog(opened, group, part, number)
+        for number, message in enumerate(bind_log_group(group, copied_bytes, is_unbatched=is_unbatched), 1):
+            _configure_nflog(opened, group, message, number)
         opened.setblocking(False)
         yield opened
 
 
-def _configure_nflog(nflog_socket: socket.socket, group: int, part: bytes, number: int) -> None:
+def _configure_nflog(nflog_socket: socket.socket, group: int, message: Message, number: int) -> None:
     try:
-        nflog_socket.send(
-            encode_message(Message(ULOG_CONFIG, NLM_F_REQUEST | NLM_F_ACK, GENERIC.pack(0, 0, group) + part), number)
-        )
+        nflog_socket.send(encode_message(message._replace(flags=message.flags | NLM_F_ACK), number))
         codes = [
             read_error(notice)[0]
             for notice in split_datagram(nflog_socket.recv(RECEIVE_BYTES))
@@ -121,14 +98,6 @@ def parse_denied_packets(data: bytes) -> list[DeniedPacket]:
         for tag, packet in parse_nflog_packets(data)
     )
     return [report for report in reports if report is not None]
-
-
-def parse_nflog_packets(data: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the logged packets in one datagram, each with the prefix of its rule."""
-    for notice in split_datagram(data):
-        if notice.message_type == ULOG_PACKET:
-            parts = read_attributes(notice.body, GENERIC.size)
-            yield parts.get(PREFIX, b""), parts.get(PAYLOAD, b"")
 
 
 def _parse_denied_packet(tag: str, packet: bytes) -> DeniedPacket | None:

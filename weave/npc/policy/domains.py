@@ -12,14 +12,12 @@ import re
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 
+from weave.model.domain_names import is_domain
 from weave.npc.policy.fields import ManifestError, expect_text, quote
 
 WILDCARD = "*."
 ONE_LABEL = "?."
 ANY_NAME = "*"
-MAX_CHARACTERS = 253
-_LABEL = r"[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?"
-_NAME = re.compile(rf"({_LABEL}\.)+{_LABEL}", re.ASCII)
 
 
 def parse_domain(value: object, field_path: str) -> str:
@@ -87,11 +85,6 @@ def domain_to_regex(name: str) -> str:
         if name.startswith(wildcard):
             return labels + re.escape(name.removeprefix(wildcard[:-1]))
     return re.escape(name)
-
-
-def is_domain(name: str) -> bool:
-    """Return whether a lower-case string without a trailing dot is a domain name with at least two labels."""
-    return len(name) <= MAX_CHARACTERS and _NAME.fullmatch(name) is not None
 
 
 def matching_patterns(name: str) -> Iterator[str]:

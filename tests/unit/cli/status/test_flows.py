@@ -7,7 +7,9 @@ import pytest
 
 from tests.unit.api.fake import FLOWS, FakeControl
 from tests.unit.cli.conftest import Run
+from tests.unit.npc.flows import end, flow
 from tests.unit.page.networks import healthy
+from weave.api.flows import add_dns_names
 from weave.cli.tables import Terminal
 
 
@@ -72,3 +74,27 @@ def test_only_a_terminal_gets_the_protocol_first(
     assert "5432/tcp" in run("flows").stdout
     monkeypatch.setattr("weave.cli.common.detect_terminal", Terminal)
     assert "shop/db  tcp/5432" in run("flows").stdout
+
+
+@pytest.fixture
+def named_flows(monkeypatch: pytest.MonkeyPatch) -> None:
+    web = end("10.32.0.1", "web", "c0ffee", "h1")
+    flows = [
+        *(add_dns_names(flow(web, end(address)), ["b.example", "a.example"]) for address in ("192.0.2.1", "192.0.2.2")),
+        flow(web, end("10.32.0.9", "h1", "weave:expose", "h1"), 53, protocol="udp"),
+    ]
+    monkeypatch.setattr("tests.unit.api.fake.FLOWS", flows)
+
+
+@pytest.mark.usefixtures("router", "named_flows")
+def test_a_terminal_merges_the_ips_of_a_name_and_hides_weave_dns(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert [run("flows").stdout.count(text) for text in (" a.example,b.example ", "53/udp")] == [2, 1]
+    monkeypatch.setattr("weave.cli.status.flows.detect_terminal", Terminal)
+    assert [run("flows").stdout.count(text) for text in (" a.example,b.example ", "53/udp")] == [1, 0]
+    assert "53/udp" in run("flows", "--port", "53").stdout
+
+
+@pytest.mark.usefixtures("router", "named_flows")
+def test_a_domain_name_selects_flows(run: Run) -> None:
+    assert run("flows", "--to", "b.example").stdout.count("80/tcp") == 2
+    assert run("flows", "--to", "c.example").stdout.startswith("no connections")

@@ -44,6 +44,7 @@ def build_networks(home: FakeHost, ranges: Sequence[IPNetwork] = (RANGE,)) -> Ne
         dns_server=DnsServer(home.record_store, DnsConfig()),
         api_socket=Path("/nonexistent/weave.sock"),
         synced=InitialGossipSync(ME, expects_peers=False),
+        logs_dns_replies=True,
         used_addresses=lambda: [
             *home.address_manager.allocated_interfaces(),
             *(address for endpoint in home.endpoint_publisher.local_endpoints() for address in endpoint.addresses),

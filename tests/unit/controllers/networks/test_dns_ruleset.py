@@ -1,6 +1,6 @@
 """The rules and packets by which a container's DNS queries come to the router."""
 
-from weave.controllers.networks.dns_ruleset import build_reply_packet, dns_intercept_transaction, extract_query
+from weave.controllers.networks.dns_ruleset import build_reply_packet, dns_intercept_transaction, extract_udp_payload
 from weave.netlink.codec import KernelReply, Message, encode_message
 from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table_name
 from weave.netlink.packet_queue import NF_ACCEPT, QueuedPacket, read_queued_packets, set_verdict
@@ -15,7 +15,7 @@ NFT_QUEUE = bytes.fromhex("0a00010071756575650000001c000280060001001a7f000006000
 
 
 def test_the_reply_goes_back_to_where_the_query_came_from() -> None:
-    query = extract_query(PACKET)
+    query = extract_udp_payload(PACKET)
     assert query.endswith(b"\3web\0\0\1\0\1")
     reply = build_reply_packet(PACKET, b"answer")
     assert (reply[12:16], reply[16:20]) == (PACKET[16:20], PACKET[12:16])
@@ -25,8 +25,8 @@ def test_the_reply_goes_back_to_where_the_query_came_from() -> None:
 
 
 def test_what_is_no_udp_packet_carries_no_query() -> None:
-    assert [extract_query(PACKET[:size]) for size in range(28)] == [b""] * 28
-    assert extract_query(PACKET[:9] + b"\6" + PACKET[10:]) == b""
+    assert [extract_udp_payload(PACKET[:size]) for size in range(28)] == [b""] * 28
+    assert extract_udp_payload(PACKET[:9] + b"\6" + PACKET[10:]) == b""
 
 
 def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:

@@ -4,10 +4,10 @@ from ipaddress import ip_address
 
 import pytest
 
+from weave.model.dns_reply import DnsResolution
 from weave.npc.domains import addresses as addresses_module
 from weave.npc.domains.addresses import GRACE_S, RECHECK_S, LearnedAddressCache
 from weave.npc.domains.journal import SPARE_LINES, LearnedAddressJournal
-from weave.npc.domains.message import DnsResolution
 
 A, B, V6 = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
 

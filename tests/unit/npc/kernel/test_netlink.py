@@ -8,9 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.netlink.codec import MalformedNetlink, Message, attribute, encode_message
+from weave.netlink.packet_log import PAYLOAD, PREFIX, ULOG_PACKET
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.npc.kernel.netlink import encode_element_key, encode_transaction
-from weave.npc.kernel.reports import PAYLOAD, PREFIX, ULOG_PACKET, DeniedPacket, parse_denied_packets
+from weave.npc.kernel.reports import DeniedPacket, parse_denied_packets
 from weave.npc.ruleset.changes import RulesetChange, SetElement
 from weave.npc.ruleset.model import SetType
 

@@ -6,10 +6,10 @@ import pytest
 
 from weave.dns import RecordStore
 from weave.features.traffic.services.destinations.names import resolve_patterns
+from weave.model.dns_reply import DnsResolution
 from weave.model.names import PeerName
 from weave.model.networks import COMMON
 from weave.npc.domains.addresses import LearnedAddressCache
-from weave.npc.domains.message import DnsResolution
 
 ME = PeerName("02:00:00:00:00:01")
 NAS, SITE, APPS, DB = map(ip_address, ("192.0.2.1", "192.0.2.2", "192.0.2.3", "10.32.0.4"))

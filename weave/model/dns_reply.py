@@ -1,4 +1,4 @@
-"""Parse the addresses in a DNS reply (RFC 1035). No I/O. Parsing must be fast, because it delays the reply.
+"""Parse the addresses in a DNS reply (RFC 1035). No I/O. Parsing must be fast, because a policy delays the reply.
 
 A malformed reply, an error reply, or a reply without address records yields no addresses and no exception.
 """
