@@ -27,6 +27,8 @@ class CollectedFlowHistory:
     """Maps each address to the container that currently has it."""
     missing_flow_warnings: "Sequence[str]"
     """One sentence for each part of the flows that is missing, with the reason."""
+    watched_s: "Mapping[str, int]"
+    """By container ID: for how long its workload has been recorded."""
 
 
 def read_flow_history(since: str) -> CollectedFlowHistory:
@@ -38,26 +40,22 @@ def read_flow_history(since: str) -> CollectedFlowHistory:
     _, endpoints = parse_router_endpoints(router_client().request_json("GET", "endpoints"))
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}
     flows_report = _query_flows(since_s)
-    flows, left_out = (
-        _fetch_flows_by_client_subnet(flows_report, since_s, owners)
-        if flows_report["LeftOut"]
-        else (flows_report["Flows"], 0)
-    )
+    if flows_report["LeftOut"]:
+        flows_report = _fetch_flows_by_client_subnet(flows_report, since_s, owners)
     gaps = [f"{host}: {why}" for host, why in flows_report["Missing"].items()]
-    if left_out:
+    if left_out := flows_report["LeftOut"]:
         gaps.append(f"{left_out} recorded flows did not fit into the responses; choose a shorter --since")
-    return CollectedFlowHistory(flows, owners, gaps)
+    return CollectedFlowHistory(flows_report["Flows"], owners, gaps, flows_report.get("Watched", {}))
 
 
-def _fetch_flows_by_client_subnet(
-    first: "FlowsReport", since_s: int, owners: "Collection[IPAddress]"
-) -> "tuple[Sequence[FlowReport], int]":
+def _fetch_flows_by_client_subnet(first: "FlowsReport", since_s: int, owners: "Collection[IPAddress]") -> "FlowsReport":
     """Fetch the flows that the truncated response `first` omits, by querying ever smaller subnets of client IPs.
 
-    Return all fetched flows, and the number of flows that are still missing.
+    Return `first` with all fetched flows, and the number of flows that are still missing.
     """
     total = len(first["Flows"]) + first["LeftOut"]
     by_key = {_flow_dedup_key(flow): flow for flow in first["Flows"]}
+    watched_s = dict(first.get("Watched", {}))
     waiting: deque[IPNetwork] = deque([ip_network("0.0.0.0/0"), ip_network("::/0")])
     for _ in range(MAX_QUERIES):
         if not waiting:
@@ -65,10 +63,11 @@ def _fetch_flows_by_client_subnet(
         clients = waiting.popleft()
         response = _query_flows(since_s, clients)
         by_key |= {_flow_dedup_key(flow): flow for flow in response["Flows"]}
+        watched_s |= response.get("Watched", {})
         if response["LeftOut"]:
             seen = {ip_address(flow["From"]["Address"]) for flow in response["Flows"]}
             waiting.extend(_halves_of_common_supernet(seen | {address for address in owners if address in clients}))
-    return list(by_key.values()), max(0, total - len(by_key))
+    return {**first, "Flows": list(by_key.values()), "LeftOut": max(0, total - len(by_key)), "Watched": watched_s}
 
 
 def _flow_dedup_key(flow: "FlowReport") -> tuple[object, ...]:

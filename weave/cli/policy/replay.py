@@ -106,6 +106,9 @@ def dry_run_policy_change(
     shell_complete=completion.make_report_completer("endpoint_names"),
     help="Do not allow the connections of this client or server. Repeatable.",
 )
+@click.option(
+    "--labels", "as_labels", is_flag=True, help="Print the label weave.egress of each workload, instead of policies."
+)
 @since_option
 @with_output_options
 @with_cluster_snapshot
@@ -113,6 +116,7 @@ def suggest(
     word: str,
     allow: Sequence[str],
     deny: Sequence[str],
+    as_labels: bool,
     since: str,
     cluster: "ClusterSnapshot",
     namespace: str,
@@ -124,6 +128,9 @@ def suggest(
     Each workload with connections gets one NetworkPolicy. Without --for, kube-system is skipped. Review the policies
     before you apply them: they allow every recorded connection, wanted or not. Traffic that the current policies deny
     stays denied, unless you name it with --allow.
+
+    With --labels, each Docker or Podman workload gets a label for its outbound connections, to paste into its Compose
+    file. The command edits no file.
     """
     from weave.api.flows import matches_client_or_server
     from weave.cli.policy.flow_history import read_flow_history
@@ -132,14 +139,19 @@ def suggest(
     from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
 
     record = read_flow_history(since)
+    for gap in record.missing_flow_warnings:
+        warn(gap)
+    if as_labels:
+        from weave.cli.policy.labels import print_suggested_labels
+
+        print_suggested_labels(cluster, record, word, namespace, allow=allow, deny=deny, since=since, as_json=as_json)
+        return
     denied = expand_services_to_backends(deny)
     flows = select_flows_to_allow(record.flows, expand_services_to_backends(allow), denied)
     unwanted = [flow for flow in select_flows_to_allow(record.flows) if matches_client_or_server(flow, denied)]
     suggestion = suggested(
         cluster, flows, record.container_by_ip, resolve_to_selector_or_ip(word), namespace, unwanted=unwanted
     )
-    for gap in record.missing_flow_warnings:
-        warn(gap)
     if suggestion.unresolved_flows:
         warn(
             f"{len(suggestion.unresolved_flows)} recorded flows are skipped, "

@@ -161,7 +161,6 @@ def _parse_entry(label: str, entry: str, pod: Pod, local_networks: LocalNetworks
 def _parse_internet(
     text: str, local_networks: LocalNetworks | None, place: str, *, is_egress: bool
 ) -> tuple[Peer, ...]:
-    """Return a peer for each IP family: Cilium's `world` without the special-purpose ranges and the local networks."""
     if text.lower() != INTERNET:
         raise ManifestError(f"{place} is unknown; the only name that starts with @ is {INTERNET}")
     if not is_egress:
@@ -171,6 +170,11 @@ def _parse_internet(
             f"{place} needs the addresses of the hosts, which the router has not reported yet (if this lasts, run the "
             "same version of the router and weave-npc)"
         )
+    return list_internet_peers(local_networks)
+
+
+def list_internet_peers(local_networks: LocalNetworks) -> tuple[Peer, ...]:
+    """Return a peer for each IP family: Cilium's `world` without the special-purpose ranges and the local networks."""
     excluded = (*SPECIAL_PURPOSE_RANGES, *local_networks.prefixes)
     return tuple(
         ExternalPeer(CidrPeer(block, tuple(filter(block.overlaps, excluded))), is_internet=True)

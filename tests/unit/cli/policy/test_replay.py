@@ -10,7 +10,7 @@ from tests.unit.api.fake import SERVICE, FakeControl, FakeFlows
 from tests.unit.api.harness import router_in_thread
 from tests.unit.cli.conftest import SHUT, Run, json_keys
 from tests.unit.npc.flows import end, flow
-from weave.api.flows import FlowQuery, FlowsReport
+from weave.api.flows import FlowQuery, FlowsReport, add_dns_names
 from weave.api.report import EndpointReport
 
 WORLD = """
@@ -146,3 +146,27 @@ def test_flows_beyond_the_first_response_are_evaluated(socket_path: Path, run: R
         (directory / "shut.yaml").write_text(SHUT)
         done = run("policy", "try", "--remove", "shop/shut", "--policy-dir", str(directory), "--json")
     assert (json.loads(done.stdout)["judged"], done.stderr) == (len(CLIENTS), "")
+
+
+@pytest.mark.parametrize("subject", [("--for", "c2"), ("--for", "10.40.0.1"), ("--for", "app=c2", "-n", "shop"), ()])
+def test_labels_are_suggested(router: FakeControl, run: Run, directory: Path, subject: tuple[str, ...]) -> None:
+    done = run("policy", "suggest", "--labels", *subject, "--policy-dir", str(directory))
+    assert (done.exit_code, "! h3: is not reachable" in done.stderr) == (0, True)
+    assert done.stdout.startswith("# c2, watched for an unknown time\n")
+    assert done.stdout.endswith('weave.egress: "10.32.0.9:5432"\n')
+
+
+def test_a_workload_without_connections_gets_no_label(router: FakeControl, run: Run, directory: Path) -> None:
+    done = run("policy", "suggest", "--labels", "--for", "photos/wbe", "--policy-dir", str(directory))
+    assert (done.exit_code, done.stdout, "no connections of photos/wbe" in done.stderr) == (1, "", True)
+
+
+def test_a_label_that_is_too_long_fails_only_its_workload(
+    router: FakeControl, run: Run, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scanner, web = end("10.40.0.7", "scanner", "id1"), end("10.40.0.8", "web", "id2")
+    flows = [flow(scanner, end(f"192.168.1.{number}")) for number in range(100)]
+    monkeypatch.setattr("tests.unit.api.fake.FLOWS", [*flows, add_dns_names(flow(web, end("11.0.0.1")), ["a.example"])])
+    done = run("policy", "suggest", "--labels", "--json", "--policy-dir", str(directory))
+    assert [row["labels"] for row in json.loads(done.stdout)] == [{}, {"weave.egress": "a.example:80"}]
+    assert (done.exit_code, "of scanner do not fit" in done.stderr) == (1, True)
