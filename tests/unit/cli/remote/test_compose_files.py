@@ -115,3 +115,12 @@ def test_a_selection_of_files_in_the_env_file_is_not_ignored(project: Path) -> N
     write(project / ".env", "COMPOSE_FILE=compose.yaml:production.yaml")
     with pytest.raises(LocalError, match="pass the files with -f"):
         bundle(project, "{a: [web]}", "web: {image: i}")
+
+
+def test_an_env_file_is_relative_to_the_project_in_any_working_directory(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(project / "web.env", "ORIGIN=project")
+    monkeypatch.chdir(write(project / "other/web.env", "ORIGIN=other").parent)
+    web = bundle(project, "{a: [web]}", "web: {image: i, env_file: web.env}")["a"]
+    assert web.model["services"]["web"]["environment"] == {"ORIGIN": "project"}

@@ -41,9 +41,10 @@ class Source:
 
     def render(self) -> Project:
         """Return the project with all its profiles."""
+        host_lists = [_list_hosts(document) for document in self._documents()]
         options = [f"--file={file}" for file in self.files]
         model = self._run_config(options if self.name is None else [*options, f"--project-name={self.name}"])
-        return parse_project(model, [_list_hosts(document) for document in self._documents()])
+        return parse_project(model, host_lists)
 
     def read_variables(self, names: Collection[str]) -> dict[str, str]:
         """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
@@ -70,6 +71,7 @@ class Source:
                 [*argv, "--no-path-resolution"],
                 input=stdin.encode(),
                 stdout=subprocess.PIPE,
+                cwd=self.directory,  # without path resolution, Compose reads `env_file` from its working directory
                 timeout=RENDER_TIMEOUT_S,
                 check=False,
             )
@@ -85,7 +87,7 @@ class Source:
             try:
                 yield from yaml.load_all(_read_text(file), yaml.BaseLoader)  # builds only strings, lists and dicts
             except (yaml.YAMLError, RecursionError) as exc:
-                raise LocalError(f"cannot read the order of x-weave.hosts in {file}: {exc}") from exc
+                raise LocalError(f"cannot parse {file}: {exc}") from exc
 
 
 def find_source(files: Sequence[Path], env_files: Sequence[Path], name: str | None) -> Source:
