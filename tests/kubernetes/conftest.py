@@ -29,6 +29,8 @@ CHECK_DEADLINE_S = 60.0
 """The time for a cluster to converge after a scenario: pods may still be terminating, and routers reconnecting."""
 LOG_SHOWN_LINES = 25
 CONTROL_PLANE = ("etcd", "kube-apiserver")
+LAST_MODULE = "test_load_balancers.py"
+"""It leaves the routers with a BGP peer that is gone, which saves a restart of all routers."""
 
 
 @pytest.fixture(scope="session")
@@ -129,13 +131,14 @@ def workload(cluster: Cluster) -> Workload:
 
 @pytest.fixture(autouse=True)
 def final_check(request: pytest.FixtureRequest, flavour: Flavour) -> Iterator[None]:
-    """Run plain `weave check` after each scenario that has passed, and wait for exit status 0."""
+    """Run plain `weave check` after each scenario that has passed, unless it is `read_only`. Wait for status 0."""
     clusters = [request.getfixturevalue("cluster")] if "cluster" in request.fixturenames else []
     if "sites" in request.fixturenames:
         clusters += [site.cluster for site in request.getfixturevalue("sites").both]
     failures = request.session.testsfailed
     yield
-    if request.session.testsfailed > failures or request.node.get_closest_marker("ends_broken"):
+    markers = {marker.name for marker in request.node.iter_markers()}
+    if request.session.testsfailed > failures or markers & {"ends_broken", "read_only"}:
         return
     for bed in clusters:
         wait_for(partial(_run_check, bed, flavour), lambda _: True, "`weave check` does not pass", CHECK_DEADLINE_S)
@@ -153,7 +156,7 @@ def _run_check(bed: Cluster, flavour: Flavour) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Have all scenarios of one cluster follow each other."""
-    items.sort(key=_flavour_of)
+    items.sort(key=lambda item: (_flavour_of(item), item.path.name == LAST_MODULE))
 
 
 def _flavour_of(item: pytest.Item) -> str:

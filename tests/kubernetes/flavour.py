@@ -68,6 +68,7 @@ CHART = Flavour(
     config=ClusterConfig(pod_ranges=DUAL_STACK.config.pod_ranges),
     chart_values=(
         f"podCIDRs={{{POD_RANGE},fd00:a:20::/64}}",
+        "dns.clusterDomain=cluster.local",
         "encryption.existingSecret=weave-password",
         "loadBalancer.enabled=true",
     ),

@@ -26,7 +26,6 @@ ROUTED = "203.0.113.80"
 OPTIONS = json.dumps(
     {"data": {"EXTERNAL_RANGE": f"{OUTSIDE}-{SUBNET}.59,{ROUTED}/32", "EXTRA_ARGS": f"--bgp={CLIENT},as=64512"}}
 )
-WITHOUT_OPTIONS = json.dumps({"data": {"EXTERNAL_RANGE": None, "EXTRA_ARGS": None}})
 SERVICE = """
 apiVersion: v1
 kind: Service
@@ -95,21 +94,13 @@ def bird(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[No
 
 
 @pytest.fixture(scope="module")
-def outside(workload: Workload, bird: None) -> Iterator[Cluster]:
-    """Give the cluster a pool of external IPs and a BGP peer."""
+def outside(workload: Workload, bird: None) -> Cluster:
+    """Give the cluster a pool of external IPs and a BGP peer. The options stay, so this module runs last."""
     cluster = workload.cluster
-    restart_with_options(cluster, OPTIONS)
-    yield cluster
-    cluster.kubectl("delete", "service", "shop", "routed", "--ignore-not-found")
-    cluster.kubectl("delete", "pods", "-l", "app=leaver", "--wait")
-    restart_with_options(cluster, WITHOUT_OPTIONS)
-
-
-def restart_with_options(cluster: Cluster, patch: str) -> None:
-    """Patch weave's options, and restart all of weave's pods, which read the options only at their start."""
-    cluster.kubectl("-n", "kube-system", "patch", "configmap", "weave-net-options", "--patch", patch)
-    cluster.kubectl("-n", "kube-system", "delete", "pods", "-l", "name=weave-net")
+    cluster.kubectl("-n", "kube-system", "patch", "configmap", "weave-net-options", "--patch", OPTIONS)
+    cluster.kubectl("-n", "kube-system", "delete", "pods", "-l", "name=weave-net")  # they read options only at start
     ready(cluster)
+    return cluster
 
 
 def call(address: str) -> tuple[str, str]:

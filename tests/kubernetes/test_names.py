@@ -9,7 +9,6 @@ from contextlib import ExitStack
 import pytest
 
 from tests.kubernetes import cluster_dns
-from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.test_network import netns_of
 from tests.kubernetes.workload import HTTP, Workload, pod
@@ -98,26 +97,12 @@ def gets(workload: Workload, node: str, name: str, expected: set[str]) -> None:
     )
 
 
-def answer_for_services(cluster: Cluster) -> None:
-    """Have the routers answer for the domain of the cluster, too; they restart for that, one after the other."""
-    cluster.kubectl(
-        "-n",
-        "kube-system",
-        "patch",
-        "configmap",
-        "weave-net-options",
-        "--patch",
-        f'{{"data": {{"DNS_CLUSTER_DOMAIN": "{CLUSTER_DOMAIN}"}}}}',
-    )
-    cluster.kubectl("-n", "kube-system", "rollout", "restart", "daemonset/weave-net")
-    ready(cluster)
-
-
 def test_1_pods_find_pods_by_name_from_every_node(named: Workload) -> None:
     for source, destination in named.pairs():
         gets(named, source, f"{named.names[destination]}.default.weave.local", {named.addresses[destination]})
 
 
+@pytest.mark.read_only
 def test_2_a_pod_address_has_a_ptr_record(named: Workload) -> None:
     """CoreDNS has names of its own for pods behind a service, and keeps them."""
     [alone] = named.ready_pods("app=alone", 1)
@@ -141,12 +126,14 @@ def test_3_shared_names_exclude_pods_that_are_not_ready(named: Workload) -> None
 
 
 def test_4_a_rolling_restart_of_the_routers_fails_no_dns_query(named: Workload) -> None:
-    """The restart also makes them answer for the cluster's domain."""
     cluster = named.cluster
     name = f"{named.names['n2']}.default.weave.local"
+    for node in SERVED_BY:
+        gets(named, node, name, {named.addresses["n2"]})
     with ExitStack() as stack:
         asking = {node: stack.enter_context(_asking(named, node, name, servers)) for node, servers in SERVED_BY.items()}
-        answer_for_services(cluster)
+        cluster.kubectl("-n", "kube-system", "rollout", "restart", "daemonset/weave-net")
+        ready(cluster)
         output = {node: process.communicate(timeout=30)[0].split(maxsplit=2) for node, process in asking.items()}
     assert all(int(words[0]) > 10 and words[0] == words[1] for words in output.values()), output
 
@@ -171,6 +158,7 @@ def _asking(workload: Workload, node: str, name: str, servers: tuple[str, ...]) 
     return subprocess.Popen(command, env=cluster.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
+@pytest.mark.read_only
 def test_5_a_router_answers_for_services(named: Workload) -> None:
     cluster = named.cluster
     found = {pod["metadata"]["name"]: pod["status"]["podIP"] for pod in cluster.objects("pods", "-l", "app=shop")}

@@ -4,6 +4,7 @@ import ipaddress
 import json
 from contextlib import suppress
 
+import pytest
 import yaml
 
 from tests.kubernetes.cluster import Cluster
@@ -56,27 +57,32 @@ def assert_full_connectivity(workload: Workload) -> None:
         assert seen == workload.names[destination]
 
 
+@pytest.mark.read_only
 def test_01_nodes_become_ready_with_the_weave_plugin(cluster: Cluster) -> None:
     for node in cluster.nodes:
         assert "10-weave.conflist" in cluster.on(node, "ls", "/etc/cni/net.d")
 
 
+@pytest.mark.read_only
 def test_02_pods_have_unique_addresses_of_the_range(workload: Workload) -> None:
     addresses = [ipaddress.ip_address(text) for text in workload.addresses.values()]
     assert len(set(addresses)) == len(workload.cluster.nodes)
     assert all(address in RANGE for address in addresses)
 
 
+@pytest.mark.read_only
 def test_03_pods_reach_each_other_by_address(workload: Workload) -> None:
     assert_full_connectivity(workload)
 
 
+@pytest.mark.read_only
 def test_04_pods_see_the_source_address_of_the_client(workload: Workload) -> None:
     for source, destination in workload.pairs():
         seen = workload.fetch(source, f"{workload.addresses[destination]}:{HTTP}/clientip")
         assert seen.rpartition(":")[0] == workload.addresses[source]
 
 
+@pytest.mark.read_only
 def test_05_a_trace_between_two_pods_has_results_from_both_routers(workload: Workload) -> None:
     source, destination = "n1", "n2"
     router = router_of(workload.cluster, "n3")
@@ -105,6 +111,7 @@ def test_05_a_trace_between_two_pods_has_results_from_both_routers(workload: Wor
         assert {"firewall", "policy"} <= set(steps)
 
 
+@pytest.mark.read_only
 def test_06_a_service_reaches_every_backend(workload: Workload) -> None:
     service = workload.cluster.objects("service", "web")[0]["spec"]["clusterIP"]
     for node in workload.names:
@@ -118,6 +125,7 @@ def test_06_a_service_reaches_every_backend(workload: Workload) -> None:
         assert workload.addresses[node] in who, "who is behind a service sees who asks, but the one who asks itself"
 
 
+@pytest.mark.read_only
 def test_07_nodes_reach_pods_and_pods_reach_nodes(workload: Workload) -> None:
     cluster = workload.cluster
     for node in cluster.nodes:
@@ -183,6 +191,7 @@ def test_09_a_host_port_is_forwarded_to_its_pod(workload: Workload, flavour: Fla
     cluster.kubectl("delete", "pod", "hostport", "--wait")
 
 
+@pytest.mark.read_only
 def test_10_pods_find_each_other_by_weave_dns(workload: Workload) -> None:
     cluster = workload.cluster
     bridge = {
@@ -333,6 +342,7 @@ def _received(cluster: Cluster) -> int:
     return int(cluster.inside("ears", "tail", "-n", "1", "/tmp/heard").strip() or 0)
 
 
+@pytest.mark.read_only
 def test_16_metrics_are_served_where_the_podmonitor_scrapes(cluster: Cluster) -> None:
     monitor = yaml.safe_load((PROJECT / "deploy" / "monitoring" / "podmonitor.yaml").read_text())["spec"]
     [(key, value)] = monitor["selector"]["matchLabels"].items()

@@ -17,7 +17,7 @@ import pytest
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.flavour import PLAIN, flavoured
-from tests.kubernetes.test_names import answer_for_services
+from tests.kubernetes.test_names import CLUSTER_DOMAIN
 from tests.kubernetes.test_network import RANGE, all_is_as_before, netns_of, status
 from tests.kubernetes.test_policy import ALLOW_RED, DENY_ALL, becomes
 from tests.kubernetes.workload import HTTP, SERVE, Workload
@@ -145,6 +145,21 @@ def connects(cluster: Cluster, node: str, source: str, address: str) -> bool:
     except KubernetesError:
         return False
     return True
+
+
+def answer_for_services(cluster: Cluster) -> None:
+    """Have the routers answer for the domain of the cluster, too; they restart for that, one after the other."""
+    cluster.kubectl(
+        "-n",
+        "kube-system",
+        "patch",
+        "configmap",
+        "weave-net-options",
+        "--patch",
+        f'{{"data": {{"DNS_CLUSTER_DOMAIN": "{CLUSTER_DOMAIN}"}}}}',
+    )
+    cluster.kubectl("-n", "kube-system", "rollout", "restart", "daemonset/weave-net")
+    ready(cluster)
 
 
 def dig(cluster: Cluster, name: str) -> str:
