@@ -127,7 +127,7 @@ ALL_CONNECTIONS = tuple(CONNECTIONS)
 PROXY_CONNECTIONS = ("public", "LAN")
 STEPS = (
     Step("changed image", change_image, {NOTES: 5}, (NOTES,), ("database",)),
-    Step("up -d everywhere", repeat_up, is_in_short_form=True),
+    Step("up -d everywhere", repeat_up),
     Step("move of the database", move_database, {NOTES: 5}, (NOTES,), ("database",), is_in_short_form=True),
     Step("wrong port in a label", incidents.mislabel_site, {NOTES: 5}, (NOTES,), ("database",)),
     Step(
@@ -146,7 +146,7 @@ STEPS = (
     Step("reboot of home1", partial(reboot, "home1"), {NOTES: FAILOVER_S}, (NOTES,), ALL_CONNECTIONS),
     Step("reboot of home2", partial(reboot, "home2"), may_lose=PROXY_CONNECTIONS),
     Step("reboot of office1", partial(reboot, "office1"), FAILOVER | {FEED: 5}, BEHIND_PROXY, ("database",)),
-    Step("power cut of home2", cut_power, FAILOVER, may_lose=PROXY_CONNECTIONS, is_in_short_form=True),
+    Step("power cut of home2", cut_power, FAILOVER, may_lose=PROXY_CONNECTIONS),
     Step("new project, home2 off", incidents.start_project_without_owner, FAILOVER, may_lose=PROXY_CONNECTIONS),
     Step("new WAN address", change_wan_address, FAILOVER),
     Step("rebuilt VPS", rebuild_vps, FAILOVER | {PUBLIC: 2 * RECONNECT_S}, (PUBLIC,), ("public",)),
