@@ -2,18 +2,25 @@
 
 internet ── vps: traefik ══ WireGuard ══ home1: web ── sleeve, through both NATs ── office1: db
                ╚════════════ WireGuard ══════════════════════════════════════════════╝
+
+Traefik has the Compose file of docs/sites.md. The test starts each service by hand, and adds `guest` on the VPS, which
+the policy denies.
 """
 
+import json
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
+from typing import Any
 
 import pytest
+import yaml
 
 from tests.lab.wan import acme
-from tests.lab.wan.network import DOCKER_HOSTS, GUIDE, Wan, script
+from tests.lab.wan.network import DOCKER_HOSTS, Wan, script
 from tests.lab.wan.underlay import INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
 from tests.sites import readme
@@ -24,10 +31,9 @@ pytestmark = [
     pytest.mark.needs("dockerd", "redis-server", *acme.PROGRAMS),
     pytest.mark.timeout(600),
 ]
-UP = "docker compose up -d"
-RECIPE = "Serve a site from home"
-LAB_HOSTS = {"vps": "vps", "home1": "home1", "home2": "office1"}
-SERVICE_HOSTS = {"traefik": "vps", "web": "home1", "db": "office1"}
+SERVICE_HOSTS = {"traefik": "vps", "db": "office1", "web": "home1", "guest": "vps"}
+PROJECTS = {"traefik": "edge", "db": "shop", "web": "shop", "guest": "shop"}
+PROXY_HOSTS = ("vps", "home1")
 FETCH_SITE = f"{acme.CURL} -m 10 --location -w ' from %{{url_effective}}' http://shop.example.com/ 2>&1"
 ECHO_PORT = 7001
 ADMIT_ONLY_SITES = f"""table inet operator {{ chain input {{ type filter hook input priority 0
@@ -42,14 +48,15 @@ class Shop:
     """The running project."""
 
     wan: Wan
-    pids: dict[str, str]
+    containers: dict[str, Any]
+    """The output of `docker inspect`, by service."""
 
     def inside(self, service: str, command: str) -> tuple[str, str]:
         """Return the host and the command that run a command in the network namespace of a service."""
-        return SERVICE_HOSTS[service], f"nsenter -n -t {self.pids[service]} {command}"
+        return SERVICE_HOSTS[service], f"nsenter -n -t {self.containers[service]['State']['Pid']} {command}"
 
     def address(self, service: str) -> str:
-        return re.search(r"\b10\.\d+\.\d+\.\d+", self.wan.succeed(*self.inside(service, "ip -4 -brief address")))[0]
+        return self.containers[service]["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"]
 
     def expect(self, host: str, command: str, text: str) -> str:
         """Repeat a command until its output contains a text, and return that output."""
@@ -69,12 +76,18 @@ class Shop:
         )
 
 
-def run_documented(wan: Wan, host: str, command: str) -> None:
-    docker = wan.docker[host]
-    if command == UP:
-        docker.create_project("shop", docker.place / "compose.yaml")
-    command = command.replace("docker compose", docker.compose_program())
-    wan.succeed(host, f"cd {docker.place} && DOCKER_HOST=unix://{docker.socket} {command}")
+def write_compose_files(directory: Path) -> dict[str, Path]:
+    """Write the documented projects, with the options of the HTTP challenge; return each project's file."""
+    edge = yaml.safe_load(readme.TRAEFIK_FILE)
+    https, http_challenge, *_ = map(yaml.safe_load, readme.read_yaml_blocks("sites.md", "Get a certificate"))
+    edge["services"]["traefik"]["command"] += https + http_challenge
+    edge["services"]["traefik"]["ports"].append("443:443")
+    [shop] = map(yaml.safe_load, readme.read_yaml_blocks("home-and-vps.md", "Serve a site from home"))
+    shop["services"]["guest"] = {"image": "busybox", "command": "sleep 1d"}
+    files = {"edge": directory / "edge.yaml", "shop": directory / "shop.yaml"}
+    for project in (edge, shop):
+        files[project["name"]].write_text(yaml.safe_dump(project))
+    return files
 
 
 @pytest.fixture(scope="module")
@@ -89,17 +102,18 @@ def authority(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ac
 @pytest.fixture(scope="module")
 def shop(wan: Wan, authority: acme.CertificateAuthority) -> Iterator[Shop]:
     daemons = {service: wan.docker[host] for service, host in SERVICE_HOSTS.items()}
-    readme.add_images(**daemons, authority=authority)
-    compose_file = GUIDE.read_text().partition(RECIPE)[2].split("```")[1].removeprefix("yaml")
-    for daemon in daemons.values():
-        (daemon.place / "compose.yaml").write_text(compose_file)
-    for host, line in wan.documented_commands(RECIPE):
-        for command in line.split(" && "):
-            run_documented(wan, LAB_HOSTS[host], command)
+    readme.add_images(traefik=daemons["traefik"], web=daemons["web"], db=daemons["db"], authority=authority)
+    files = write_compose_files(wan.docker["vps"].place)
+    for host in PROXY_HOSTS:
+        wan.docker[host].create_network("proxy", "--opt", "subnet=own")
+    wan.succeed("vps", "weave sites proxy add edge/traefik")
+    containers = {}
+    for service, project in PROJECTS.items():
+        daemons[service].start_project(project, files[project], service)
+        [containers[service]] = json.loads(daemons[service].run("inspect", f"{project}-{service}-1"))
     wan.succeed("home1", f"weave service add raw 7000 {ECHO_PORT} --check none --of shop/web --publish vps")
     wan.succeed("home1", "weave egress add --via vps --from label:com.docker.compose.service=web")
-    pids = {name: daemon.run("inspect", "-f", "{{.State.Pid}}", f"shop-{name}-1") for name, daemon in daemons.items()}
-    made = Shop(wan, pids)
+    made = Shop(wan, containers)
     with ExitStack() as stack:
         for server in (script("tcp/client_address_server"), script("tcp/threaded_echo_server", ECHO_PORT)):
             for host, command in (("internet", server), made.inside("web", server)):
@@ -107,9 +121,11 @@ def shop(wan: Wan, authority: acme.CertificateAuthority) -> Iterator[Shop]:
         wan.wait_for_link_modes()
         made.expect_all_paths()
         yield made
-    wan.succeed("vps", "weave service rm raw && weave egress rm --via vps && weave sites proxy rm shop/traefik")
-    for host in DOCKER_HOSTS:
-        run_documented(wan, host, "docker compose down --timeout 0 && rm .env")
+    wan.succeed("vps", "weave service rm raw && weave egress rm --via vps && weave sites proxy rm edge/traefik")
+    for service, project in PROJECTS.items():
+        daemons[service].compose(project, files[project], "down", "--timeout=0")
+    for host in PROXY_HOSTS:
+        wan.docker[host].run("network", "rm", "proxy")
     for host in DOCKER_HOSTS:  # later tests compare the kernel's state
         list_tables = partial(wan.succeed, host, "nft list tables")
         wan.until(list_tables, lambda tables: "weave-npc" not in tables, f"{host} keeps its policy tables")
@@ -121,8 +137,8 @@ def test_check_and_trace_agree_with_the_policy(shop: Shop) -> None:
         lambda output: output.startswith("ok"),
         "the allowed connection is not ok",
     )
-    shop.expect("vps", "weave check shop/traefik shop/db 6379/tcp", "BROKEN policy on office1")
-    trace = shop.wan.succeed("vps", "weave trace shop/traefik shop/web 80/tcp")
+    shop.expect("vps", "weave check shop/guest shop/db 6379/tcp", "BROKEN policy on office1")
+    trace = shop.wan.succeed("vps", "weave trace edge/traefik shop/web 80/tcp")
     assert set(re.findall(r"(?m)^ *(\S+) +forwarding ", trace)) == {"ok"}, trace
 
 
@@ -133,12 +149,12 @@ def test_a_restart_of_each_router_breaks_nothing_and_opens_nothing(wan: Wan, sho
     clients = {
         "the published port": ("internet", echo_client(VPS_PUBLIC_IP)),
         "egress": shop.inside("web", echo_client(INTERNET_IP)),
-        "WireGuard": shop.inside("traefik", echo_client(shop.address("web"))),
+        "WireGuard": shop.inside("guest", echo_client(shop.address("web"))),
         "the sleeve": shop.inside("db", echo_client(shop.address("web"))),
     }
     with ExitStack() as stack:
         connections = {path: stack.enter_context(wan.running(*client)) for path, client in clients.items()}
-        knock = shop.inside("traefik", script("tcp/count_connections", shop.address("db"), 6379))
+        knock = shop.inside("guest", script("tcp/count_connections", shop.address("db"), 6379))
         denied = stack.enter_context(wan.running(*knock))
         for host in DOCKER_HOSTS:
             modes = wan.link_modes(host)
