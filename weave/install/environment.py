@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from weave.config.options import argparse_actions_by_option, build_parser
+from weave.config.options import DEFAULT_CONTROL_PORT, argparse_actions_by_option, build_parser
 from weave.defaults import SHARED_OPTIONS
 from weave.errors import LocalError
 from weave.install.layout import ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD
@@ -103,11 +103,12 @@ def add_peers(text: str, peers: Iterable[str]) -> str:
 
 
 def peers_not_dialled(text: str, targets: Sequence[str]) -> list[str]:
-    """Return the configured peers that are not among a router's `host:port` targets. A bare host matches any port."""
+    """Return the configured peers that are not among a router's targets. A peer without a port matches any port."""
+    addresses = [normalize_address(target, DEFAULT_CONTROL_PORT) for target in targets]
     return [
         peer
         for peer in read_variable(text, PEERS)
-        if not any(normalize_address(peer, split_address(target)[1]) == target for target in targets)
+        if not any(normalize_address(peer, split_address(address)[1]) == address for address in addresses)
     ]
 
 

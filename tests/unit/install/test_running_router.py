@@ -26,6 +26,13 @@ def test_options_and_peers_are_compared_by_meaning(options: str, peers: str, dif
     assert find_difference(router, f"WEAVE_OPTIONS={options}\nWEAVE_PEERS={peers}\n") == difference
 
 
+@pytest.mark.parametrize("peer", ["host1", "192.0.2.1", "fd00::1", "[fd00::1]:7000"])
+def test_a_router_reports_its_targets_as_the_user_wrote_them(peer: str) -> None:
+    router = RunningRouter(__version__, UNIT, [], dial_targets=[peer])
+    assert find_difference(router, f"WEAVE_PEERS={peer}\n") == ""
+    assert find_difference(router, "WEAVE_PEERS=host2\n") == "its peers had changed"
+
+
 def test_a_password_option_is_not_on_the_command_line() -> None:
     router = RunningRouter(__version__, UNIT, ["--password", "secret"], dial_targets=[])
     assert find_difference(router, "WEAVE_OPTIONS=--password secret\n") == ""
