@@ -24,6 +24,7 @@ boot() {  # boot HOST
     local root=/hosts/$1 parent child=
     mkdir -p "$root"
     tar -C / --one-file-system --exclude=./hosts -cf - . | tar -C "$root" -xf -
+    echo "$1" > "$root/etc/hostname"
     mkdir "$groups/$1.$$"
     (
         echo 0 > "$groups/$1.$$/cgroup.procs"
