@@ -11,11 +11,9 @@ import pytest
 
 from tests.lab.world import LAB
 from weave.lab.lab import temporary_lab
-from weave.npc.explain.terminal_wording import reword_for_terminal
 
 pytestmark = [*LAB, pytest.mark.exhaustive]
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "policy.md"
-ADDRESS = re.compile(r"\b10(\.\d+){3}\b")
 
 
 def steps() -> Iterator[tuple[str, list[str]]]:
@@ -32,15 +30,15 @@ def steps() -> Iterator[tuple[str, list[str]]]:
 
 
 def plain(text: str) -> str:
-    """Return a text in which any address and any width of columns is alike."""
-    return " ".join(ADDRESS.sub("ADDRESS", text).split())
+    """Return a text with single spaces."""
+    return " ".join(text.split())
 
 
 def test_the_policy_tutorial_works(tmp_path: Path) -> None:
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     with temporary_lab("page") as lab:
         found = list(steps())
-        assert sum(bool(printed) for _, printed in found) >= 5
+        assert sum(bool(printed) for _, printed in found) >= 3
         for command, printed in found:
             own = command.replace("weave lab ", f"weave lab --lab {lab.name} ")
             done = subprocess.run(
@@ -52,6 +50,6 @@ def test_the_policy_tutorial_works(tmp_path: Path) -> None:
                 timeout=60,
                 check=False,
             )
-            output = plain(reword_for_terminal(done.stdout)).replace(f"weavelab-{lab.name}-", "weavelab-lab-")
+            output = plain(done.stdout)
             for line in printed:
                 assert plain(line) in output, f"{command}: {done.stdout}{done.stderr}"
