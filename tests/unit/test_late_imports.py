@@ -100,7 +100,7 @@ def test_a_daemon_starts_without_openssl(program: str) -> None:
     assert loaded_modules(run_help(program)) & OPENSSL == set()
 
 
-@pytest.mark.parametrize("module", ["weave.net.sleeve.main"])
+@pytest.mark.parametrize("module", ["weave.net.sleeve.main", "weave.controllers.networks.dns_process_main"])
 def test_a_child_process_of_the_router_starts_without_openssl(module: str) -> None:
     modules = loaded_modules(
         "import contextlib, runpy\nsys.argv[1:] = []\n"

@@ -104,6 +104,7 @@ class Container:
             network_map=NetworkMap,
             build_views=lambda: dict.fromkeys(supervisor.namespaces, self.view),
             counters=self.counters,
+            logs_replies=True,
         )
         with closing(InterceptedNamespace(self.netns, name_server, trio.Lock())) as self.namespace:
             async with trio.open_nursery() as nursery:

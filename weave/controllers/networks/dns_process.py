@@ -16,7 +16,6 @@ import json
 import os
 import select
 import socket
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -265,7 +264,3 @@ def main(socket_path: Path, router_fd: int, identity: str) -> None:
         with suppress(FileNotFoundError):
             if socket_path.stat().st_ino == inode:  # otherwise the path belongs to the next process
                 socket_path.unlink()
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3])

@@ -23,7 +23,7 @@ from weave.system.pidfd import open_pidfd, send_signal
 from weave.system.sockets import is_socket_listening
 from weave.wire import WireError
 
-MODULE = "weave.controllers.networks.dns_process"
+MODULE = "weave.controllers.networks.dns_process_main"
 _READ_BYTES = 1 << 16
 
 

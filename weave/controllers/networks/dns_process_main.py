@@ -1,0 +1,12 @@
+"""The entry point of the DNS process. It is separate from `dns_process`, whose imports would load OpenSSL."""
+
+import sys
+from pathlib import Path
+
+from weave.system.imports import use_built_in_hashes
+
+if __name__ == "__main__":
+    use_built_in_hashes()
+    from weave.controllers.networks.dns_process import main
+
+    main(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3])
