@@ -57,8 +57,8 @@ def systemctl_calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 @pytest.fixture
 def run() -> Run:
-    def run_weave(*words: str) -> Result:
-        return CliRunner().invoke(weave, list(words), prog_name="weave", catch_exceptions=False)
+    def run_weave(*words: str, stdin: str | None = None) -> Result:
+        return CliRunner().invoke(weave, list(words), input=stdin, prog_name="weave", catch_exceptions=False)
 
     return run_weave
 

@@ -48,6 +48,9 @@ ARGUMENTS = {
     "egress rm": "192.0.2.1",
     "forget": "192.0.2.1",
     "invitations rm": "5f2c9a01",
+    "notify add": "phone",
+    "notify pause": "2h",
+    "notify rm": "phone",
     "policy apply": "shut.yaml",
     "policy diff": "shut.yaml",
     "policy rm": "db",
@@ -68,6 +71,7 @@ ARGUMENTS = {
     "sites release": "shop",
     "trace": "web db",
 }
+INPUTS = {"notify add": "https://ntfy.example.com/home"}
 ERROR = "the request was refused"
 
 
@@ -112,7 +116,7 @@ def test_an_api_error_is_exit_status_1(
     monkeypatch.chdir(socket_path.parent)
     Path("shut.yaml").write_text(SHUT)
     with refusing_server(socket_path, status, reason):
-        result = run(*command.split(), *ARGUMENTS.get(command, "").split())
+        result = run(*command.split(), *ARGUMENTS.get(command, "").split(), stdin=INPUTS.get(command))
     assert result.exit_code == 1, result.output
     assert result.stderr.splitlines()[-1].startswith("weave: ")
     assert ERROR not in result.stdout
