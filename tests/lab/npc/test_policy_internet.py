@@ -9,7 +9,6 @@ container `control` has no label, and must reach each destination that a labelle
 
 import json
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -96,15 +95,11 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DockerHosts]:
             stack.enter_context(serving(netns, RESOLVE, json.dumps(NAMES), address))
         subnets = ("--subnet=11.42.7.0/24", "--subnet=2a00:32::7:0/112")
         made.docker["h1"].create_network("shop", "--ipam-driver=weave", "--ipv6", *subnets)
-        containers = (
-            ("shop/app", "--label=weave.egress=@internet, db"),
-            ("shop/mailer", "--label=weave.egress=@internet:25, own.example:8001"),
-            ("shop/db",),
-            ("shop/control",),
-            ("blog/web", f"--publish={PUBLISHED_PORT}:80"),
-        )
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda arguments: start(made, *arguments), containers))
+        start(made, "shop/db")
+        start(made, "shop/control")
+        start(made, "blog/web", f"--publish={PUBLISHED_PORT}:80")
+        start(made, "shop/app", "--label=weave.egress=@internet, db")
+        start(made, "shop/mailer", "--label=weave.egress=@internet:25, own.example:8001")
         made.net.until(lambda: select_reachable(made, "control", [url(INTERNET6)], DENIED_S), bool, "no IPv6")
         yield made
 
