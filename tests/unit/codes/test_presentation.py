@@ -11,9 +11,11 @@ from weave.api.check import finding_to_json
 from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.severity import WARNING, severity_of
 from weave.api.text.check import render_check
+from weave.diagnosis.findings.mesh import mesh_findings
 from weave.diagnosis.findings.traffic import WaitingConnection
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations
+from weave.diagnosis.status import parse_status
 from weave.model.addresses import ip_address
 
 TIMEOUTS = [
@@ -74,3 +76,17 @@ def test_a_lost_host_is_not_also_called_connected(loss: FindingType) -> None:
     findings = [kind.finding("h1", other_host="h2", peer="h2", port=6783) for kind in (loss, codes.PEER_TUNNEL_ONLY)]
     lines = print_lines(*findings, codes.ROUTER_UNRESPONSIVE.finding("h2", other_host="h1", host="h2"))
     assert [line.split()[-1] for line in lines] == [f"[{loss.code}]"]
+
+
+@pytest.mark.parametrize("state", ["up", "unreachable"])
+def test_a_host_that_loses_all_peers_during_a_check_calls_none_of_them_connected(state: str) -> None:
+    report = test_mesh.healthy()
+    test_mesh.unreachable(report)
+    for peer in report["Router"]["Peers"]:
+        if peer["NickName"] != "h1":
+            peer.update(Reachable=False, State=state)
+    unanswered = [codes.ROUTER_UNRESPONSIVE.finding(host, other_host="h1", host=host) for host in ("h2", "h3")]
+    text = "\n".join(print_lines(*mesh_findings(parse_status(report)), *unanswered))
+    assert "cannot reach any peer (h2, h3)" in text
+    assert "[router-unresponsive]" not in text
+    assert "[peer-tunnel-only]" not in text

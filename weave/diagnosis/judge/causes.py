@@ -61,10 +61,13 @@ def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
 def _drop_outdated_host_states(findings: Sequence[Finding]) -> list[Finding]:
     """Drop the findings that call a host connected, if the host was lost during the check.
 
-    Presence assumes that the tunnel to such a host works, until its own probes have timed out.
+    Presence assumes that the tunnel to such a host works, until its own probes have timed out. An isolated host has
+    lost all its peers, although its finding refers to only one.
     """
     unreachable = {finding.other_host for finding in findings if finding.has_code(*UNREACHABLE_HOSTS)}
-    lost = unreachable & {finding.host for finding in findings if finding.has_code(codes.ROUTER_UNRESPONSIVE)}
+    isolated = {finding.host for finding in findings if finding.has_code(codes.MESH_ISOLATED)}
+    unanswered = (finding for finding in findings if finding.has_code(codes.ROUTER_UNRESPONSIVE))
+    lost = {finding.host for finding in unanswered if finding.host in unreachable or finding.other_host in isolated}
     return [
         finding
         for finding in findings
