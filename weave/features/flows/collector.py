@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -206,7 +207,8 @@ class FlowCollector:
         self._lock = trio.Lock()
         self._endpoints_lock = trio.Lock()
         self._poll_duration_s = 0.0
-        self._counters_read_at = self._snapshot_saved_at = 0.0
+        self._counters_read_at = 0.0
+        self._snapshot_saved_at = -inf  # not 0, because the monotonic clock starts at the boot
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Poll the kernel's flow counters until cancelled."""
