@@ -1,4 +1,4 @@
-"""The operations of day two, as the example's README describes them, and what each may cost."""
+"""The operations of day two, as the example describes them, and what each may cost."""
 
 import time
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""examples/home-lab on the underlay of `tests.lab.wan`, installed with the commands of the example's README.
+"""examples/home-lab on the underlay of `tests.lab.wan`, installed with the commands of the example's pages.
 
 The stand-in images have the names that the Compose files use, and the real Traefik, Redis and busybox. The hosts
 at home use the LAN's resolver, so the lookups of the DNS challenge pass through weave.
@@ -35,16 +35,17 @@ PROXY_HOSTS = ("home1", "home2")
 ALBUM = "holiday"
 
 
-def read_section(heading: str) -> str:
-    """Return a section of the example's README."""
-    section = (EXAMPLE / "README.md").read_text(encoding="utf-8").partition(f"\n## {heading}\n")[2]
-    assert section, f"the README has no section {heading!r}"
+def read_section(heading: str, pages: Iterable[str]) -> str:
+    """Return a section from the first of the example's pages that has it."""
+    text = "\n## \n".join((EXAMPLE / page).read_text(encoding="utf-8") for page in pages)
+    section = text.partition(f"\n## {heading}\n")[2]
+    assert section, f"the example has no section {heading!r}"
     return section.partition("\n## ")[0]
 
 
-def read_blocks(heading: str) -> list[tuple[list[str], str]]:
-    """Return the hosts and the script of each block in a section of the README."""
-    return [(hosts.split(", "), script) for hosts, script in BLOCK.findall(read_section(heading))]
+def read_blocks(heading: str, pages: Iterable[str]) -> list[tuple[list[str], str]]:
+    """Return the hosts and the script of each block in a section."""
+    return [(hosts.split(", "), script) for hosts, script in BLOCK.findall(read_section(heading, pages))]
 
 
 def in_parallel(action: Callable[[str], object], names: Iterable[str]) -> None:
@@ -54,6 +55,8 @@ def in_parallel(action: Callable[[str], object], names: Iterable[str]) -> None:
 
 class HomeLab:
     """The hosts and the devices of the example. `stack` removes them."""
+
+    pages: tuple[str, ...] = ("by-hand.md", "README.md")
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         kernel.run("mount", "-t", "tmpfs", "tmpfs", str(directory))  # four installations would wait for one disk
@@ -96,7 +99,7 @@ class HomeLab:
             kernel.add_address(self.underlay.netns("internet"), "eth0", f"{address}/24")
         for machine, resolver in (("laptop", NAS_IP), ("internet", INTERNET_IP)):
             self.underlay.succeed(machine, f"echo nameserver {resolver} > /etc/resolv.conf")
-        configuration = read_section("Configure the network").partition("```ini")[2].partition("```")[0]
+        configuration = read_section("Configure the network", self.pages).partition("```ini")[2].partition("```")[0]
         options = " ".join(f"--{line}" for line in configuration.split())
         httpd = f"exec busybox httpd -f -h {self.shared}/www"
         servers = (
@@ -139,8 +142,8 @@ class HomeLab:
             host.succeed("cp /srv/edge.env home-lab/edge/.env; cp /srv/photos.env home-lab/photos/.env")
 
     def follow(self, heading: str, only: Iterable[str] = HOSTS, *, one_at_a_time: bool = False) -> None:
-        """Run the blocks of a section of the README, on the hosts of `only`."""
-        for hosts, script in read_blocks(heading):
+        """Run the blocks of a section of the example, on the hosts of `only`."""
+        for hosts, script in read_blocks(heading, self.pages):
             names = ["home1"] if hosts == [ANY_HOST] else [name for name in hosts if name in only]
             for group in ([name] for name in names) if one_at_a_time else [names]:
                 in_parallel(lambda name, script=script: self._run_block(name, script), group)

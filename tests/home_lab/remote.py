@@ -1,37 +1,46 @@
-"""Three booted hosts of the home lab with an sshd each, and the laptop from which one operator runs them."""
+"""The home lab with an sshd on each host, and the laptop from which one operator runs the README's commands."""
 
+import shlex
 import shutil
 import subprocess
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.home_lab.deployment import in_parallel
-from tests.home_lab.host import BASE, ENVIRONMENT, BootedHost
-from tests.lab.busybox import rootfs, rootfs_with
-from tests.lab.wan.underlay import INTERNET_IP, LAN_MACHINES, VPS_PUBLIC_IP, WanUnderlay
-from tests.programs import MACHINE_PATH, PROJECT, package_file
+from tests.home_lab.deployment import EXAMPLE, HOSTS, HomeLab, in_parallel
+from tests.home_lab.host import BASE, ENVIRONMENT
+from tests.lab.wan.underlay import LAN_MACHINES, SITE_PUBLIC_IPS
+from tests.programs import MACHINE_PATH, PROJECT
 from weave.lab import kernel
 
-HOSTS = ("vps", "home1", "home2")
+LAPTOP = "laptop"
 SUDO_USER, SUDO_PASSWORD = "anna", "a 'password' of $udo"
 """The user on home2. The operator is root on the other hosts."""
 PREVIOUS_RELEASE = "80f6454f6b6a"
 """The commit of 3.0.0."""
 SSH_CONFIG = f"""
 Host vps
-    HostName {VPS_PUBLIC_IP}
+    HostName vps.example.com
 Host home1
     HostName {LAN_MACHINES["home"]["home1"]}
 Host home2
     HostName {LAN_MACHINES["home"]["home2"]}
     User {SUDO_USER}
+Host office1
+    HostName {SITE_PUBLIC_IPS["office"]}
+    Port 2222
 Host *
     IdentityFile /etc/ssh/operator
     UserKnownHostsFile /etc/ssh/known_hosts
     StrictHostKeyChecking accept-new
     LogLevel ERROR
 """
+FORWARD_SSH = f"""table ip ssh {{
+  chain prerouting {{ type nat hook prerouting priority -100
+    iifname "eth0" tcp dport 2222 dnat to {LAN_MACHINES["office"]["office1"]}:22
+  }}
+}}"""
 INSTALL_SSHD = f"""
 apt-get install -y -qq --no-install-recommends openssh-server sudo >/dev/null
 useradd --create-home --groups sudo {SUDO_USER}
@@ -44,6 +53,11 @@ mount -t overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" overlay "$2/
 mount --rbind /dev "$2/root/dev"
 cd "$2/root"; shift 2; exec chroot . "$@"
 """
+OPERATOR_SHELL = f"""
+set -e; export HOME="$0"; cd; PATH={shlex.quote(str(PROJECT / ".venv/bin"))}:$PATH
+weave() {{ echo "$ weave $*"; echo {shlex.quote(SUDO_PASSWORD)} | command weave "$@"; }}
+"""
+"""Without a terminal, weave reads the password of sudo from its standard input."""
 COMMAND_TIMEOUT_S = 900.0
 
 
@@ -61,76 +75,89 @@ def build_previous_release() -> Path:
     return directory
 
 
-class RemoteLab:
-    """The hosts have Docker and the images, but no weave. `stack` removes them."""
+class RemoteLab(HomeLab):
+    """The hosts have booted with their images, but have neither weave nor a copy of the example."""
+
+    pages = ("README.md",)
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
-        kernel.run("mount", "-t", "tmpfs", "tmpfs", str(directory))
-        stack.callback(kernel.run, "umount", "--lazy", str(directory))
-        self._directory = directory
-        self.project = directory / "the operator's notes"
-        self.underlay = WanUnderlay(directory, stack)
-        self.underlay.add_machine("laptop")
-        self._install_sshd(self._prepare_laptop())
-        self.hosts = {
-            name: BootedHost(name, self.underlay.netns(name), directory / name, directory / f"{name}-srv", INTERNET_IP)
-            for name in HOSTS
-        }
-        for name, host in self.hosts.items():
-            stack.callback(self.underlay.disconnect, name)
-            stack.callback(host.cut_power)
-        in_parallel(self._boot, HOSTS)
+        super().__init__(directory, stack)
+        self._home = directory / "the operator's home"
+        self.projects = self._home / "home-lab"
+        kernel.run(*kernel.inside(self.underlay.netns("office"), "nft", "-f", "-"), stdin=FORWARD_SSH)
+        self._install_sshd(directory, self._prepare_laptop())
+        (self.shared / "weave").mkdir()
+        in_parallel(self.provision, HOSTS)
 
     def _prepare_laptop(self) -> str:
-        """Configure ssh and Compose, and return the operator's public key."""
-        plugins = self._directory / "docker" / "cli-plugins"
+        """Give the laptop what the README assumes, except the release. Return the operator's public key."""
+        plugins = self._home / ".docker" / "cli-plugins"
         plugins.mkdir(parents=True)
         (plugins / "docker-compose").symlink_to(BASE / "usr/libexec/docker/cli-plugins/docker-compose")
-        self.project.mkdir()
+        self.restore_projects()
         script = (
             "cat > /etc/ssh/ssh_config; ssh-keygen -qt ed25519 -N '' -f /etc/ssh/operator; cat /etc/ssh/operator.pub"
         )
-        return self.underlay.succeed("laptop", script, SSH_CONFIG)
+        return self.underlay.succeed(LAPTOP, script, SSH_CONFIG)
 
-    def _install_sshd(self, public_key: str) -> None:
+    def _install_sshd(self, directory: Path, public_key: str) -> None:
         """Install sshd and sudo in a layer above the home lab's disk, which the other tests use without them."""
-        layer = self._directory / "sshd"
+        layer = directory / "sshd"
         for name in ("upper", "work", "root"):
             (layer / name).mkdir(parents=True)
         install = ["/usr/bin/env", "-i", *ENVIRONMENT, "sh", "-ec", INSTALL_SSHD, "sh", SUDO_PASSWORD, public_key]
         subprocess.run(["unshare", "--mount", "sh", "-ec", ENTER_LAYER, "sh", BASE, layer, *install], check=True)
         for name in HOSTS:
-            (self._directory / name).mkdir()
-            kernel.run("cp", "-a", str(layer / "upper"), str(self._directory / name))
+            (directory / name).mkdir()
+            kernel.run("cp", "-a", str(layer / "upper"), str(directory / name))
 
-    def _boot(self, name: str) -> None:
-        (srv := self._directory / f"{name}-srv").mkdir()
-        (srv / "busybox.tar").write_bytes(rootfs())
-        self.underlay.connect(name)
-        self.hosts[name].boot()
-        self.hosts[name].succeed("docker import /srv/busybox.tar busybox")
-        if name == "home2":
-            (srv / "redis.tar").write_bytes(rootfs_with(package_file("/usr/bin/redis-server")))
-            self.hosts[name].succeed("docker import /srv/redis.tar redis:7")
+    def provision(self, name: str) -> None:
+        """Boot a host. All hosts share /srv, so each gets its own /srv/weave."""
+        super().provision(name)
+        self.hosts[name].succeed("rm -rf dist home-lab; mount -t tmpfs -o mode=755 tmpfs /srv/weave")
 
-    def weave(self, *arguments: str | Path, stdin: str = "", status: int = 0) -> str:
-        """Run weave on the laptop, in the project's directory, and return its output. It must end with `status`."""
-        program = shutil.which("weave", path=str(PROJECT / ".venv" / "bin")) or "weave"
-        argv = [*self.underlay.argv("laptop", 'cd "$0"; exec "$@"'), self.project, "env"]
+    def restore_projects(self) -> None:
+        """Give the laptop a fresh copy of the example."""
+        if self.projects.exists():
+            shutil.rmtree(self.projects)
+        shutil.copytree(EXAMPLE, self.projects)
+        for project in ("edge", "photos"):
+            shutil.copy(self.shared / f"{project}.env", self.projects / project / ".env")
+
+    def download(self, release: Path) -> None:
+        """Make a release the laptop's ~/dist."""
+        (self._home / "dist").unlink(missing_ok=True)
+        (self._home / "dist").symlink_to(release)
+
+    def deploy(self, *headings: str) -> None:
+        """Run all blocks of some sections of the README."""
+        for heading in headings:
+            self.follow(heading, (*HOSTS, LAPTOP), one_at_a_time=True)
+
+    def _run_block(self, name: str, script: str) -> None:
+        if name == LAPTOP:
+            self.operate(script)
+        else:
+            super()._run_block(name, script)
+
+    def count_logins(self) -> dict[str, int]:
+        script = "journalctl -u ssh | grep -c 'Accepted publickey'"
+        return {name: int(host.run(script).stdout) for name, host in self.hosts.items()}
+
+    def operate(self, script: str, status: int = 0) -> str:
+        """Run a script on the laptop, and return its output. It must end with `status`."""
+        started_at = time.monotonic()
         done = subprocess.run(
-            [*argv, f"DOCKER_CONFIG={self._directory}/docker", program, *arguments],
-            input=stdin,
+            [*self.underlay.argv(LAPTOP, OPERATOR_SHELL + script), self._home],
+            stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            start_new_session=True,  # without a terminal, weave reads the password of sudo from its standard input
+            start_new_session=True,
             timeout=COMMAND_TIMEOUT_S,
             check=False,
         )
-        print(f"\n$ weave {' '.join(map(str, arguments))}\n{done.stdout}", flush=True)
+        duration_s = time.monotonic() - started_at
+        print(f"\n{done.stdout}\n{time.strftime('%X')}: {duration_s:.0f} s; logins: {self.count_logins()}", flush=True)
         assert done.returncode == status
         return done.stdout
-
-    def operate(self, *arguments: str | Path, status: int = 0) -> str:
-        """Run a command that logs in to home2, and so needs the password of sudo."""
-        return self.weave(*arguments, stdin=f"{SUDO_PASSWORD}\n", status=status)

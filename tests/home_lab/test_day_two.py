@@ -28,7 +28,6 @@ from tests.home_lab.traffic import (
     NOTES_URL,
     PASSED,
     PHOTOS_URL,
-    REQUEST_TIMEOUT_S,
     REQUESTS,
     Traffic,
     bypass,
@@ -41,8 +40,6 @@ from weave.api.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
 
 pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "knotd", "redis-server", *acme.PROGRAMS)]
-QUIET_S = REQUEST_TIMEOUT_S + 2
-"""Traffic is healthy when every client has passed, and none has failed, for longer than a request can take."""
 LIST_TRACES = """
 find /etc /opt /usr /var/lib /run -path /var/lib/docker -prune -o -path '*weave*' ! -path '*/systemd/*' -print
 ip -oneline link | cut -d: -f2 | grep -vE '^ (lo|eth0|docker0|docker_gwbridge)' || true
@@ -93,13 +90,6 @@ def traffic(lab: HomeLab) -> Iterator[Traffic]:
 
 
 def wait_until_healthy(lab: HomeLab, traffic: Traffic) -> None:
-    def list_unhealthy_clients() -> list[str]:
-        before = traffic.counts()
-        time.sleep(QUIET_S)
-        new = traffic.counts() - before
-        unhealthy = [name for name in REQUESTS | CONNECTIONS if new[name, FAILED] or not new[name, PASSED]]
-        return unhealthy + [name for name in DENIED if not new[name, FAILED] + new[name, PASSED]]
-
     def list_unreachable_peers() -> list[str]:
         return [
             f"{peer['NickName']} from {host}"
@@ -110,7 +100,7 @@ def wait_until_healthy(lab: HomeLab, traffic: Traffic) -> None:
 
     lab.underlay.until(list_unreachable_peers, [].__eq__, "the hosts do not reconnect")
     Operator(lab).wait_for_replicas()
-    lab.underlay.until(list_unhealthy_clients, [].__eq__, "the traffic does not recover")
+    lab.underlay.until(traffic.list_unhealthy_clients, [].__eq__, "the traffic does not recover")
 
 
 def list_violations(step: Step, downtime_s: float, counts: Counter[tuple[str, str]]) -> list[str]:

@@ -1,42 +1,48 @@
-"""Install, deploy, update and upgrade the home lab from the laptop. The tests share the lab, and run in this order.
+"""Install, deploy, upgrade and update the home lab from the laptop. The tests share the lab, and run in this order.
 
-The project is the example's `notes`: a request to the VPS reaches `web`, which counts a visit in `db` at home.
+The lab starts with the previous release. At the end, the README's commands run again with the current release.
 """
 
-import json
-import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.home_lab.deployment import EXAMPLE
-from tests.home_lab.remote import HOSTS, SUDO_PASSWORD, SUDO_USER, RemoteLab, build_previous_release
-from tests.home_lab.traffic import FAILED, PASSED, REQUEST_TIMEOUT_S, requests
+from tests.home_lab.deployment import ALBUM, EXAMPLE, HOSTS, PROXY_HOSTS, in_parallel
+from tests.home_lab.operator import Operator
+from tests.home_lab.public_dns import DOMAIN
+from tests.home_lab.remote import LAPTOP, SUDO_PASSWORD, SUDO_USER, RemoteLab, build_previous_release
+from tests.home_lab.traffic import (
+    CONNECTIONS,
+    FAILED,
+    LOGIN,
+    LOST,
+    NOTES_URL,
+    PASSED,
+    PHOTOS_URL,
+    QUIET_S,
+    REQUESTS,
+    Traffic,
+)
 from tests.lab.documented_commands import wait_for_recreations
-from tests.lab.wan.underlay import VPS_PUBLIC_IP
+from tests.lab.wan import acme
 from tests.lab.world import LAB
 from tests.programs import PROJECT
 
-pytestmark = [
-    *LAB,
-    pytest.mark.variant,
-    pytest.mark.needs("pivot_root", "chroot", "ssh", "ssh-keygen", "docker", "redis-server", "curl"),
-]
-REQUEST = f"curl -fsS --noproxy '*' -m{REQUEST_TIMEOUT_S} http://{VPS_PUBLIC_IP}:8080/"
+PROGRAMS = ("pivot_root", "chroot", "ssh", "ssh-keygen", "docker", "dnsmasq", "knotd", "redis-server", *acme.PROGRAMS)
+pytestmark = [*LAB, pytest.mark.variant, pytest.mark.needs(*PROGRAMS)]
+DEPLOYMENT = ("Start the projects", "Configure the network", "Start the proxies")
+CLIENTS = REQUESTS | CONNECTIONS
 BY_HAND = f"/home/{SUDO_USER}/my notes"
 SECRET = "only-for-the-database"
 TOOL = "tool: {image: busybox, command: sleep 1d, init: true, profiles: [tools]}"
 """A service that the operator starts by hand on home2, and that no host lists."""
-OVERRIDE = """
-x-weave:
-  hosts: {home2: [db], home1: [web], vps: [web]}
+NOTES_WITH_SECRET = """
 services:
   web:
-    ports: ["8080:8080"]
     depends_on: {db: {condition: service_healthy}}
   db:
     secrets: [password]
@@ -50,99 +56,164 @@ secrets:
 @pytest.fixture(scope="module")
 def lab() -> Iterator[RemoteLab]:
     with TemporaryDirectory(prefix="remote") as directory, ExitStack() as stack:
-        yield RemoteLab(Path(directory), stack)
+        remote_lab = RemoteLab(Path(directory), stack)
+        stack.callback(lambda: print(remote_lab.describe()))
+        yield remote_lab
 
 
-def read_page(lab: RemoteLab) -> str:
-    return lab.underlay.until(lambda: lab.underlay.run("internet", REQUEST).stdout, bool, "notes does not answer")
+@pytest.fixture(scope="class")
+def traffic(lab: RemoteLab) -> Iterator[Traffic]:
+    clients = Traffic(lab, CLIENTS)
+    with clients.running():
+        yield clients
 
 
-def list_on_all_hosts(lab: RemoteLab, script: str) -> list[str]:
-    return [host.succeed(script) for host in lab.hosts.values()]
+def read_page(lab: RemoteLab, client: str, arguments: str) -> str:
+    request = f"{acme.CURL} -f -m10 {arguments}"
+    return lab.underlay.until(lambda: lab.underlay.run(client, request).stdout, bool, f"{request} fails")
+
+
+def count_visits(lab: RemoteLab) -> int:
+    return int(read_page(lab, LAPTOP, NOTES_URL).split()[1])
+
+
+def list_on_all_hosts(lab: RemoteLab, script: str) -> dict[str, str]:
+    return {name: host.run(script).stdout for name, host in lab.hosts.items()}
+
+
+def compose(lab: RemoteLab, project: str, arguments: str, status: int = 0) -> str:
+    return lab.operate(f"cd home-lab/{project}; weave compose {arguments}", status)
 
 
 @contextmanager
-def losing_no_request(lab: RemoteLab) -> Iterator[None]:
-    read_page(lab)
-    with TemporaryDirectory() as directory:
-        log = Path(directory, "log")
-        with lab.underlay.running("internet", f"exec >> {log}; {requests('internet', '', REQUEST).script}"):
-            yield
-            time.sleep(REQUEST_TIMEOUT_S + 2)  # a request that fails last has then timed out
-        results = log.read_text().splitlines()
-    print(f"{results.count(PASSED)} of {len(results)} requests passed")
-    assert PASSED in results
-    assert [line for line in results if line.startswith(FAILED)] == []
+def edited(path: Path, old: str, new: str) -> Iterator[None]:
+    original = path.read_text()
+    assert old in original
+    path.write_text(original.replace(old, new))
+    try:
+        yield
+    finally:
+        path.write_text(original)
 
 
-def test_one_command_installs_all_hosts(lab: RemoteLab) -> None:
-    arguments = ("provision", "--release", build_previous_release(), "--ipalloc-range", "10.32.0.0/12", *HOSTS)
-    lab.operate(*arguments)
+@contextmanager
+def losing_nothing(lab: RemoteLab, traffic: Traffic, except_for: Collection[str] = ()) -> Iterator[None]:
+    """Assert that no request fails and no connection ends while the block runs."""
+    lab.underlay.until(traffic.list_unhealthy_clients, [].__eq__, "the traffic is not healthy")
+    before = traffic.counts()
+    yield
+    time.sleep(QUIET_S)
+    counts = traffic.counts() - before
+    losses = {name: counts[name, FAILED] + counts[name, LOST] for name in CLIENTS}
+    print(f"\npassed: { ({name: counts[name, PASSED] for name in CLIENTS}) }\nlost: {losses}")
+    assert all(counts[name, PASSED] for name in CLIENTS)
+    assert not any(losses[name] for name in CLIENTS if name not in except_for), traffic.describe_errors()
+
+
+def test_one_command_installs_all_hosts_with_one_login_each(lab: RemoteLab) -> None:
+    lab.download(build_previous_release())
+    lab.deploy("Connect the hosts")
     assert all(host in lab.hosts["home2"].succeed("weave peers") for host in HOSTS)
+    assert lab.count_logins() == dict.fromkeys(HOSTS, 1)
 
 
-def test_up_adopts_the_database_and_ignores_a_stale_copy_of_its_data(lab: RemoteLab) -> None:
+def test_the_deployment_adopts_the_database_and_ignores_a_stale_copy_of_its_data(lab: RemoteLab) -> None:
     home2 = lab.hosts["home2"]
     home2.succeed(f"mkdir '{BY_HAND}'; cat > '{BY_HAND}/compose.yaml'", (EXAMPLE / "notes/compose.yaml").read_text())
-    home2.succeed(wait_for_recreations("docker network create -d weave --opt subnet=own proxy"))
     home2.succeed(wait_for_recreations(f"cd '{BY_HAND}'; echo COMPOSE_PROFILES=db > .env; docker compose up -d"))
-    home2.succeed(f"cd '{BY_HAND}'; docker compose -f compose.yaml -f - up -d tool", f"services: {{{TOOL}}}")
-    store = r"printf 'SET visits 1000\r\nQUIT\r\n' | docker exec -i notes-db-1 nc 127.0.0.1 6379"
+    store = r"printf 'SET visits 100000\r\nQUIT\r\n' | docker exec -i notes-db-1 nc 127.0.0.1 6379"
     lab.underlay.until(lambda: home2.run(store).stdout, lambda reply: "OK" in reply, "db does not start")
-    shutil.copytree(EXAMPLE / "notes", lab.project, dirs_exist_ok=True)
-    (lab.project / "compose.override.yaml").write_text(OVERRIDE)
-    (lab.project / "-db's password").write_text(SECRET)
-    (lab.project / "data").mkdir()
-    (lab.project / "data" / "stale").touch()
+    (lab.projects / "notes/data").mkdir()
+    (lab.projects / "notes/data/stale").touch()
 
-    lab.operate("compose", "up")
+    lab.deploy(*DEPLOYMENT)
 
-    assert int(read_page(lab).split()[1]) > 1000
+    in_parallel(Operator(lab).wait_for_routes, PROXY_HOSTS)
+    assert count_visits(lab) > 100000
     assert home2.succeed(f"cd '{BY_HAND}'; ls -A . data | xargs") == (
         ".: .env .weave compose.yaml data data: appendonlydir dump.rdb\n"
     )
-    assert SECRET in lab.operate("compose", "--host", "home2", "exec", "-T", "db", "cat", "/run/secrets/password")
-    assert lab.hosts["vps"].run(f"grep -r {SECRET} /srv/weave").returncode == 1
 
 
-def test_a_changed_file_recreates_only_its_service(lab: RemoteLab) -> None:
-    before = list_on_all_hosts(lab, "docker ps -q")
-    script = lab.project / "cgi-bin" / "index.cgi"
-    script.write_text(script.read_text().replace("visit %s", "updated %s"))
-    lab.operate("compose", "up")
-    assert read_page(lab).startswith("updated")
-    assert [old == new for old, new in zip(before, list_on_all_hosts(lab, "docker ps -q"), strict=True)] == [
-        host == "home2" for host in HOSTS
-    ]
+class TestUnderTraffic:
+    def test_the_upgrade_loses_nothing_and_its_repetition_changes_nothing(
+        self, lab: RemoteLab, traffic: Traffic
+    ) -> None:
+        lab.download(PROJECT / "dist")
+        upgrade = f"weave provision {' '.join(HOSTS)}"
+        with losing_nothing(lab, traffic):
+            assert lab.operate(upgrade).count("upgrade weave 3.0.0") == len(HOSTS)
+        routers = list_on_all_hosts(lab, "systemctl show --property=MainPID weave")
+        assert lab.operate(upgrade).count("already") == len(HOSTS)
+        assert list_on_all_hosts(lab, "systemctl show --property=MainPID weave") == routers
+
+    def test_the_rotation_loses_nothing_and_rewrites_the_password_files(self, lab: RemoteLab, traffic: Traffic) -> None:
+        old = lab.hosts["vps"].succeed("weave password")
+        with losing_nothing(lab, traffic):
+            lab.operate("ssh vps weave password --rotate --yes")
+        new = lab.hosts["vps"].succeed("weave password")
+        assert new != old
+        assert list_on_all_hosts(lab, "head -n 1 /etc/weave/password") == dict.fromkeys(HOSTS, new)
+        assert "password-outdated" not in [finding["Code"] for finding in lab.query("vps", "check")["Findings"]]
+
+    def test_a_changed_file_recreates_only_its_service(self, lab: RemoteLab, traffic: Traffic) -> None:
+        list_containers = "docker ps --format '{{.Names}} {{.ID}}'"
+        before = list_on_all_hosts(lab, list_containers)
+        with (
+            edited(lab.projects / "notes/cgi-bin/index.cgi", "visit %s", "visits %s"),
+            losing_nothing(lab, traffic, except_for=("LAN notes", "database")),
+        ):
+            compose(lab, "notes", "up")
+        assert read_page(lab, LAPTOP, NOTES_URL).startswith("visits")
+        after = list_on_all_hosts(lab, list_containers)
+        changed = [(host, row) for host in HOSTS for row in after[host].splitlines() if row not in before[host]]
+        assert [(host, row.split()[0]) for host, row in changed] == [("home1", "notes-web-1")]
 
 
-def test_the_upgrade_loses_no_request_and_its_repetition_changes_nothing(lab: RemoteLab) -> None:
-    arguments = ("provision", "--release", PROJECT / "dist", *HOSTS)
-    with losing_no_request(lab):
-        assert lab.operate(*arguments).count("upgrade weave 3.0.0") == len(HOSTS)
-    routers = list_on_all_hosts(lab, "systemctl show --property=MainPID weave")
-    assert lab.operate(*arguments).count("already") == len(HOSTS)
-    assert list_on_all_hosts(lab, "systemctl show --property=MainPID weave") == routers
+def test_a_rejected_site_fails_only_its_own_project(lab: RemoteLab) -> None:
+    with edited(lab.projects / "notes/compose.yaml", "server.port: 8080", "server.port: http"):
+        output = compose(lab, "notes", "up", status=1)
+    assert f"no container serves notes.{DOMAIN}" in output
+    assert "notes is deployed, but does not work" in output
+    assert "`weave check` reports other problems" in compose(lab, "photos", "up")
 
 
-def test_the_rotation_loses_no_request_and_rewrites_the_password_files(lab: RemoteLab) -> None:
-    old = lab.hosts["vps"].succeed("weave password")
-    with losing_no_request(lab):
-        print(lab.hosts["home1"].succeed("weave password --rotate --yes"))
-    new = lab.hosts["vps"].succeed("weave password")
-    assert list_on_all_hosts(lab, "head -n 1 /etc/weave/password") == [new] * len(HOSTS) != [old] * len(HOSTS)
-    findings = json.loads(lab.hosts["vps"].run("weave check --json").stdout)["Findings"]
-    assert "password-outdated" not in [finding["Code"] for finding in findings]
+def test_a_secret_reaches_only_the_host_of_its_service(lab: RemoteLab) -> None:
+    start_tool = f"cd '{BY_HAND}'; docker compose -f compose.yaml -f - up -d tool"
+    lab.hosts["home2"].succeed(start_tool, f"services: {{{TOOL}}}")
+    (lab.projects / "notes/compose.override.yaml").write_text(NOTES_WITH_SECRET)
+    (lab.projects / "notes/-db's password").write_text(SECRET)
+    assert "other problems" not in compose(lab, "notes", "up")
+    assert SECRET in compose(lab, "notes", "--host home2 exec -T db cat /run/secrets/password")
+    copies = list_on_all_hosts(lab, f"grep -Rl {SECRET} /srv/weave")
+    assert [host for host in HOSTS if copies[host]] == ["home2"]
+    assert SUDO_PASSWORD not in lab.hosts["home2"].succeed("journalctl")
 
 
 def test_the_data_survives_down_and_up_and_does_not_move_without_force(lab: RemoteLab) -> None:
-    visits = int(read_page(lab).split()[1])
-    lab.operate("compose", "down")
-    assert list_on_all_hosts(lab, "docker ps -a --format {{.Names}}:{{.State}}") == ["", "", "notes-tool-1:running\n"]
-    override = lab.project / "compose.override.yaml"
-    override.write_text(OVERRIDE.replace("home2: [db], home1: [web]", "home2: [], home1: [db]"))
-    assert f"is on home2 in {BY_HAND}/data" in lab.operate("compose", "up", status=1)
-    override.write_text(OVERRIDE)
-    lab.operate("compose", "up")
-    assert int(read_page(lab).split()[1]) > visits
-    assert SUDO_PASSWORD not in lab.hosts["home2"].succeed("journalctl")
+    visits = count_visits(lab)
+    compose(lab, "notes", "down")
+    remaining = list_on_all_hosts(lab, "docker ps -a --filter name=notes --format {{.Names}}:{{.State}}")
+    assert "".join(remaining.values()) == "notes-tool-1:running\n"
+    with edited(lab.projects / "notes/compose.yaml", "home2: [db]", "home2: [], office1: [db]"):
+        assert f"is on home2 in {BY_HAND}/data" in compose(lab, "notes", "up", status=1)
+    compose(lab, "notes", "up")
+    assert count_visits(lab) > visits
+
+
+def test_the_current_release_deploys_the_example_from_scratch(lab: RemoteLab) -> None:
+    lab.hosts["home2"].succeed("docker rm --force notes-tool-1")
+    lab.deploy("Remove everything")
+    for host in lab.hosts.values():
+        host.succeed("rm -rf /srv/weave/*")
+    lab.restore_projects()
+    lab.deploy("Connect the hosts", *DEPLOYMENT)
+    assert ALBUM in read_page(lab, "internet", f"{LOGIN} {PHOTOS_URL}")
+    assert count_visits(lab) < 100000
+
+
+def test_one_proxy_replaces_the_two(lab: RemoteLab) -> None:
+    compose(lab, "edge", "down")
+    lab.hosts["home1"].succeed("rm -r /srv/weave/edge")
+    lab.deploy("One proxy, without a DNS API")
+    assert ALBUM in read_page(lab, "internet", f"{LOGIN} {PHOTOS_URL}")

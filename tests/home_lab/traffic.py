@@ -11,7 +11,7 @@ import subprocess
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
@@ -22,6 +22,8 @@ from tests.lab.wan.acme import CURL
 from tests.lab.wan.underlay import LAN_MACHINES, VPS_PUBLIC_IP
 
 REQUEST_TIMEOUT_S = 5
+QUIET_S = REQUEST_TIMEOUT_S + 2
+"""Traffic is healthy when every client has passed, and none has failed, for longer than a request can take."""
 STALL_S = 30.0
 """An open connection that is silent for this long counts as lost."""
 MAX_ERRORS = 60
@@ -102,10 +104,11 @@ def start_test_containers(lab: HomeLab) -> None:
 
 
 class Traffic:
-    """Counts the results of all clients, by the name of the client and `PASSED`, `FAILED` or `LOST`."""
+    """Counts the results of the clients, by the name of the client and `PASSED`, `FAILED` or `LOST`."""
 
-    def __init__(self, lab: HomeLab) -> None:
+    def __init__(self, lab: HomeLab, clients: Mapping[str, Client] = REQUESTS | CONNECTIONS | DENIED) -> None:
         self._lab = lab
+        self._clients = clients
         self._counts: Counter[tuple[str, str]] = Counter()
         self._errors: deque[str] = deque(maxlen=MAX_ERRORS)
         self._lock = threading.Lock()
@@ -115,6 +118,14 @@ class Traffic:
         with self._lock:
             return self._counts.copy()
 
+    def list_unhealthy_clients(self) -> list[str]:
+        """Watch the traffic for `QUIET_S`, and return the clients that fail, and the denied probes that do not run."""
+        before = self.counts()
+        time.sleep(QUIET_S)
+        new = self.counts() - before
+        silent = [name for name in self._clients if not new[name, FAILED] + new[name, PASSED]]
+        return silent + [name for name in self._clients if new[name, FAILED] and name not in DENIED]
+
     def describe_errors(self) -> str:
         """Return the errors of the latest requests that failed."""
         with self._lock:
@@ -122,8 +133,7 @@ class Traffic:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        clients = REQUESTS | CONNECTIONS | DENIED
-        threads = [threading.Thread(target=self._supervise, args=client) for client in clients.items()]
+        threads = [threading.Thread(target=self._supervise, args=client) for client in self._clients.items()]
         for thread in threads:
             thread.start()
         try:

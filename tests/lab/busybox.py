@@ -9,7 +9,10 @@ from pathlib import Path
 from tests.programs import UNPACKED, package_file, program
 
 BUSYBOX = package_file("/usr/bin/busybox")
-APPLETS = ("sh", "sleep", "ping", "nslookup", "nc", "ip", "cat", "httpd", "wget", "mkdir", "hostname", "tr", "timeout")
+APPLETS = (
+    *("sh", "sleep", "ping", "nslookup", "nc", "ip", "cat", "grep"),
+    *("httpd", "wget", "mkdir", "hostname", "tr", "timeout"),
+)
 SERVE = rb"""#!/bin/sh
 # serve [--fixed] NAME [UPSTREAM]...: answer HTTP with NAME and, in brackets, with what each upstream answers.
 # --fixed: look the upstream up once, and end if it has no address, as reverse proxies do.

@@ -1,5 +1,7 @@
 # Instead of `edge`, for one host only: this proxy gets its certificates by the HTTP challenge.
 name: edge
+x-weave:
+  hosts: {home1: [traefik]}
 services:
   traefik:
     image: traefik:v3.7

@@ -1,5 +1,7 @@
 # The reverse proxy of all hosts. It reads its routes from weave, so it needs no Docker socket.
 name: edge
+x-weave:
+  hosts: {home1: [traefik], home2: [traefik]}
 services:
   traefik:
     image: traefik:v3.7

@@ -1,5 +1,7 @@
 # A container that may reach one domain, and nothing else.
 name: feeds
+x-weave:
+  hosts: {office1: [reader]}
 services:
   reader:
     image: busybox

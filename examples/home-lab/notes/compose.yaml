@@ -1,5 +1,7 @@
 # A site for the LAN only, with a database on another host. Only `web` can connect to the database.
 name: notes
+x-weave:
+  hosts: {home2: [db], home1: [web]}
 services:
   web:
     image: busybox

@@ -1,5 +1,7 @@
 # A site with a login, and a replica on each host that starts it. It reads the album from the NAS at the other site.
 name: photos
+x-weave:
+  hosts: {home1: [web], home2: [web]}
 services:
   web:
     image: busybox
