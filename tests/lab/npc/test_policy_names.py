@@ -84,6 +84,10 @@ def connect(running: Controllers, container: str, *wanted: str) -> list[str]:
     return done.stdout.split()
 
 
+def are_replies_diverted(running: Controllers) -> bool:
+    return "udp" in running.world.inside("h1", "nft", f"list set {POLICY.family} {POLICY.name} {DELAYING}")
+
+
 def test_only_resolved_addresses_are_allowed_and_without_delay(running: Controllers) -> None:
     running.set(names("n7.example.org", "*.wild.example"))
     assert connect(running, "web", "n7.example.org", "n8.example.org", "n9.wild.example", "n10.b.wild.example") == [
@@ -178,21 +182,21 @@ def test_without_a_controller_names_resolve_and_new_addresses_stay_denied(runnin
     running.set(names("*.example.org"))
     running.kill("h1")
     try:
+        running.world.until(partial(are_replies_diverted, running), False.__eq__, "the diversion does not expire")
         assert connect(running, "web", "n3000.example.org") == ["shut"]
     finally:
         running.start("h1")
 
 
 def test_a_graceful_shutdown_ends_the_diversion_of_dns_replies(running: Controllers) -> None:
-    list_diverted = partial(running.world.inside, "h1", "nft", f"list set {POLICY.family} {POLICY.name} {DELAYING}")
     running.set(names("*.example.org"))
     assert connect(running, "web", "n60.example.org") == ["open"]
-    assert "udp" in list_diverted()
+    assert are_replies_diverted(running)
     controller = running.processes.pop("h1")
     controller.terminate()
     try:
         assert controller.wait(timeout=30) == 0
-        assert "udp" not in list_diverted()
+        assert not are_replies_diverted(running)
         assert connect(running, "web", "n60.example.org", "n61.example.org") == ["open", "shut"]
     finally:
         running.start("h1")
