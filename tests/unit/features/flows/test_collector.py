@@ -22,7 +22,7 @@ def test_the_first_poll_saves_a_snapshot_also_right_after_a_boot(
     collector.FlowCollector(
         endpoint_names=names,
         endpoints=tuple,
-        changes=GenerationCounter(),
+        changes=GenerationCounter(0),
         nickname="h1",
         file=tmp_path / "flows.json",
         history_file=FlowHistoryFile(tmp_path / "history", "h1"),
