@@ -37,6 +37,8 @@ COUNT_DIRECT_PACKETS = f"""table ip direct; delete table ip direct; table ip dir
   }}
 }}"""
 
+DOCKER_RAW_TABLE = "table ip raw"
+"""Docker 28 creates this table for its first container on a bridge, and never deletes it."""
 COUNT_CONTAINER_PACKETS = """table ip containers {
   chain prerouting { type filter hook prerouting priority -300; ip saddr 10.32.0.0/12 counter; }
 }"""
@@ -78,7 +80,7 @@ class Mail:
 
     def host_state(self, host: str) -> set[str]:
         """Return a host's kernel state, without what Docker and duplicate address detection change."""
-        lines = self.wan.kernel_state(host)
+        lines = (line for line in self.wan.kernel_state(host) if not line.startswith(DOCKER_RAW_TABLE))
         return {line for line in lines if line.startswith("table") or not ("fe80:" in line or "docker0" in line)}
 
     def container_state(self) -> str:
