@@ -131,6 +131,37 @@ def test_a_service_leaves_its_data_only_with_force(world: World) -> None:
     up(world)
 
 
+@pytest.mark.parametrize(("source", "name"), [("uploads", "shop_uploads"), ("./uploads", "./uploads")])
+def test_services_that_share_a_volume_start_on_different_hosts_only_with_force(
+    world: World, source: str, name: str
+) -> None:
+    services = f"""
+name: shop
+services:
+  web: {{image: web, volumes: ["{source}:/uploads:ro", "nfs:/nfs", "/mnt/nas:/nas"]}}
+  worker: {{image: worker, volumes: ["{source}:/uploads", "nfs:/nfs", "/mnt/nas:/nas"]}}
+volumes: {{uploads: {{}}, nfs: {{driver_opts: {{type: nfs}}}}}}
+"""
+    place(world, "home: [web, worker], vps: [web, worker]", services)
+    up(world, "--dry-run")
+    place(world, "home: [web], vps: [worker]", services)
+    risk = f"web on home and worker on vps would not share {name}, because each host has its own copy"
+    assert f"weave: {risk}. Nothing was changed" in up(world, status=1)
+    up(world, "--force")
+    up(world)
+
+
+def test_a_copy_hides_the_files_of_an_adopted_project_only_with_force(world: World) -> None:
+    directory = start_by_hand(world, "vps", "web")
+    write(directory / CONFIGURATION, "edited on the host")
+    up(world, "--dry-run")
+    write((directory / CONFIGURATION).with_name("photo.jpg"), "only on the host")
+    assert "$conf/photo.jpg' (to keep the host's files, mount /home/anna's" in up(world, status=1)
+    assert world.take_events() == []
+    up(world, "--force")
+    up(world)
+
+
 def test_down_stops_a_service_that_no_host_lists_and_names_its_anonymous_volume(world: World) -> None:
     start_by_hand(world, "home", "db")
     volume = {"Type": "volume", "Name": "5e" * 32, "Destination": "/data", "RW": True}

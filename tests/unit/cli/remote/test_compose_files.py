@@ -76,6 +76,13 @@ def test_a_host_file_has_local_dependencies_and_connects_the_hosts(project: Path
     }
 
 
+def test_a_label_of_weave_selects_its_driver_also_on_one_host(project: Path) -> None:
+    services = "web: {image: i, labels: [weave.egress=db], networks: [front, lan]}, db: {image: i, labels: [app=db]}"
+    model = bundle(project, "{a: [web, db]}", services, "networks: {front: {}, lan: {driver: macvlan}}")["a"].model
+    drivers = {key: network.get("driver") for key, network in model["networks"].items()}
+    assert drivers == {"front": "weave", "lan": "macvlan", "default": None}
+
+
 def test_only_existing_read_only_paths_of_the_project_without_a_writer_are_copied(project: Path) -> None:
     for name in ("conf/a", "data/rows", "app/cache/a", "../outside", "tool/a"):
         write(project / name, "content")

@@ -96,8 +96,8 @@ def up(force: bool, skipped: Sequence[str], dry_run: bool) -> None:
     bundles = {name: bundler.build(name) for name in _select_hosts(project, skipped)}
     with _inspect_hosts(project, list(bundles)) as hosts:
         states = {name: host.state for name, host in hosts.items()}
-        if not force and (risks := list(plan.list_data_risks(project, states))):
-            raise LocalError(f"{'; '.join(risks)}. Nothing was changed; copy the data if it is needed, and add --force")
+        if not force:
+            _refuse_data_risks(project, hosts, bundles)
         known = next(iter(hosts.values())).ssh.read_json("list weave's networks", "weave network ls --json")
         networks = {name: plan.plan_external_networks(name, bundles[name].model, states, known) for name in hosts}
         for name, host in hosts.items():
@@ -160,6 +160,14 @@ def _inspect_hosts(project: Project, names: Sequence[str]) -> Iterator[dict[str,
         yield hosts
 
 
+def _refuse_data_risks(project: Project, hosts: Mapping[str, ProjectHost], bundles: Mapping[str, Bundle]) -> None:
+    risks = list(plan.list_data_risks(project, {name: host.state for name, host in hosts.items()}))
+    for name, host in hosts.items():
+        risks += host.list_hidden_files(bundles[name])
+    if risks:
+        raise LocalError(f"{'; '.join(risks)}. Nothing was changed; copy the data if it is needed, and add --force")
+
+
 def _describe_update(
     project: Project, host: ProjectHost, bundle: Bundle, new_networks: Sequence[Sequence[str]]
 ) -> Iterator[str]:
@@ -174,7 +182,7 @@ def _describe_update(
     yield from (f"create the external network {arguments[-1]}" for arguments in new_networks)
     for key, network in bundle.model.get("networks", {}).items():
         if network != project.model["networks"][key]:
-            yield f"use the driver weave for the network {network['name']}, which spans several hosts"
+            yield f"use the driver weave for the network {network['name']}"
     missing = host.select_missing([state.resolve(use.source) for use, _ in bundle.kept])
     for use, local in bundle.kept:
         if (path := state.resolve(use.source)) in missing:

@@ -6,7 +6,7 @@ import json
 import os
 import stat
 import tarfile
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from copy import copy
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -33,7 +33,8 @@ class Bundle:
     model: Model
     copies: Mapping[str, Sequence[Entry]] = field(repr=False)
     """The entries of each copy, by digest."""
-    copied_sources: Sequence[str]
+    copied_sources: Mapping[str, Set[str]]
+    """The names of the entries that each copied source has on the operator's machine."""
     kept: Sequence[tuple[FileUse, LocalPath]]
     """The mounts that keep their paths on the host."""
     withheld: Sequence[str]
@@ -87,7 +88,8 @@ class Bundler:
             copies[variable_digests[name]] = entries
         model = host_file.build_host_file(self._project, host, digests, variable_digests)
         kept = [(use, self._paths[use.source]) for use in uses if use.is_writable or use.source not in sources]
-        return Bundle(model, copies, sources, kept, withheld)
+        entry_names = {name: {header.name for header, _ in self._read_source(name)} for name in sources}
+        return Bundle(model, copies, entry_names, kept, withheld)
 
     def _inspect(self, source: str) -> LocalPath:
         path = os.path.normpath(self._source.directory / os.path.expanduser(source))

@@ -9,7 +9,7 @@ weave writes only to `.weave/` in the project's directory, which only root can r
 
 import json
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from weave.cli.progress import show_progress
 from weave.cli.remote.compose.copies import Bundle
@@ -59,6 +59,7 @@ echo $(ls "$directory/.weave/files" 2>/dev/null)
 """
 _LIST_NETWORKS = "docker compose version >&2; docker network inspect $(docker network ls -q)"
 _LIST_MISSING = 'for path; do if [ -e "$path" ]; then echo present; else echo missing; fi; done'
+_LIST_FILES = '[ ! -d "$1" ] || { cd "$1"; find . -name .weave -prune -o ! -type d -print | head -n "$2"; }'
 _ENTER_PRIVATE_DIRECTORY = f"""
 link={PROJECTS}/$1; umask 022; mkdir -p {PROJECTS} "$2"; [ -e "$link" ] || ln -s "$2" "$link"
 cd -P "$2"; parent=$PWD; umask 077; mkdir -p .weave; cd -P .weave
@@ -107,6 +108,19 @@ class ProjectHost:
         """Return the paths that do not exist on the host."""
         answers = self.ssh.read("check the sources of the mounts", _LIST_MISSING, *paths).split() if paths else []
         return {path for path, answer in zip(paths, answers, strict=True) if answer == "missing"}
+
+    def list_hidden_files(self, bundle: Bundle) -> Iterator[str]:
+        """Describe the host's own directories, such as those of an adopted project, that the first copies replace."""
+        if self.state.digests:
+            return
+        for source, names in bundle.copied_sources.items():
+            path = self.state.resolve(source)
+            files = self.ssh.read(f"list the files in {path}", _LIST_FILES, path, str(len(names) + 1)).splitlines()
+            if hidden := {file.removeprefix(".") for file in files} - names:
+                yield (
+                    f"{self.ssh.name} would mount your {source}, which lacks the host's file {path + min(hidden)!r} "
+                    f"(to keep the host's files, mount {path} instead)"
+                )
 
     def upload(self, bundle: Bundle, recorded_services: Sequence[str]) -> None:
         """Store the host's Compose file and its new copies. Running containers are not affected."""

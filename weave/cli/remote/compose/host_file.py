@@ -20,6 +20,8 @@ DIGEST_LABEL = "x-weave.files"
 """Changes with a service's configs and secrets, which Compose's own configuration hash does not cover."""
 UNLISTED_SERVICE = {"image": "unlisted.invalid/unlisted", "profiles": ["unlisted"], "network_mode": "none"}
 """Stands in for an unlisted service, because `--remove-orphans` keeps the containers of a disabled service."""
+_LABEL_PREFIX = "weave."
+"""Such labels have no effect on a bridge network."""
 _FILE_SECTIONS = ("configs", "secrets")
 
 
@@ -139,11 +141,10 @@ def _point_to_copy(definition: Model, digests: Mapping[str, str], variable_diges
 
 
 def _choose_driver(project: Project, key: str) -> Model:
-    """Return the definition of a network. A network on several hosts gets weave's driver, unless it names one."""
+    """Return the definition of a network, with weave's driver if the network needs that driver and names none."""
     network: Model = project.model["networks"][key]
-    hosts = [
-        host
-        for host, services in project.placement.items()
-        if any(key in project.services[service].get("networks", ()) for service in services)
-    ]
-    return {"driver": "weave", **network} if len(hosts) > 1 and not network.get("external") else network
+    members = [name for name, service in project.services.items() if key in service.get("networks", ())]
+    spans_hosts = len({host for name in members for host in project.hosts_of(name)}) > 1
+    labels = (label for name in members if project.hosts_of(name) for label in project.services[name].get("labels", ()))
+    needs_weave = spans_hosts or any(label.startswith(_LABEL_PREFIX) for label in labels)
+    return {"driver": "weave", **network} if needs_weave and not network.get("external") else network

@@ -2,6 +2,7 @@
 
 import posixpath
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 
@@ -116,6 +117,25 @@ def list_data_risks(project: Project, states: Mapping[str, HostState]) -> Iterat
                 yield from _list_replaced_mounts(project, service, host, state)
             elif locations := list(_locate_data(project, service, states)):
                 yield f"{service} would start on {host} without its data, which {' and '.join(locations)}"
+    yield from _list_split_volumes(project, states)
+
+
+def _list_split_volumes(project: Project, states: Mapping[str, HostState]) -> Iterator[str]:
+    """Describe each volume that a new service would share with a service of another host."""
+    users: defaultdict[str, set[str]] = defaultdict(set)
+    written = set()
+    for service in project.services.keys() - project.unlisted:
+        for mount in project.services[service].get("volumes", ()):
+            volume = project.local_volume_of(mount)
+            users[volume].add(service)
+            if volume and not mount.get("read_only"):
+                written.add(volume)
+    new_services = {name for host in states for name in project.placement[host] if name not in states[host].services}
+    for volume in sorted(written):
+        hosts = {service: ", ".join(project.hosts_of(service)) for service in sorted(users[volume])}
+        if len(set(hosts.values())) > 1 and not new_services.isdisjoint(hosts):
+            services = " and ".join(f"{service} on {names}" for service, names in hosts.items())
+            yield f"{services} would not share {volume}, because each host has its own copy"
 
 
 def _list_replaced_mounts(project: Project, service: str, host: str, state: HostState) -> Iterator[str]:
@@ -191,8 +211,8 @@ def plan_external_networks(
         existing = states[host].networks.get(name)
         if existing is not None and (existing["Driver"], network.get("driver")) == ("bridge", "weave"):
             raise LocalError(
-                f"the network {name} on {host} is a bridge, which reaches no other host; run `weave compose down` "
-                "first, which keeps the data, but detaches anonymous volumes"
+                f"the network {name} on {host} is a bridge, which reaches no other host and ignores weave's labels; "
+                "run `weave compose down` first, which keeps the data, but detaches anonymous volumes"
             )
         if existing is not None or not network.get("external"):
             continue

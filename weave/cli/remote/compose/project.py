@@ -61,6 +61,20 @@ class Project:
                 mounts[posixpath.normpath(unescape(mount["target"]))] = volume.get("name", source)
         return mounts
 
+    def local_volume_of(self, mount: Model) -> str:
+        """Return the name or the relative path of a mount's source, if each host has its own copy; otherwise "".
+
+        An external volume, a volume with a driver, or an absolute path may be on a file server.
+        """
+        source = unescape(mount.get("source", ""))
+        if mount["type"] == "bind" and not source.startswith(("/", "~")):
+            return f"./{posixpath.normpath(source)}"
+        if mount["type"] != "volume" or not source:
+            return ""
+        volume = self.model["volumes"][source]
+        may_be_remote = volume.get("external") or volume.get("driver_opts") or volume.get("driver", "local") != "local"
+        return "" if may_be_remote else str(volume["name"])
+
 
 def unescape(text: str) -> str:
     """Return a string of the model as Compose uses it."""
