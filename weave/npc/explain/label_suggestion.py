@@ -1,7 +1,8 @@
 """Suggest the label `weave.egress` that admits a workload's recorded flows. No I/O.
 
 A destination is its Compose service, else the names that the client has resolved to it, else its IP. The flows alone
-identify the workloads, so a stopped service gets a suggestion too.
+identify the workloads, so a stopped service gets a suggestion too. For a running workload, a recorded flow counts as
+denied if the current policies deny it.
 
 A container chooses the names that it asks for. So a name is used only if it is a plain host name, which can never be
 a wildcard, a service or a second entry.
@@ -15,6 +16,7 @@ from enum import IntEnum
 
 from weave.api.flows import FlowEndpointReport, FlowReport, add_dns_names, list_flow_containers, workload_or_address
 from weave.api.text.formatting import abbreviate_list, format_age
+from weave.api.workloads import compose_workload_of
 from weave.model.addresses import IPAddress, parse_address
 from weave.model.domain_names import MAX_NAMES_PER_IP, is_host_name
 from weave.model.labels import is_label_value
@@ -22,9 +24,10 @@ from weave.model.policy_labels import EGRESS_LABEL, MAX_TEXT_BYTES
 from weave.model.protocols import DNS_PORT
 from weave.npc.endpoints import HOST
 from weave.npc.explain.suggestion import select_flows_to_allow
+from weave.npc.policy.evaluator import evaluate_direction
 from weave.npc.policy.label_policies import INTERNET, list_internet_peers
-from weave.npc.policy.matching import PolicyIndex, matches_peer
-from weave.npc.policy.model import ClusterSnapshot, LocalNetworks, Protocol
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, matches_peer
+from weave.npc.policy.model import ClusterSnapshot, Direction, LocalNetworks, Pod, Protocol
 
 MAX_LISTED = 10
 """A comment lists at most this many destinations."""
@@ -98,6 +101,13 @@ class LabelSuggester:
         self._policies = PolicyIndex(cluster)
         self._local_networks = cluster.local_networks or LocalNetworks("", ())
         self._internet_peers = list_internet_peers(self._local_networks)
+        self._running_pods = {
+            key: pod
+            for pod in cluster.pods.values()
+            for key in (compose_workload_of(pod.labels), pod.container_id)
+            if key and pod.addresses
+        }
+        """By workload and by container ID."""
         self._watched_s = watched_s
         self._allow = allow
         self._deny = deny
@@ -109,6 +119,8 @@ class LabelSuggester:
         """Return the label for the flows of a workload's containers."""
         flows = [flow for container in containers for flow in self._flows_by_client[container]]
         flows_by_name = [single for flow in flows for single in _split_by_name(flow)]
+        if client := self._find_running_pod(workload, *containers):
+            flows_by_name = [self._reevaluate(flow, client) for flow in flows_by_name]
         admitted = select_flows_to_allow(flows_by_name, self._allow, self._deny)
         recorded = set(map(_to_entry, admitted))
         value, entries = self._fit_into_label(recorded, admitted)
@@ -124,6 +136,27 @@ class LabelSuggester:
             replaced_by_internet=_format_entries(recorded - entries),
             crowded_ips=sorted(crowded_ips),
         )
+
+    def _find_running_pod(self, *workloads_or_ids: str) -> Pod | None:
+        return next(filter(None, map(self._running_pods.get, workloads_or_ids)), None)
+
+    def _reevaluate(self, flow: FlowReport, client: Pod) -> FlowReport:
+        """Mark a flow as denied if the client's current egress rules deny it. The flow may be older than its label."""
+        server = flow["To"]
+        if server["ContainerID"] in ("", HOST):
+            destination = self._policies.endpoint_at(parse_address(server["Address"]))
+        elif pod := self._find_running_pod(server.get("Workload", ""), server["ContainerID"]):
+            destination = ConnectionEndpoint(pod.addresses[0], pod)
+        else:
+            return flow
+        connection = PodConnection(
+            source=ConnectionEndpoint(client.addresses[0], client),
+            destination=replace(destination, domain_name=min(flow.get("DNSNames", ()), default="")),
+            protocol=Protocol[flow["Protocol"].upper()],
+            port=flow["Port"],
+        )
+        is_allowed = evaluate_direction(self._policies, connection, Direction.EGRESS).is_allowed
+        return flow if is_allowed else {**flow, "Verdict": "denied"}
 
     def _needs_entry(self, flow: FlowReport) -> bool:
         """Return whether a label can admit a flow by its port, and would deny the flow without an entry."""

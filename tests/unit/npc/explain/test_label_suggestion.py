@@ -17,7 +17,7 @@ from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
 from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.matching import PodConnection, PolicyIndex
-from weave.npc.policy.model import HostDns, LocalNetworks, NamespacedName, Pod, Protocol
+from weave.npc.policy.model import ClusterSnapshot, HostDns, LocalNetworks, NamespacedName, Pod, Protocol
 
 RESOLVER, PUBLIC = "192.168.1.1", "11.0.0.1"
 CLUSTER = replace(
@@ -42,12 +42,12 @@ def named(address: str, *names: str, port: int = 443, **options) -> FlowReport:
     return add_dns_names(flow(WEB, end(address), port, **options), names)
 
 
-def suggest(*flows: FlowReport, **selectors) -> SuggestedLabel:
-    suggester = LabelSuggester(CLUSTER, flows, {WEB["ContainerID"]: 7200}, **selectors)
+def suggest(*flows: FlowReport, cluster: ClusterSnapshot = CLUSTER, **selectors) -> SuggestedLabel:
+    suggester = LabelSuggester(cluster, flows, {WEB["ContainerID"]: 7200}, **selectors)
     return suggester.suggest("photos/web", [WEB["ContainerID"]])
 
 
-def is_admitted(value: str, recorded: FlowReport) -> bool:
+def cluster_with_label(value: str) -> ClusterSnapshot:
     pods = {}
     for endpoint in (WEB, *SERVICES):
         project, service = endpoint["Workload"].split("/")
@@ -55,9 +55,13 @@ def is_admitted(value: str, recorded: FlowReport) -> bool:
         if endpoint is WEB:
             labels |= encode_policy_labels({EGRESS_LABEL: value, SUBJECT_LABEL: "web"})
         pods[NamespacedName(project, service)] = Pod(project, service, labels, (ip_address(endpoint["Address"]),))
+    return LabelPolicyBuilder().add_policies(replace(CLUSTER, pods=pods))
+
+
+def is_admitted(value: str, recorded: FlowReport) -> bool:
     client, server = (ip_address(recorded[side]["Address"]) for side in ("From", "To"))
     learned = dict.fromkeys(recorded.get("DNSNames", ()), frozenset({server}))
-    index = PolicyIndex(LabelPolicyBuilder().add_policies(replace(CLUSTER, pods=pods, addresses_by_domain=learned)))
+    index = PolicyIndex(replace(cluster_with_label(value), addresses_by_domain=learned))
     protocol = Protocol(recorded["Protocol"].upper())
     connection = PodConnection(index.endpoint_at(client), index.endpoint_at(server), protocol, recorded["Port"])
     return evaluate(index, connection).is_allowed
@@ -111,6 +115,21 @@ def test_allow_and_deny_select_one_name_of_an_ip() -> None:
     assert suggest(*flows).value == "a.example:443, b.example:443"
     label = suggest(*flows, allow=["c.example"], deny=["a.example"])
     assert (label.value, label.denied) == ("b.example:443, c.example:443", ["d.example:443"])
+
+
+def test_an_earlier_flow_that_the_current_label_denies_is_left_out() -> None:
+    former_db = {**SERVICES[0], "ContainerID": "removed", "Address": "10.32.0.99"}
+    flows = (
+        flow(WEB, former_db, 5432),
+        flow(WEB, SERVICES[1], 25),
+        named(PUBLIC, "a.example", "b.example"),
+        named("192.168.1.5", port=22),
+    )
+    cluster = cluster_with_label("db:5432, a.example")
+    label = suggest(*flows, cluster=cluster)
+    assert label.value == "db:5432, a.example:443"
+    assert label.denied == ["mail/smtp:25", "b.example:443", "192.168.1.5:22"]
+    assert suggest(*flows, cluster=cluster, allow=["b.example"]).value == "db:5432, a.example:443, b.example:443"
 
 
 def test_probes_and_protocols_without_ports_get_no_entry() -> None:
