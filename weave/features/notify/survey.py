@@ -128,6 +128,7 @@ class _SurveyBuilder:
 
     def build(self) -> Survey:
         self._add_unreachable_hosts()
+        self._add_runtime_outages()
         self._add_crashes()
         self._add_findings()
         self._add_services()
@@ -153,6 +154,13 @@ class _SurveyBuilder:
             elif peer not in self._absences and peer not in self._survey.removed:
                 finding_type = UNREACHABLE_BY_STATE.get(presence.state_of(peer), codes.PEER_UNREACHABLE)
                 self._add_fault(subject, finding_type.finding(name, peer=name))
+
+    def _add_runtime_outages(self) -> None:
+        """Treat a stopped Docker like a crash of all its containers, which the check only warns of too."""
+        outages = (row for row in self._observed.host_findings if row.has_code(codes.RUNTIME_UNRESPONSIVE))
+        for outage in outages:
+            for subject in self._subjects_of(outage):
+                self._add_fault(subject, outage, is_symptom=subject.peer in self._absences)
 
     def _add_crashes(self) -> None:
         explained = {

@@ -69,6 +69,12 @@ def test_a_warning_and_a_drained_host_are_no_faults() -> None:
     assert not survey(FULL_DISK.qualified(Qualifier.DEGRADED), lost=P3, absences={P3: Absence(is_removed=False)}).faults
 
 
+def test_a_stopped_docker_is_a_fault_unless_its_host_is_drained() -> None:
+    outage = codes.RUNTIME_UNRESPONSIVE.finding("home2")
+    assert describe_fault(survey(outage).faults[HOME2]).startswith("BROKEN on home2: Docker is stopped")
+    assert not survey(outage, absences={P2: Absence(is_removed=False)}).faults
+
+
 def test_a_merged_finding_is_a_fault_of_each_host() -> None:
     assert {*survey(FULL_DISK, replace(FULL_DISK, host="office1")).faults} == {HOME2, Subject(Scope.HOST, P3)}
 
