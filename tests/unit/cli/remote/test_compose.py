@@ -131,6 +131,16 @@ def test_a_service_leaves_its_data_only_with_force(world: World) -> None:
     up(world)
 
 
+def test_a_changed_path_needs_force_also_after_down(world: World) -> None:
+    start_by_hand(world, "home", "db", data="/home/anna/data")
+    for _ in range(2):
+        world.weave("compose", "down", stdin=PASSWORD)
+    assert f"would mount {ADOPTED}/data at /data, but its data is in /home/anna/data" in up(world, status=1)
+    up(world, "--force")
+    world.weave("compose", "down", stdin=PASSWORD)
+    up(world)
+
+
 @pytest.mark.parametrize(("source", "name"), [("uploads", "shop_uploads"), ("./uploads", "./uploads")])
 def test_services_that_share_a_volume_start_on_different_hosts_only_with_force(
     world: World, source: str, name: str

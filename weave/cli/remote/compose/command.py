@@ -117,7 +117,7 @@ def down(skipped: Sequence[str], dry_run: bool) -> None:
             host.ssh.say(f"stop {', '.join(services)}" if services else "nothing to stop")
             host.ssh.say("\n".join(plan.list_abandoned_volumes(host.state, services)))
             if not dry_run:
-                host.stop(sorted(host.state.services))
+                host.stop(plan.record_for_down(host.state))
 
 
 @click.command(add_help_option=False)
@@ -198,11 +198,11 @@ def _deploy(
     """Upload to all hosts before any host starts, so that a repetition knows where each service belongs."""
     active = [name for name in hosts if project.placement[name]]
     for name in active:
-        hosts[name].upload(bundles[name], plan.services_to_record(project, name, hosts[name].state))
+        hosts[name].upload(bundles[name], plan.record_for_up(project, name, hosts[name].state))
     started: list[str] = []
     for name, host in hosts.items():
         if name not in active:
-            host.stop(plan.services_to_record(project, name, host.state))
+            host.stop(plan.record_for_up(project, name, host.state))
             continue
         for earlier, service, condition in plan.list_awaited_dependencies(project, name, started):
             hosts[earlier].wait_for(service, condition)

@@ -3,7 +3,7 @@
 weave writes only to `.weave/` in the project's directory, which only root can read:
 
     compose.json    the host's Compose file
-    services        the services whose data is on this host
+    data.json       the services whose data is on this host, with the sources of their mounts
     files/DIGEST    the copies of configs, secrets and read-only mounts
 """
 
@@ -17,6 +17,7 @@ from weave.cli.remote.compose.host_file import UNLISTED_SERVICE
 from weave.cli.remote.compose.plan import (
     PROJECTS,
     Container,
+    DataRecord,
     HostState,
     describe_failed_dependency,
     meets_condition,
@@ -54,7 +55,7 @@ for used; do
     [ "$used" -ef "$directory" ] || fail "the project has two directories, $used and $directory"
 done
 [ -d "$directory" ] || [ ! -L "$link" ] || fail "$link points to $directory, which does not exist"
-printf '%s\\n' "$directory" ~ "$(cat "$directory/.weave/services" 2>/dev/null)"
+printf '%s\\n' "$directory" ~ "$(cat "$directory/.weave/data.json" 2>/dev/null || echo {{}})"
 echo $(ls "$directory/.weave/files" 2>/dev/null)
 """
 _LIST_NETWORKS = "docker compose version >&2; docker network inspect $(docker network ls -q)"
@@ -67,12 +68,12 @@ cd -P "$2"; parent=$PWD; umask 077; mkdir -p .weave; cd -P .weave
 chmod 700 .
 """
 _UPLOAD = f"""{_ENTER_PRIVATE_DIRECTORY}
-rm -rf upload; mkdir -p files upload/files; tar -xpf - -C upload; [ -e upload/services ]
+rm -rf upload; mkdir -p files upload/files; tar -xpf - -C upload; [ -e upload/data.json ]
 for copy in upload/files/*; do [ ! -e "$copy" ] || [ -e "${{copy#upload/}}" ] || mv "$copy" files/; done
-mv upload/compose.json upload/services .; rm -r upload
+mv upload/compose.json upload/data.json .; rm -r upload
 """
-"""`services` is the last file of the archive, so an interrupted upload installs no partial copy."""
-_RECORD_SERVICES = f'{_ENTER_PRIVATE_DIRECTORY} shift 2; printf %s "$*" > services.new; mv services.new services'
+"""`data.json` is the last file of the archive, so an interrupted upload installs no partial copy."""
+_RECORD_DATA = f'{_ENTER_PRIVATE_DIRECTORY} printf %s "$3" > data.new; mv data.new data.json'
 _REMOVE_COPIES = 'cd "$1/.weave"; shift; for name; do rm -rf -- "./$name"; done'
 
 
@@ -94,7 +95,7 @@ class ProjectHost:
             containers=containers,
             directory=lines[0],
             home=lines[1],
-            recorded_services=frozenset(lines[2].split()),
+            recorded_data=ssh.parse_json(f"read {lines[0]}/.weave/data.json", lines[2]),
             digests=frozenset(lines[3].split()),
             networks={network["Name"]: network for network in networks},
         )
@@ -122,13 +123,13 @@ class ProjectHost:
                     f"(to keep the host's files, mount {path} instead)"
                 )
 
-    def upload(self, bundle: Bundle, recorded_services: Sequence[str]) -> None:
+    def upload(self, bundle: Bundle, record: DataRecord) -> None:
         """Store the host's Compose file and its new copies. Running containers are not affected."""
         unlisted = {container.service for container in self.state.containers} & self._project.unlisted
         services = {**bundle.model["services"], **dict.fromkeys(sorted(unlisted), UNLISTED_SERVICE)}
         texts = {
             "compose.json": json.dumps({**bundle.model, "services": services}, indent=1, ensure_ascii=False),
-            "services": " ".join(recorded_services),
+            "data.json": json.dumps(record),
         }
         archive = bundle.pack(texts, self.state.digests)
         self.ssh.perform("upload the files", _UPLOAD, self._project.name, self.state.directory, stdin=archive)
@@ -148,12 +149,12 @@ class ProjectHost:
         self.ssh.say(self.ssh.require_success(step, result).stderr)
         self._remove_unused_files(bundle.copies)
 
-    def stop(self, recorded_services: Sequence[str]) -> None:
+    def stop(self, record: DataRecord) -> None:
         """Remove the project's containers and copies, except those of unlisted services. The data stays."""
         if not self.state.services:
             return
         name = self._project.name
-        self.ssh.read("record the directory", _RECORD_SERVICES, name, self.state.directory, *recorded_services)
+        self.ssh.read("record the directory", _RECORD_DATA, name, self.state.directory, json.dumps(record))
         present = {container.service for container in self.state.containers}
         stopped = sorted(present - self._project.unlisted)
         if stopped:

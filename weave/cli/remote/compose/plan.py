@@ -22,6 +22,9 @@ PROJECTS = "/srv/weave"
 _HEALTHY = "service_healthy"
 _ANONYMOUS_VOLUME = re.compile("[0-9a-f]{64}")
 
+DataRecord = Mapping[str, Mapping[str, str]]
+"""By service and target: the path or the volume's name of each mount with data."""
+
 
 @dataclass(frozen=True, slots=True)
 class Container:
@@ -50,7 +53,7 @@ class HostState:
     """The project's directory, which may not exist yet."""
     home: str
     """What `~` means in a mount."""
-    recorded_services: frozenset[str]
+    recorded_data: DataRecord
     """The services that were deployed here and have not moved. Unlike containers, this record outlasts `down`."""
     digests: frozenset[str]
     """The copies that the host has."""
@@ -60,7 +63,13 @@ class HostState:
     @property
     def services(self) -> frozenset[str]:
         """Return the services whose data is on this host."""
-        return self.recorded_services.union(container.service for container in self.containers)
+        return frozenset(self.recorded_data).union(container.service for container in self.containers)
+
+    def data_of(self, service: str) -> dict[str, str]:
+        """Return the mounts with data, by target, that a service has on this host, or had before `down`."""
+        mounts = [container.data for container in self.containers if container.service == service]
+        mounts = mounts or [self.recorded_data.get(service, {})]
+        return {target: source for mount in mounts for target, source in mount.items()}
 
     def resolve(self, source: str) -> str:
         """Return the absolute path of a bind mount's source on this host."""
@@ -140,7 +149,7 @@ def _list_split_volumes(project: Project, states: Mapping[str, HostState]) -> It
 
 def _list_replaced_mounts(project: Project, service: str, host: str, state: HostState) -> Iterator[str]:
     """Describe the mounts whose source changes, as `~` and `${PWD}` do when another user deploys the project."""
-    current = {target: data for row in state.containers if row.service == service for target, data in row.data.items()}
+    current = state.data_of(service)
     for target, data in _resolve_data_mounts(project, service, state).items():
         if data and current.get(target, data) != data:
             yield f"{service} on {host} would mount {data} at {target}, but its data is in {current[target]}"
@@ -160,9 +169,7 @@ def _locate_data(project: Project, service: str, states: Mapping[str, HostState]
         if state is None and project.data_mounts(service):
             yield f"may be on the skipped host {host}"
         elif state is not None and service in state.services:
-            data = _resolve_data_mounts(project, service, state)
-            for container in state.containers:
-                data |= container.data if container.service == service else {}
+            data = _resolve_data_mounts(project, service, state) | state.data_of(service)
             if data:
                 yield f"is on {host} in {', '.join(source or 'an anonymous volume' for source in data.values())}"
 
@@ -175,9 +182,26 @@ def list_abandoned_volumes(state: HostState, services: Collection[str]) -> Itera
                 yield f"{target} of {container.service} stays in the anonymous volume {volume}; `up` creates a new one"
 
 
-def services_to_record(project: Project, host: str, state: HostState) -> list[str]:
-    """Return the services of a host, and those that have left their data there and run nowhere else."""
-    return sorted({*project.placement[host], *(name for name in state.services if not project.hosts_of(name))})
+def record_for_up(project: Project, host: str, state: HostState) -> DataRecord:
+    """Return the data of a host's services, and of those that have left their data there and run nowhere else."""
+    departed = {name: state.data_of(name) for name in state.services if not project.hosts_of(name)}
+    placed = {name: _resolve_data_mounts(project, name, state) for name in project.placement[host]}
+    return _omit_anonymous_volumes(departed | placed)
+
+
+def record_for_down(state: HostState) -> DataRecord:
+    """Return the data that the services of a host leave there."""
+    return _omit_anonymous_volumes({name: state.data_of(name) for name in state.services})
+
+
+def _omit_anonymous_volumes(record: DataRecord) -> DataRecord:
+    """Omit the volumes that Compose forgets with their container. Before its start, such a volume has no name."""
+    return {
+        service: {
+            target: source for target, source in mounts.items() if source and not _ANONYMOUS_VOLUME.fullmatch(source)
+        }
+        for service, mounts in sorted(record.items())
+    }
 
 
 def check_missing_path(host: str, path_on_host: str, use: FileUse, local: LocalPath) -> str:
