@@ -55,7 +55,7 @@ def test_refusals(project: Path, hosts: str, services: str, message: str) -> Non
         bundle(project, hosts, services)
 
 
-def test_a_host_file_has_local_dependencies_and_connects_the_hosts(project: Path) -> None:
+def test_a_host_file_has_local_dependencies_and_only_what_its_services_use(project: Path) -> None:
     services = (
         "web: {image: i, build: ., profiles: [p], depends_on: {cache: {condition: service_started}, "
         "db: {condition: service_started, required: false}}}, cache: {image: i, networks: [own]}, "
@@ -70,17 +70,14 @@ def test_a_host_file_has_local_dependencies_and_connects_the_hosts(project: Path
         set(),
         False,
     )
-    assert {key: network.get("driver") for key, network in model["networks"].items()} == {
-        "default": "weave",
-        "own": None,
-    }
+    assert model["networks"].keys() == {"default", "own"}
 
 
-def test_a_label_of_weave_selects_its_driver_also_on_one_host(project: Path) -> None:
-    services = "web: {image: i, labels: [weave.egress=db], networks: [front, lan]}, db: {image: i, labels: [app=db]}"
-    model = bundle(project, "{a: [web, db]}", services, "networks: {front: {}, lan: {driver: macvlan}}")["a"].model
+def test_a_network_without_a_driver_gets_that_of_weave_also_on_one_host(project: Path) -> None:
+    networks = "networks: {back: {}, lan: {driver: bridge}, proxy: {external: true}}"
+    model = bundle(project, "{a: [web]}", "web: {image: i, networks: [back, lan, proxy]}", networks)["a"].model
     drivers = {key: network.get("driver") for key, network in model["networks"].items()}
-    assert drivers == {"front": "weave", "lan": "macvlan", "default": None}
+    assert drivers == {"back": "weave", "lan": "bridge", "proxy": None}
 
 
 def test_only_existing_read_only_paths_of_the_project_without_a_writer_are_copied(project: Path) -> None:

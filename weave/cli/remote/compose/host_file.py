@@ -20,8 +20,6 @@ DIGEST_LABEL = "x-weave.files"
 """Changes with a service's configs and secrets, which Compose's own configuration hash does not cover."""
 UNLISTED_SERVICE = {"image": "unlisted.invalid/unlisted", "profiles": ["unlisted"], "network_mode": "none"}
 """Stands in for an unlisted service, because `--remove-orphans` keeps the containers of a disabled service."""
-_LABEL_PREFIX = "weave."
-"""Such labels have no effect on a bridge network."""
 _FILE_SECTIONS = ("configs", "secrets")
 
 
@@ -111,7 +109,7 @@ def build_host_file(
             digest = hashlib.sha256(json.dumps(definitions, sort_keys=True).encode()).hexdigest()
             service.setdefault("labels", {})[DIGEST_LABEL] = digest
         for key in service.get("networks", ()):
-            model.setdefault("networks", {})[key] = _choose_driver(project, key)
+            model.setdefault("networks", {})[key] = _add_default_driver(project.model["networks"][key])
         volumes = [mount.get("source") for mount in service.get("volumes", ()) if mount["type"] == "volume"]
         for section, keys in (("volumes", volumes), ("models", service.get("models", ()))):
             for key in filter(None, keys):
@@ -140,11 +138,6 @@ def _point_to_copy(definition: Model, digests: Mapping[str, str], variable_diges
     return definition
 
 
-def _choose_driver(project: Project, key: str) -> Model:
-    """Return the definition of a network, with weave's driver if the network needs that driver and names none."""
-    network: Model = project.model["networks"][key]
-    members = [name for name, service in project.services.items() if key in service.get("networks", ())]
-    spans_hosts = len({host for name in members for host in project.hosts_of(name)}) > 1
-    labels = (label for name in members if project.hosts_of(name) for label in project.services[name].get("labels", ()))
-    needs_weave = spans_hosts or any(label.startswith(_LABEL_PREFIX) for label in labels)
-    return {"driver": "weave", **network} if needs_weave and not network.get("external") else network
+def _add_default_driver(network: Model) -> Model:
+    """Default to weave's driver. Even on one host, a bridge would escape policy labels, flows and notifications."""
+    return network if network.get("external") else {"driver": "weave", **network}

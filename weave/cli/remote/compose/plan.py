@@ -235,8 +235,8 @@ def plan_external_networks(
         existing = states[host].networks.get(name)
         if existing is not None and (existing["Driver"], network.get("driver")) == ("bridge", "weave"):
             raise LocalError(
-                f"the network {name} on {host} is a bridge, which reaches no other host and ignores weave's labels; "
-                "run `weave compose down` first, which keeps the data, but detaches anonymous volumes"
+                f"the network {name} on {host} is a bridge; to replace it by a weave network, run `weave compose down` "
+                "first, which keeps the data, but detaches anonymous volumes"
             )
         if existing is not None or not network.get("external"):
             continue
