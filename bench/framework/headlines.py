@@ -46,9 +46,9 @@ _README = (
         _SWARM,
     ),
     Headline(
-        "memory per host above Docker, unencrypted",
+        "memory (PSS) per host above Docker, unencrypted",
         "docker-peers",
-        "resident memory of a host after `weave check`, above plain Docker",
+        "PSS of a host after `weave check`, above plain Docker",
         _BOTH,
         _SWARM,
     ),
