@@ -141,6 +141,46 @@ def test_a_changed_path_needs_force_also_after_down(world: World) -> None:
     up(world)
 
 
+def with_database(name: str, source: str = "data") -> str:
+    services = f"{{web: {{image: web}}, {name}: {{image: db, volumes: ['{source}:/data']}}}}"
+    return f"\nname: shop\nservices: {services}\nvolumes: {{data: {{}}}}"
+
+
+@pytest.mark.parametrize(
+    ("source", "data"), [("data", "shop_data"), ("./data", "/srv/weave/shop/data"), ("/db", "/db")]
+)
+def test_a_renamed_service_leaves_its_data_only_with_force(world: World, source: str, data: str) -> None:
+    place(world, "home: [db], vps: [web]", with_database("db", source))
+    up(world)
+    place(world, "home: [], vps: [web, database]", with_database("database", source))
+    assert f"database would start on vps without its data, which is on home in {data}. " in up(world, status=1)
+    up(world, "--force")
+    place(world, "home: [], vps: [web, renamed]", with_database("renamed", source))
+    up(world, "--dry-run")
+    place(world, "home: [db], vps: [web]", with_database("db", source))
+    assert f"db would start on home without its data, which is on vps in {data}. " in up(world, status=1)
+
+
+def test_the_other_hosts_remember_a_host_with_data_that_is_no_longer_listed(world: World) -> None:
+    place(world, "home: [db], vps: [web]", with_database("db"))
+    up(world)
+    world.weave("compose", "down", stdin=PASSWORD)
+    place(world, "vps: [db, web]", with_database("db"))
+    world.weave("compose", "down")
+    assert "db would start on vps without its data, which may be on home, a host that" in up(world, status=1)
+    up(world, "--force")
+    place(world, "vps: [web, new]", with_database("new", "./new"))
+    up(world, "--dry-run")
+
+
+def test_a_new_service_shares_a_file_server_without_force(world: World) -> None:
+    services = with_database("db", "/mnt/nas")
+    place(world, "home: [db], vps: [web]", services)
+    up(world)
+    place(world, "home: [db], vps: [new]", services.replace("web: {", "new: {volumes: ['/mnt/nas:/nas'], "))
+    assert "vps: run new" in up(world, "--dry-run")
+
+
 @pytest.mark.parametrize(("source", "name"), [("uploads", "shop_uploads"), ("./uploads", "./uploads")])
 def test_services_that_share_a_volume_start_on_different_hosts_only_with_force(
     world: World, source: str, name: str
@@ -162,7 +202,7 @@ volumes: {{uploads: {{}}, nfs: {{driver_opts: {{type: nfs}}}}}}
 
 
 def test_a_copy_hides_the_files_of_an_adopted_project_only_with_force(world: World) -> None:
-    directory = start_by_hand(world, "vps", "web")
+    directory = start_by_hand(world, "vps", "web", data="/var/cache/web")
     write(directory / CONFIGURATION, "edited on the host")
     up(world, "--dry-run")
     write((directory / CONFIGURATION).with_name("photo.jpg"), "only on the host")

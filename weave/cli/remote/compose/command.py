@@ -9,7 +9,7 @@ import click
 
 from weave.api.text.check import format_finding
 from weave.cli.common import GroupWithSuggestions
-from weave.cli.remote.compose import plan
+from weave.cli.remote.compose import data_guard, plan
 from weave.cli.remote.compose.copies import Bundle, Bundler
 from weave.cli.remote.compose.host import COMPOSE, ProjectHost
 from weave.cli.remote.compose.project import Project, require_deployable
@@ -112,12 +112,13 @@ def down(skipped: Sequence[str], dry_run: bool) -> None:
     """Remove the project's containers from all hosts, in reverse order. Volumes and other data are kept."""
     project = _find_source().render()
     with _inspect_hosts(project, _select_hosts(project, skipped)) as hosts:
-        for host in reversed(hosts.values()):
+        states = {name: host.state for name, host in hosts.items()}
+        for name, host in reversed(hosts.items()):
             services = sorted({container.service for container in host.state.containers} - project.unlisted)
             host.ssh.say(f"stop {', '.join(services)}" if services else "nothing to stop")
-            host.ssh.say("\n".join(plan.list_abandoned_volumes(host.state, services)))
+            host.ssh.say("\n".join(data_guard.list_abandoned_volumes(host.state, services)))
             if not dry_run:
-                host.stop(plan.record_for_down(host.state))
+                host.stop(data_guard.record_for_down(name, states))
 
 
 @click.command(add_help_option=False)
@@ -161,7 +162,7 @@ def _inspect_hosts(project: Project, names: Sequence[str]) -> Iterator[dict[str,
 
 
 def _refuse_data_risks(project: Project, hosts: Mapping[str, ProjectHost], bundles: Mapping[str, Bundle]) -> None:
-    risks = list(plan.list_data_risks(project, {name: host.state for name, host in hosts.items()}))
+    risks = list(data_guard.list_data_risks(project, {name: host.state for name, host in hosts.items()}))
     for name, host in hosts.items():
         risks += host.list_hidden_files(bundles[name])
     if risks:
@@ -198,11 +199,11 @@ def _deploy(
     """Upload to all hosts before any host starts, so that a repetition knows where each service belongs."""
     active = [name for name in hosts if project.placement[name]]
     for name in active:
-        hosts[name].upload(bundles[name], plan.record_for_up(project, name, hosts[name].state))
+        hosts[name].upload(bundles[name], data_guard.record_for_up(project, name, hosts[name].state))
     started: list[str] = []
     for name, host in hosts.items():
         if name not in active:
-            host.stop(plan.record_for_up(project, name, host.state))
+            host.stop(data_guard.record_for_up(project, name, host.state))
             continue
         for earlier, service, condition in plan.list_awaited_dependencies(project, name, started):
             hosts[earlier].wait_for(service, condition)

@@ -3,7 +3,7 @@
 weave writes only to `.weave/` in the project's directory, which only root can read:
 
     compose.json    the host's Compose file
-    data.json       the services whose data is on this host, with the sources of their mounts
+    data.json       the services whose data is on this host, the sources of their mounts, and all hosts with data
     files/DIGEST    the copies of configs, secrets and read-only mounts
 """
 
@@ -55,7 +55,9 @@ for used; do
     [ "$used" -ef "$directory" ] || fail "the project has two directories, $used and $directory"
 done
 [ -d "$directory" ] || [ ! -L "$link" ] || fail "$link points to $directory, which does not exist"
-printf '%s\\n' "$directory" ~ "$(cat "$directory/.weave/data.json" 2>/dev/null || echo {{}})"
+record='{{"services": {{}}, "hosts": []}}'
+[ ! -e "$directory/.weave/data.json" ] || record=$(cat "$directory/.weave/data.json")
+printf '%s\\n' "$directory" ~ "$record"
 echo $(ls "$directory/.weave/files" 2>/dev/null)
 """
 _LIST_NETWORKS = "docker compose version >&2; docker network inspect $(docker network ls -q)"
@@ -95,7 +97,7 @@ class ProjectHost:
             containers=containers,
             directory=lines[0],
             home=lines[1],
-            recorded_data=ssh.parse_json(f"read {lines[0]}/.weave/data.json", lines[2]),
+            record=ssh.parse_json(f"read {lines[0]}/.weave/data.json", lines[2]),
             digests=frozenset(lines[3].split()),
             networks={network["Name"]: network for network in networks},
         )

@@ -1,10 +1,9 @@
-"""Compare a project with the state of its hosts, and refuse what would separate a service from its data. No I/O."""
+"""Compare a project with the state of its hosts: networks, files, dependencies and the result. No I/O."""
 
 import posixpath
-import re
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
+from typing import TypedDict
 
 from weave.api.check import CheckReport, FindingReport
 from weave.api.networks import NetworkReport
@@ -20,10 +19,18 @@ from weave.model.labels import COMPOSE_SERVICE
 PROJECTS = "/srv/weave"
 """Has a directory for each new project, and a symbolic link to the directory of each adopted project."""
 _HEALTHY = "service_healthy"
-_ANONYMOUS_VOLUME = re.compile("[0-9a-f]{64}")
 
-DataRecord = Mapping[str, Mapping[str, str]]
-"""By service and target: the path or the volume's name of each mount with data."""
+Mounts = Mapping[str, str]
+"""The path or the volume's name of each mount with data, by target."""
+
+
+class DataRecord(TypedDict):
+    """What a host stores about the project's data. Unlike containers, this record outlasts `down`."""
+
+    services: Mapping[str, Mounts]
+    """The services that were deployed on this host, and have not moved."""
+    hosts: Sequence[str]
+    """All ssh destinations with data of the project, so that `up` notices a host that is no longer listed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,8 +40,7 @@ class Container:
     id: str
     service: str
     working_directory: str
-    data: Mapping[str, str]
-    """The path or the volume's name of each mount with data, by target."""
+    data: Mounts
     bind_sources: tuple[str, ...]
     status: str
     """Docker's state, such as `running` or `exited`."""
@@ -53,8 +59,7 @@ class HostState:
     """The project's directory, which may not exist yet."""
     home: str
     """What `~` means in a mount."""
-    recorded_data: DataRecord
-    """The services that were deployed here and have not moved. Unlike containers, this record outlasts `down`."""
+    record: DataRecord
     digests: frozenset[str]
     """The copies that the host has."""
     networks: Mapping[str, Model]
@@ -63,12 +68,12 @@ class HostState:
     @property
     def services(self) -> frozenset[str]:
         """Return the services whose data is on this host."""
-        return frozenset(self.recorded_data).union(container.service for container in self.containers)
+        return frozenset(self.record["services"]).union(container.service for container in self.containers)
 
     def data_of(self, service: str) -> dict[str, str]:
         """Return the mounts with data, by target, that a service has on this host, or had before `down`."""
         mounts = [container.data for container in self.containers if container.service == service]
-        mounts = mounts or [self.recorded_data.get(service, {})]
+        mounts = mounts or [self.record["services"].get(service, {})]
         return {target: source for mount in mounts for target, source in mount.items()}
 
     def resolve(self, source: str) -> str:
@@ -116,92 +121,6 @@ def require_all_hosts_listed(project: Project, states: Mapping[str, HostState]) 
             f"the project {project.name} also runs on {', '.join(names)}; add the ssh destination to x-weave.hosts, "
             f"as in `{names[0][1:-1]}: []` to stop the project there. If that is an unrelated project, rename this one"
         )
-
-
-def list_data_risks(project: Project, states: Mapping[str, HostState]) -> Iterator[str]:
-    """Describe each service that would start without the data that it has today."""
-    for host, state in states.items():
-        for service in project.placement[host]:
-            if service in state.services:
-                yield from _list_replaced_mounts(project, service, host, state)
-            elif locations := list(_locate_data(project, service, states)):
-                yield f"{service} would start on {host} without its data, which {' and '.join(locations)}"
-    yield from _list_split_volumes(project, states)
-
-
-def _list_split_volumes(project: Project, states: Mapping[str, HostState]) -> Iterator[str]:
-    """Describe each volume that a new service would share with a service of another host."""
-    users: defaultdict[str, set[str]] = defaultdict(set)
-    written = set()
-    for service in project.services.keys() - project.unlisted:
-        for mount in project.services[service].get("volumes", ()):
-            volume = project.local_volume_of(mount)
-            users[volume].add(service)
-            if volume and not mount.get("read_only"):
-                written.add(volume)
-    new_services = {name for host in states for name in project.placement[host] if name not in states[host].services}
-    for volume in sorted(written):
-        hosts = {service: ", ".join(project.hosts_of(service)) for service in sorted(users[volume])}
-        if len(set(hosts.values())) > 1 and not new_services.isdisjoint(hosts):
-            services = " and ".join(f"{service} on {names}" for service, names in hosts.items())
-            yield f"{services} would not share {volume}, because each host has its own copy"
-
-
-def _list_replaced_mounts(project: Project, service: str, host: str, state: HostState) -> Iterator[str]:
-    """Describe the mounts whose source changes, as `~` and `${PWD}` do when another user deploys the project."""
-    current = state.data_of(service)
-    for target, data in _resolve_data_mounts(project, service, state).items():
-        if data and current.get(target, data) != data:
-            yield f"{service} on {host} would mount {data} at {target}, but its data is in {current[target]}"
-
-
-def _resolve_data_mounts(project: Project, service: str, state: HostState) -> dict[str, str]:
-    volumes = {volume.get("name") for volume in project.model.get("volumes", {}).values()}
-    return {
-        target: source if not source or source in volumes else state.resolve(source)
-        for target, source in project.data_mounts(service).items()
-    }
-
-
-def _locate_data(project: Project, service: str, states: Mapping[str, HostState]) -> Iterator[str]:
-    for host in project.placement:
-        state = states.get(host)
-        if state is None and project.data_mounts(service):
-            yield f"may be on the skipped host {host}"
-        elif state is not None and service in state.services:
-            data = _resolve_data_mounts(project, service, state) | state.data_of(service)
-            if data:
-                yield f"is on {host} in {', '.join(source or 'an anonymous volume' for source in data.values())}"
-
-
-def list_abandoned_volumes(state: HostState, services: Collection[str]) -> Iterator[str]:
-    """Describe the anonymous volumes of some services. Once its container is removed, Compose forgets such a volume."""
-    for container in state.containers:
-        for target, volume in container.data.items():
-            if container.service in services and _ANONYMOUS_VOLUME.fullmatch(volume):
-                yield f"{target} of {container.service} stays in the anonymous volume {volume}; `up` creates a new one"
-
-
-def record_for_up(project: Project, host: str, state: HostState) -> DataRecord:
-    """Return the data of a host's services, and of those that have left their data there and run nowhere else."""
-    departed = {name: state.data_of(name) for name in state.services if not project.hosts_of(name)}
-    placed = {name: _resolve_data_mounts(project, name, state) for name in project.placement[host]}
-    return _omit_anonymous_volumes(departed | placed)
-
-
-def record_for_down(state: HostState) -> DataRecord:
-    """Return the data that the services of a host leave there."""
-    return _omit_anonymous_volumes({name: state.data_of(name) for name in state.services})
-
-
-def _omit_anonymous_volumes(record: DataRecord) -> DataRecord:
-    """Omit the volumes that Compose forgets with their container. Before its start, such a volume has no name."""
-    return {
-        service: {
-            target: source for target, source in mounts.items() if source and not _ANONYMOUS_VOLUME.fullmatch(source)
-        }
-        for service, mounts in sorted(record.items())
-    }
 
 
 def check_missing_path(host: str, path_on_host: str, use: FileUse, local: LocalPath) -> str:
