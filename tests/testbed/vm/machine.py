@@ -30,6 +30,10 @@ POLL_S = 0.2
 CONSOLE_SHOWN_CHARACTERS = 4000
 UML_OPTIONS = "mem=8G seccomp=auto con=null con0=null,fd:1"
 """The home lab keeps its disks in memory. The host allocates only the pages that the guest touches."""
+MAX_MAP_COUNT = Path("/proc/sys/vm/max_map_count")
+UML_MAP_COUNT = 1 << 20
+"""Each page of a guest's process can be one mapping on the host. At the kernel's default limit of 65,530, a process
+with over 256 MiB can repeat one page fault forever, and no timeout in the guest ends it."""
 QEMU = (
     "qemu-system-x86_64 -machine pc -accel tcg -icount shift=0 -cpu Westmere -smp 1 -m 2G -nographic -no-reboot "
     "-nodefaults -serial stdio"
@@ -103,6 +107,9 @@ def _boot(guest: Guest, shared: Path, output: IO[bytes]) -> None:
 def _user_mode_linux(shared: Path) -> Guest:
     subprocess.run([PROJECT / "scripts/programs.sh", "uml"], check=True)
     tree = Path(subprocess.check_output([PROJECT / "scripts/uml.sh"], text=True).strip())
+    if int(MAX_MAP_COUNT.read_text()) < UML_MAP_COUNT:
+        print(f"raising vm.max_map_count to {UML_MAP_COUNT} for user-mode Linux", file=sys.stderr)
+        MAX_MAP_COUNT.write_text(str(UML_MAP_COUNT))
     # Each system call switches between two processes of the host, which is much faster on one core.
     pinned = ["taskset", "--cpu-list", str(max(os.sched_getaffinity(0)))]
     kernel = [f"{tree}/linux", *UML_OPTIONS.split(), f"initrd={shared}/initrd", f"uml_dir={shared}"]
