@@ -7,7 +7,8 @@ import json
 import re
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from ipaddress import ip_network
 from pathlib import Path
 
@@ -402,14 +403,20 @@ class TestDifferences:
         assert results == [["m1", "external"], ["m1", ""]]
 
     def test_router_down(self, site: Site) -> None:
-        results = []
-        for host, name, neighbour in (("h1", "m1", "near1"), ("h2", "m2", "near2")):
+        def request_during(outage: Callable[[], object], host: str, client: str, neighbour: str) -> list[str]:
+            outage()
+            answers = [site.containers[client].get(server) for server in (neighbour, "www.example.net")]
+            site.net.lab.start(host)
+            site.expect(lambda: site.containers[client].get(neighbour), neighbour)
+            return answers
+
+        after_crash, after_stop = [], []
+        for host, client, neighbour in (("h1", "m1", "near1"), ("h2", "m2", "near2")):
             with site.server(host, neighbour, "--network=mesh"):
-                site.net.lab.kill(host, signal.SIGKILL)
-                results.append([site.containers[name].get(server) for server in (neighbour, "www.example.net")])
-                site.net.lab.start(host)
-                site.expect(lambda name=name, neighbour=neighbour: site.containers[name].get(neighbour), neighbour)
-        assert results == [["near1", "external"], ["", "external"]]
+                after_crash.append(request_during(partial(site.net.lab.kill, host), host, client, neighbour))
+                after_stop.append(request_during(partial(site.net.weave, host, "stop"), host, client, neighbour))
+        assert after_crash == [["near1", "external"], ["near2", "external"]]
+        assert after_stop == [["near1", "external"], ["", "external"]]
         site.net.agreed("h1", "h2")
 
 
