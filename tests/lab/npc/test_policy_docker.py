@@ -31,6 +31,10 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         yield made
 
 
+def has_rules(site: Site, ip: str) -> bool:
+    return ip in re.findall(r"[\d.]+", site.net.inside("h1", "nft", "list", "table", "inet", "weave-npc"))
+
+
 def test_containers_without_a_policy_pass_as_before(site: Site) -> None:
     assert site.wget("job", "evil.example").returncode == 0
     assert [site.status(client, published("web")) for client in ("lan", "job")] == ["200", "200"]
@@ -145,17 +149,14 @@ def test_a_second_network_that_is_connected_later_is_governed(site: Site) -> Non
 
 
 def test_a_container_that_joins_weave_later_is_governed_on_its_first_bridge(site: Site) -> None:
-    def has_rules() -> bool:
-        return ip in re.findall(r"[\d.]+", site.net.inside("h1", "nft", "list", "table", "inet", "weave-npc"))
-
     with site.running("late", app="agent", network="backend"):
         assert site.status("late", NAMES["evil.example"]) == "200"
         site.docker.run("network", "connect", "shop", "late")
         assert site.is_blocked("late", NAMES["evil.example"])
         ip = site.address("late", "backend")
-        site.net.until(has_rules, bool, "the policy does not name the IP on the bridge")
+        site.net.until(lambda: has_rules(site, ip), bool, "the policy does not name the IP on the bridge")
     # Docker reuses the IP, and a stopped weave-npc would keep applying the policy to the next container.
-    site.net.until(lambda: not has_rules(), bool, "the rules outlast the container")
+    site.net.until(lambda: not has_rules(site, ip), bool, "the rules outlast the container")
 
 
 def test_without_the_controller_only_weave_containers_stay_held(site: Site) -> None:
@@ -183,7 +184,9 @@ def test_datagrams_that_wait_for_a_held_port_are_not_delivered(site: Site) -> No
     before, address = count_rejections(), site.address("db", "backend")
     bridge = "br-" + site.docker.run("network", "inspect", "-f", "{{.Id}}", "backend")[:12]
     site.net.inside("h1", "sysctl", f"net.ipv4.neigh.{bridge}.mcast_solicit=60")  # the queue outlasts the restart
-    show_neighbour = partial(site.net.inside, "h1", "ip", "neigh", "show", address)
+    assert not has_rules(site, address), "a rule for the IP's previous container would drop the datagrams"
+    script = f"ip route get {address}; ip neigh show {address} nud all"  # a failure prints both
+    show_neighbour = partial(site.net.inside, "h1", "sh", "-c", script)
     host = namespace(site.net.lab.name, "h1")
     with serving(host, read_script("udp/send_forever"), address, "7001", ready="shouting"):
         site.net.until(show_neighbour, lambda entry: "INCOMPLETE" in entry, "the host queues no datagram")
