@@ -68,8 +68,8 @@ def test_flows_name_the_container_on_each_of_its_bridges(site: Site) -> None:
         for name in ("web", "db"):
             site.docker.run("network", "disconnect", "backend", name)
     assert list_flows(site) == {
-        ("agent", NAMES["api.example"], 80, "allowed"): 1,
-        ("reader", NAMES["files.example"], 80, "allowed"): 1,
+        ("agent", "api.example", 80, "allowed"): 1,
+        ("reader", "files.example", 80, "allowed"): 1,
         ("agent", NAMES["evil.example"], 80, "denied"): 1,
         (LAN, "web", 80, "allowed"): 1,
         ("job", HOST, PUBLISHED["web"], "allowed"): 1,
