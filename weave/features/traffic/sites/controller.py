@@ -7,7 +7,7 @@
 A restarted router leaves the proxies with their last configuration until it has the containers of all hosts.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 
@@ -71,6 +71,7 @@ class SiteController:
         build_publisher: Callable[[Callable[[], SiteSettings]], ContainerPublisher],
         list_services: Callable[[], Iterable[ServiceReport]],
         *,
+        list_external_ips: Callable[[], Mapping[str, Iterable[IPAddress]]],
         mesh: MeshService,
         presence: PresenceController,
         networks: NetworkRegistry,
@@ -92,6 +93,7 @@ class SiteController:
         self._expects_peers = expects_peers
         self._replica = replica
         self._list_services = list_services
+        self._list_external_ips = list_external_ips
         self._settings: SiteSettings | None = None
         self._members: Members = {}
         self._view: SiteView | None = None
@@ -326,7 +328,11 @@ class SiteController:
         view = self.view()
         domains = view.settings.domains
         public = find_public_addresses(
-            [*self._list_services()], view.table, self._host_ips(), self._mesh.core.nicknames()
+            [*self._list_services()],
+            self._list_external_ips(),
+            view.table,
+            self._host_ips(),
+            self._mesh.core.nicknames(),
         )
         names = resolve_sites(view.sites, view.table, view.settings, public) if domains else {}
         record_store.set_site_names(names, public)

@@ -96,6 +96,7 @@ def _build_controller(
         replica,
         build_publisher,
         services.status.reports,
+        list_external_ips=lambda: {name: service.external_ips for name, service in services.definitions().items()},
         mesh=core.mesh,
         presence=core.presence,
         networks=core.networks.registry,
@@ -108,6 +109,5 @@ def _build_controller(
     core.runtime_inventory.on_changed.subscribe(controller.runtime_containers_changed)
     core.runtime_inventory.reverse_proxy_sources.subscribe(lambda: controller.view().local_proxies(*ProxyType))
     services.on_changed.subscribe(controller.services_changed)
-    vips.controller.subscribe(controller.services_changed)  # a service reports its external IP once it is requested
     vips.drain.on_drain_changed.subscribe(lambda _is_drained: controller.services_changed())
     return controller

@@ -32,6 +32,7 @@ UNANSWERED_WARNING_S = 300.0
 
 def find_public_addresses(
     services: Sequence[ServiceReport],
+    external_ips: Mapping[str, Iterable[IPAddress]],
     table: SiteTable,
     host_ips: Mapping[PeerName, IPAddress],
     nicknames: Mapping[PeerName, str],
@@ -39,10 +40,11 @@ def find_public_addresses(
     """Map service IPs and container IPs to the IPs at which the LAN reaches them.
 
     These are the external IPs of their services. A proxy without one has the IPs of the hosts that publish it.
+    `external_ips` comes from the definitions, because a report omits an external IP until its VIP is requested.
     """
     public: dict[IPAddress, frozenset[IPAddress]] = {}
     for service in services:
-        external = frozenset(ip_address(vip["Address"]) for vip in service["Outside"])
+        external = frozenset(external_ips[service["Name"]])
         for text in (
             (*service["Addresses"], *(backend["Address"] for backend in service["Backends"])) if external else ()
         ):

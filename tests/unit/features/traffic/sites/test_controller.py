@@ -55,11 +55,7 @@ class Host:
         self.inventory = RuntimeInventory()
         self.inventory.detail_sources.subscribe(self._describe)
         self.replica = replica = SiteReplica(mesh, me, MemoryStore())
-        external_ip: Any = {
-            "Addresses": [],
-            "Backends": [{"Address": "10.32.0.1"}],
-            "Outside": [{"Address": "192.0.2.50"}],
-        }
+        service: Any = {"Name": "edge", "Addresses": [], "Backends": [{"Address": "10.32.0.1"}]}
         self.unreachable_hosts: list[str] = []
         self.sites = SiteController(
             SimpleNamespace(socket=runtime_directory / "weave.sock", container_ranges=()),
@@ -75,7 +71,8 @@ class Host:
                 list_drained=tuple,
                 wait_until_synced=trio.lowlevel.checkpoint,
             ),
-            lambda: [external_ip],
+            lambda: [service],
+            list_external_ips=lambda: {"edge": [ip_address("192.0.2.50")]},
             mesh=mesh,
             presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
             networks=SimpleNamespace(network_map=NetworkMap(), on_changed=Hook(), find_nickname=str),

@@ -173,7 +173,7 @@ def test_sites_resolve_to_the_host_of_the_proxy_and_only_in_the_named_domains() 
     table = table_of(
         member(1, "edge", {}), member(2, "shop", SITE), member(3, "blog", {"weave.site": "bad-example.com"})
     )
-    public = find_public_addresses((), table, {ME: ip_address("192.0.2.1")}, {})
+    public = find_public_addresses((), {}, table, {ME: ip_address("192.0.2.1")}, {})
     names = resolve_sites(
         list_sites(table, SETTINGS, {}), table, replace(SETTINGS, domains={"example.com": ()}), public
     )
@@ -205,8 +205,17 @@ def test_a_container_that_shares_a_network_namespace_has_the_ips_of_its_owner() 
 @pytest.mark.parametrize("lacks_ports", [True, False])
 def test_a_proxy_without_ports_resolves_to_the_host_that_publishes_it(lacks_ports: bool) -> None:
     proxy = member(1, "edge", {}, OTHER, lacks_web_ports=lacks_ports)
-    service: Any = {"Addresses": [], "Outside": [], "Backends": [{"Address": "10.32.0.1"}], "Publish": ["vps"]}
+    service: Any = {"Name": "edge", "Addresses": [], "Backends": [{"Address": "10.32.0.1"}], "Publish": ["vps"]}
     host_ips = {ME: ip_address("192.0.2.1"), OTHER: ip_address("192.168.1.2")}
-    public = find_public_addresses([service], table_of(proxy), host_ips, {ME: "vps"})
+    public = find_public_addresses([service], {"edge": ()}, table_of(proxy), host_ips, {ME: "vps"})
     assert list(public.values()) == [{host_ips[ME if lacks_ports else OTHER]}]
     assert CONTAINERS.decode("id1", CONTAINERS.encode(proxy.container)) == proxy.container
+
+
+def test_a_proxy_resolves_to_its_external_ip_before_the_vip_is_requested() -> None:
+    proxy, vip = member(1, "edge", {}, OTHER, lacks_web_ports=True), ip_address("192.168.1.50")
+    backends = [{"Address": "10.32.0.1"}]
+    service: Any = {"Name": "edge", "Addresses": [], "Outside": [], "Backends": backends, "Publish": ["vps"]}
+    host_ips = {ME: ip_address("172.31.0.10")}
+    public = find_public_addresses([service], {"edge": [vip]}, table_of(proxy), host_ips, {ME: "vps"})
+    assert list(public.values()) == [{vip}]
