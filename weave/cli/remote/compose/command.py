@@ -95,7 +95,7 @@ def up(force: bool, skipped: Sequence[str], dry_run: bool) -> None:
     bundler = Bundler(source, project)
     bundles = {name: bundler.build(name) for name in _select_hosts(project, skipped)}
     with _inspect_hosts(project, list(bundles)) as hosts:
-        states = {name: host.state for name, host in hosts.items()}
+        states = _states_of(hosts)
         if not force:
             _refuse_data_risks(project, hosts, bundles)
         known = next(iter(hosts.values())).ssh.read_json("list weave's networks", "weave network ls --json")
@@ -112,13 +112,12 @@ def down(skipped: Sequence[str], dry_run: bool) -> None:
     """Remove the project's containers from all hosts, in reverse order. Volumes and other data are kept."""
     project = _find_source().render()
     with _inspect_hosts(project, _select_hosts(project, skipped)) as hosts:
-        states = {name: host.state for name, host in hosts.items()}
         for name, host in reversed(hosts.items()):
             services = sorted({container.service for container in host.state.containers} - project.unlisted)
             host.ssh.say(f"stop {', '.join(services)}" if services else "nothing to stop")
             host.ssh.say("\n".join(data_guard.list_abandoned_volumes(host.state, services)))
             if not dry_run:
-                host.stop(data_guard.record_for_down(name, states))
+                host.stop(data_guard.record_for_down(name, _states_of(hosts)))
 
 
 @click.command(add_help_option=False)
@@ -157,12 +156,16 @@ def _inspect_hosts(project: Project, names: Sequence[str]) -> Iterator[dict[str,
             raise EnvironmentFailure(
                 f"{str(exc).rstrip('.')}. Nothing was changed; to leave a host out, add --skip-host HOST"
             ) from exc
-        plan.require_all_hosts_listed(project, {name: host.state for name, host in hosts.items()})
+        plan.require_all_hosts_listed(project, _states_of(hosts))
         yield hosts
 
 
+def _states_of(hosts: Mapping[str, ProjectHost]) -> dict[str, plan.HostState]:
+    return {name: host.state for name, host in hosts.items()}
+
+
 def _refuse_data_risks(project: Project, hosts: Mapping[str, ProjectHost], bundles: Mapping[str, Bundle]) -> None:
-    risks = list(data_guard.list_data_risks(project, {name: host.state for name, host in hosts.items()}))
+    risks = list(data_guard.list_data_risks(project, _states_of(hosts)))
     for name, host in hosts.items():
         risks += host.list_hidden_files(bundles[name])
     if risks:
