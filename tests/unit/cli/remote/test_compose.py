@@ -173,6 +173,16 @@ def test_the_other_hosts_remember_a_host_with_data_that_is_no_longer_listed(worl
     up(world, "--dry-run")
 
 
+def test_a_host_without_services_forgets_an_unlisted_host_after_force(world: World) -> None:
+    world.add_host("nas", version="3.1.0")
+    for hosts in ("home: [db], vps: [web]", "home: [], nas: [db], vps: [web]", "home: [], vps: [db, web]"):
+        place(world, hosts, with_database("db"))
+        up(world, "--force")
+        world.update("nas", containers=[])
+    place(world, "home: [], vps: [web, new]", with_database("new", "./new"))
+    assert "vps: run web, new" in up(world, "--dry-run")
+
+
 def test_a_new_service_shares_a_file_server_without_force(world: World) -> None:
     services = with_database("db", "/mnt/nas")
     place(world, "home: [db], vps: [web]", services)

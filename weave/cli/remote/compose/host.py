@@ -153,7 +153,7 @@ class ProjectHost:
 
     def stop(self, record: DataRecord) -> None:
         """Remove the project's containers and copies, except those of unlisted services. The data stays."""
-        if not self.state.services:
+        if not self.state.services and not self.state.record["hosts"]:
             return
         name = self._project.name
         self.ssh.read("record the directory", _RECORD_DATA, name, self.state.directory, json.dumps(record))
