@@ -386,8 +386,8 @@ class AttachmentManager:
                     )
                 # The announcement replaces the endpoint of this MAC. After a withdrawal, egress rules would not apply.
                 await self._attachment_records.persist_and_announce(renamed)
+                self._attachments.pop((container, interface), None)  # before the announcement triggers any controller
                 await self._attachment_records.delete(held)
-                self._attachments.pop((container, interface), None)
 
     async def set_labels(self, container: str, interface: str, labels: Labels) -> None:
         """Replace the labels of an interface, if it is attached."""

@@ -40,6 +40,18 @@ async def test_an_attach_cancelled_at_any_step_leaves_nothing(autojump_clock: Mo
         assert [item.container for item in made.containers.attachments()] == ["blue"]
 
 
+async def test_an_interface_has_one_attachment_while_its_container_id_changes() -> None:
+    """A controller that reads both attachments gets no further notification when the first one goes."""
+    async with fake_host() as made, trio.open_nursery() as nursery:
+        await made.containers.attach(spec("provisional"))
+        nursery.start_soon(made.containers.change_container_id, "provisional", "ethwe", "blue", {})
+        readings = set()
+        while made.containers.attachments()[-1].container != "blue":
+            await trio.lowlevel.checkpoint()
+            readings.add(tuple(attachment.container for attachment in made.containers.attachments()))
+        assert readings == {("provisional",), ("blue",)}
+
+
 async def test_a_detach_in_progress_is_no_lost_interface() -> None:
     async with fake_host() as made:
         await made.containers.attach(replace(spec(), netns=Path("/proc/self/ns/net")))
