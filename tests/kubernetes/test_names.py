@@ -75,6 +75,7 @@ def named(workload: Workload, coredns: None) -> Iterator[Workload]:
     workload.ready_pods("app=shop", len(cluster.nodes))
     yield workload
     cluster.kubectl("delete", "pods", "-l", "app in (shop, alone)", "--wait")
+    cluster.kubectl("delete", "services", "shop", "alias")
 
 
 def resolve(workload: Workload, node: str, name: str) -> str:
