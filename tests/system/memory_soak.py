@@ -23,8 +23,12 @@ CONTAINERS_PER_ROUND = 4
 ENDPOINTS = 200
 PERIODS = 6
 """The soak is divided into this many periods, each with the median of its samples."""
-MAX_GROWTH_KIB = 1024
-"""The limit for the second half of the soak. It is the size of one arena of Python's allocator."""
+ARENA_KIB = 1024
+"""One arena of Python's allocator."""
+INTERN_TABLE_KIB = 940
+"""`pathlib` interns each path component, so Python's table of interned strings doubles once, in either half."""
+MAX_GROWTH_KIB = ARENA_KIB + INTERN_TABLE_KIB
+"""The limit for the second half of the soak."""
 PING = "ping -c1 -i0.2 -w1 {name} || {{ ip neighbour; false; }}"
 """The output of a failure shows whether DNS, ARP or the datapath has failed."""
 
