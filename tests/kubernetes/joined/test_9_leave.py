@@ -15,6 +15,9 @@ from tests.kubernetes.workload import HTTP
 from tests.testbed.kubernetes.bare_cluster import KubernetesError, wait_for
 
 pytestmark = [*flavoured(JOINED), pytest.mark.ends_broken("a node is deleted, and a cluster is revoked")]
+POD_GC_S = 300.0
+"""The deadline for the pods of a deleted node. Kubernetes removes them 60 s after kube-controller-manager has seen the
+deletion. After the earlier outages of the API server, its informers back off for up to two minutes."""
 
 
 def owners(site: Site) -> set[str]:
@@ -75,6 +78,12 @@ def test_07_each_cluster_reclaims_only_its_own_deleted_nodes(joined: Sites) -> N
         wait_for(lambda: owners(west) | members(west), {survivor}.__eq__, "west does not reclaim n2", CONVERGE_S)
     wait_for(lambda: client.fetch(f"{server.address}:{HTTP}/hostname"), all, "east is not reached again", CONVERGE_S)
     assert (owners(west), owners(east), members(east)) == ({survivor}, {remote}, {remote})
+    wait_for(
+        lambda: west.cluster.kubectl("get", "pods", "--all-namespaces", "--field-selector=spec.nodeName=n2", "-oname"),
+        lambda pods: not pods,
+        "Kubernetes does not remove the pods of n2",
+        POD_GC_S,
+    )
 
 
 def test_08_leaving_removes_routes_names_and_endpoints(joined: Sites) -> None:
