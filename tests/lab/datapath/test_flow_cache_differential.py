@@ -200,12 +200,13 @@ def observe(
     """Send the seeded traffic, and return what the receivers and the wire saw. Each event precedes its round."""
     for place in ("h1", "near", "far"):
         net.inside(place, "nft", metadata_table(place))
-    before = {server: read_counters(net, server) for server in ("near", "far")}
     with ExitStack() as stack, on_one_cpu(net):
         sockets, rng = Sockets(net, stack), random.Random(SEED)
         flows = [open_flow(sockets, port, addresses[spec.server, spec.version]) for port, spec in SPECS.items()]
         if is_cached:
             wait_until_cached(net, flows)
+        # The counters start here, because the segments after a drop in the warm-up arrive out of order.
+        before = {server: read_counters(net, server) for server in ("near", "far")}
         wire, on_wire = sockets.tap([SWITCH], "h1"), []
         for number in range(ROUNDS):
             if number in events:
