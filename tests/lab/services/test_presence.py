@@ -266,6 +266,7 @@ def test_the_tunnel_probe_works_without_ipv4_and_over_the_sleeve() -> None:
         net.container("h1", "client")
         address = net.container("h2", "web")
         net.until(partial(net.reaches, "client", address), bool, "the sleeve does not work")
+        net.wait("h1", lambda seen: "web" in names_of(seen), "has not received the name")
         net.lab.kill("h2")
         net.wait("h1", lambda seen: not probes.connected_peers(seen), "is still connected to h2")
         end = time.monotonic() + PAST_VERDICT_S
