@@ -73,23 +73,6 @@ def test_a_container_without_egress_resolves_only_the_names_of_weave(site: Site)
         site.net.until(lambda: not resolves("evil.example"), bool, "Docker's resolver stays open")
 
 
-def test_an_egress_label_allows_its_domain_and_nothing_else(site: Site) -> None:
-    with site.running("labelled", "--label=weave.egress=api.example:80"):
-        assert site.wget("labelled", "api.example").returncode == 0
-        assert site.is_blocked("labelled", NAMES["evil.example"])
-
-
-def test_a_label_and_a_policy_file_only_narrow_each_other(site: Site) -> None:
-    """The file of `db` allows `web`, and that of `orders` allows GET to all clients."""
-    web, job = (site.address(name, "shop") for name in ("web", "job"))
-    with site.running("second", f"--label=weave.allow={job}:80", app="db"):
-        assert all(site.is_blocked(client, site.address("second", "shop")) for client in ("web", "job"))
-    with site.running("second", f"--label=weave.allow={web}:80, {LAN}", app="orders"):
-        server = site.address("second", "shop")
-        assert [site.status("web", server, f"-X{method}") for method in ("GET", "POST")] == ["200", "403"]
-        assert site.is_blocked("job", server)
-
-
 def test_the_first_packets_of_a_container_are_filtered(site: Site) -> None:
     script = f"busybox timeout 2 wget -qO- {NAMES['evil.example']}/first; wget -qO- api.example/second"
     site.docker.run("run", "--rm", "--network=shop", "--label=app=agent", IMAGE, "sh", "-c", script)
@@ -206,6 +189,27 @@ def test_without_the_router_only_weave_containers_stay_held(site: Site) -> None:
         assert site.status("db", site.address("plain", "backend")) == "200"
         assert site.is_blocked("plain", site.address("db", "backend"))
         site.docker.run("network", "disconnect", "backend", "db")
+
+
+# The label tests must follow the tests that need weave-npc to stay down. Until `LINGER_S` after the last container with
+# a policy label, the router restarts a killed weave-npc.
+
+
+def test_an_egress_label_allows_its_domain_and_nothing_else(site: Site) -> None:
+    with site.running("labelled", "--label=weave.egress=api.example:80"):
+        assert site.wget("labelled", "api.example").returncode == 0
+        assert site.is_blocked("labelled", NAMES["evil.example"])
+
+
+def test_a_label_and_a_policy_file_only_narrow_each_other(site: Site) -> None:
+    """The file of `db` allows `web`, and that of `orders` allows GET to all clients."""
+    web, job = (site.address(name, "shop") for name in ("web", "job"))
+    with site.running("second", f"--label=weave.allow={job}:80", app="db"):
+        assert all(site.is_blocked(client, site.address("second", "shop")) for client in ("web", "job"))
+    with site.running("second", f"--label=weave.allow={web}:80, {LAN}", app="orders"):
+        server = site.address("second", "shop")
+        assert [site.status("web", server, f"-X{method}") for method in ("GET", "POST")] == ["200", "403"]
+        assert site.is_blocked("job", server)
 
 
 def test_wiping_the_rules_opens_all_ports_and_leaves_nothing(site: Site) -> None:
