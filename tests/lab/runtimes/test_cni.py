@@ -25,7 +25,7 @@ from tests.conformance.cni.plugins import REFERENCE, SHIM, install_program
 from tests.lab.world import LAB, Box, World, world
 from tests.scripts import read_script
 from weave.controllers.cni.spool import ALIVE, DIRECTORY, spool_file_name
-from weave.lab import kernel, probes
+from weave.lab import kernel
 from weave.lab.names import SWITCH, UNDERLAY, namespace
 
 pytestmark = LAB
@@ -169,16 +169,15 @@ def test_bandwidth_is_limited_in_both_directions_or_refused(plugin: Plugin, host
         assert "ingressBurst" in half.call("ADD").check_failure(7).value["msg"]
 
 
-def measured(client: Box, server: str, *, reverse: bool) -> float:
-    """Return how many bits a second TCP carries to a server, or from it, up to 200 Mbit/s."""
-    command = ("iperf3", "--json", "-c", server, "-t", "2", "-b", "200M", *(["--reverse"] if reverse else []))
-    said = probes.wait_for(
-        lambda: json.loads(client.run(*command)),
-        lambda said: "server is busy" not in str(said),
-        "the server does not finish the test before this one",
-        10.0,
-    )
-    return float(said["end"]["sum_received"]["bits_per_second"])
+def measure_throughput(client: Box, server: Box, server_ip: str, *, reverse: bool) -> float:
+    """Return the TCP throughput to a server, or from it, in bit/s and up to 200 Mbit/s."""
+    command = ("iperf3", "--json", "-c", server_ip, "-t", "2", "-b", "200M", *(["--reverse"] if reverse else []))
+    # A persistent iperf3 server reopens its listener after each test, and resets a client that connects too early.
+    with server.running("iperf3", "-s", "--one-off", "--forceflush") as process:
+        assert any("listening" in line for line in process.stdout), "iperf3 does not listen"
+        report = json.loads(client.run(*command))
+    assert "error" not in report, report["error"]
+    return float(report["end"]["sum_received"]["bits_per_second"])
 
 
 @pytest.mark.needs("iperf3")
@@ -191,22 +190,19 @@ def test_ingress_and_egress_throughput_match_the_bandwidth_limit(plugin: Plugin,
     ):
         server = hosts.attach("h2", far)[0].partition("/")[0]
         hosts.wait("h1", lambda seen: any(row["ContainerID"] == far.netns for row in seen["Endpoints"]), "endpoint")
-        with far.running("iperf3", "-s", "--forceflush") as serving:
-            assert serving.stdout is not None
-            hosts.until(serving.stdout.readline, lambda line: "listening" in line, "iperf3 does not listen")
-            for reverse, limit in ((False, rates["egressRate"]), (True, rates["ingressRate"])):
-                # A busy machine lowers a measurement, so measure until one reaches the lower bound.
-                hosts.until(
-                    partial(measured, Box(str(free.netns)), server, reverse=reverse),
-                    lambda rate, limit=limit: rate > 3 * limit,
-                    "the container without a limit is slow",
-                )
-                rate = hosts.until(
-                    partial(measured, Box(str(limited.netns)), server, reverse=reverse),
-                    lambda rate, limit=limit: rate > 0.4 * limit,
-                    "the throughput stays far below the limit",
-                )
-                assert rate < 1.2 * limit
+        for reverse, limit in ((False, rates["egressRate"]), (True, rates["ingressRate"])):
+            # A busy machine lowers a measurement, so measure until one reaches the lower bound.
+            hosts.until(
+                partial(measure_throughput, Box(str(free.netns)), far, server, reverse=reverse),
+                lambda rate, limit=limit: rate > 3 * limit,
+                "the container without a limit is slow",
+            )
+            rate = hosts.until(
+                partial(measure_throughput, Box(str(limited.netns)), far, server, reverse=reverse),
+                lambda rate, limit=limit: rate > 0.4 * limit,
+                "the throughput stays far below the limit",
+            )
+            assert rate < 1.2 * limit
 
 
 def test_another_bridge_and_impossible_values_are_refused(plugin: Plugin) -> None:
