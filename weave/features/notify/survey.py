@@ -118,6 +118,7 @@ class _SurveyBuilder:
         # A rebuilt host shares its nickname with its former peer. Findings mean the connected peer.
         self._peers = {self._nicknames[peer]: peer for peer in sorted(self._nicknames, key=connected.__contains__)}
         self._checked = {self._peers[host] for host in observed.check["Hosts"] if host in self._peers} & connected
+        self._crashes = _list_crashes(observed)
         self._running = _list_running_workloads(observed.report)
         self._subjects_by_container = {container: subjects[0] for container, subjects in self._running.items()}
         for finding in observed.host_findings:
@@ -132,6 +133,7 @@ class _SurveyBuilder:
         self._add_crashes()
         self._add_findings()
         self._add_services()
+        self._add_crashes_with_unreported_causes()
         self._add_evidence()
         return self._survey
 
@@ -163,20 +165,27 @@ class _SurveyBuilder:
                 self._add_fault(subject, outage, is_symptom=subject.peer in self._absences)
 
     def _add_crashes(self) -> None:
-        explained = {
-            row["Container"]["ID"]
-            for row in self._observed.check["Findings"]
-            if "Container" in row and row.get("ExplainedBy") and row["Code"] == codes.CONTAINER_NOT_RUNNING.code
-        }
-        crashes = [
-            (finding, finding.container)
-            for finding in self._observed.host_findings
-            if finding.has_code(codes.CONTAINER_NOT_RUNNING) and finding.container is not None
-        ]
-        for finding, container in crashes:
-            crash = replace(finding, cause=f"the container {container.name} has crashed")
+        for crash, causes in self._crashes:
             for subject in self._subjects_of(crash):
-                self._add_fault(subject, crash, is_symptom=container.container_id in explained)
+                self._add_fault(subject, crash, is_symptom=bool(causes))
+
+    def _add_crashes_with_unreported_causes(self) -> None:
+        """Report a crash whose cause opens no incident, as with a server that the operator has stopped or removed."""
+        for crash, causes in self._crashes:
+            if any(map(self._is_reported, causes)):
+                continue
+            confirmed = next((parse_finding(row) for row in causes if row["State"] == "broken"), None)
+            for subject in self._subjects_of(crash):
+                self._add_fault(subject, crash if confirmed is None else crash.with_root_cause(confirmed))
+
+    def _is_reported(self, cause: FindingReport) -> bool:
+        """Return whether the host of a cause has that fault, is unreachable, or has lost its runtime."""
+        explaining_codes = cause["Code"], codes.RUNTIME_UNRESPONSIVE.code
+        return any(
+            subject.scope is Scope.REACHABILITY or fault.finding.code in explaining_codes
+            for subject, fault in self._survey.faults.items()
+            if subject.peer == self._peers.get(cause["Host"])
+        )
 
     def _add_findings(self) -> None:
         has_lost_host = self._has_lost_host()
@@ -279,6 +288,26 @@ def _host_or_link(peer: PeerName, other: PeerName | None) -> Subject:
     if other is None or other == peer:
         return Subject(Scope.HOST, peer)
     return Subject(Scope.LINK, min(peer, other), max(peer, other))
+
+
+def _list_crashes(observed: Observations) -> list[tuple[Finding, list[FindingReport]]]:
+    """Return the finding of each crashed container, and the failed connections that the check names as its cause."""
+    rows = observed.check["Findings"]
+    cause_codes = {
+        row["Container"]["ID"]: row.get("ExplainedBy")
+        for row in rows
+        if "Container" in row and row["Code"] == codes.CONTAINER_NOT_RUNNING.code
+    }
+    causes: dict[str, list[FindingReport]] = {}
+    for row in rows:
+        for container_id in row.get("Affected", ()):
+            if row["Code"] == cause_codes.get(container_id):
+                causes.setdefault(container_id, []).append(row)
+    return [
+        (replace(finding, cause=f"the container {container.name} has crashed"), causes.get(container.container_id, []))
+        for finding in observed.host_findings
+        if finding.has_code(codes.CONTAINER_NOT_RUNNING) and (container := finding.container) is not None
+    ]
 
 
 def _list_running_workloads(report: Report) -> dict[str, list[Subject]]:

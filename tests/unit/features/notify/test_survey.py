@@ -18,6 +18,7 @@ from weave.model.names import PeerName
 P1, P2, P3 = map(PeerName, ("p1", "p2", "p3"))
 NICKNAMES = {P1: "vps", P2: "home2", P3: "office1"}
 DATABASE = Subject(Scope.WORKLOAD, P2, "shop/db")
+WEB = Subject(Scope.WORKLOAD, P1, "shop/web")
 HOME2 = Subject(Scope.HOST, P2)
 LINK = Subject(Scope.LINK, P1, P2)
 RUNNING = [endpoint(P2, "home2")]
@@ -27,12 +28,19 @@ START_FAILED = replace(
     codes.CONTAINER_START_FAILED.finding("home2", container="shop-db-1", networks="shop", error="no address"),
     container=container("home2"),
 )
+DATABASE_DOWN = replace(crash("home2"), qualifiers=frozenset())
+DATABASE_GONE = codes.SERVER_GONE.finding("home2", address="10.32.0.5")
 SITE_DOWN = codes.SITE_DOWN.finding(name="shop.example.com", states="shop-web-1 on home2 is unreachable")
 
 
 def survey(*findings: Finding, lost: PeerName | None = None, absences=None, **inputs) -> Survey:
     presence = Presence.of_connected(P1, NICKNAMES.keys() - {lost})
     return build_survey(observe(NICKNAMES, presence, findings, **inputs), absences or {})
+
+
+def dependency(error: Finding) -> DependencyObservations:
+    connection = ConnectionObservations("shop/web", "shop/db", "vps", findings=[error])
+    return DependencyObservations("web-of-vps", "shop/web does not reach shop/db", "shop/db", connection)
 
 
 def outcome(result: Survey, subject: Subject, code: str = "") -> Outcome | None:
@@ -50,13 +58,45 @@ def test_a_crash_names_the_sites_of_its_project() -> None:
 
 
 def test_a_client_that_crashes_with_its_server_is_no_root_cause() -> None:
-    connection = ConnectionObservations(
-        "shop/web", "shop/db", "vps", findings=[replace(crash("home2"), qualifiers=frozenset())]
-    )
-    dependency = DependencyObservations("web-of-vps", "shop/web does not reach shop/db", "shop/db", connection)
-    result = survey(crash("home2"), crash("vps", "web"), dependencies=[dependency])
+    result = survey(crash("home2"), crash("vps", "web"), dependencies=[dependency(DATABASE_DOWN)])
     assert [*result.faults] == [DATABASE]
-    assert outcome(result, Subject(Scope.WORKLOAD, P1, "shop/web")) is None
+    assert outcome(result, WEB) is None
+
+
+def test_a_client_that_crashes_with_the_host_of_its_server_is_no_root_cause() -> None:
+    client, dependencies = crash("vps", "web"), [dependency(DATABASE_GONE)]
+    assert [*survey(client, dependencies=dependencies, lost=P2).faults] == [Subject(Scope.REACHABILITY, P2)]
+    assert [*survey(client, codes.RUNTIME_UNRESPONSIVE.finding("home2"), dependencies=dependencies).faults] == [HOME2]
+
+
+def test_a_client_that_policy_denies_is_no_root_cause() -> None:
+    denial = codes.POLICY_DENIES.finding("home2", flow="tcp/5432", direction="the connection", error="", request="")
+    assert [*survey(crash("vps", "web"), dependencies=[dependency(denial)]).faults] == [HOME2]
+
+
+@pytest.mark.parametrize("cause", [DATABASE_GONE, DATABASE_DOWN], ids=["removed", "stopped"])
+def test_a_crash_is_a_fault_if_its_cause_is_only_a_warning(cause: Finding) -> None:
+    exited = crash("vps", "web").qualified(Qualifier.UNUSED)
+    [fault] = survey(exited, dependencies=[dependency(cause)]).faults.values()
+    assert describe_fault(fault).startswith("BROKEN on vps: the container shop-web-1 has crashed. Fix: start the")
+
+
+def test_a_restart_loop_names_the_server_that_was_removed() -> None:
+    [fault] = survey(crash("vps", "web"), dependencies=[dependency(DATABASE_GONE)]).faults.values()
+    assert describe_fault(fault).startswith(
+        "BROKEN on vps: the container shop-web-1 has crashed: shop/web does not reach shop/db: no reachable host has "
+        "that server, whose last IP was 10.32.0.5. Fix: start the server again"
+    )
+
+
+def test_a_restart_loop_is_a_fault_if_its_server_was_stopped_on_the_same_host() -> None:
+    stopped = replace(DATABASE_DOWN, host="vps", container=None)
+    assert [*survey(crash("vps", "web"), dependencies=[dependency(stopped)]).faults] == [WEB]
+
+
+def test_an_unrelated_fault_hides_no_crash() -> None:
+    result = survey(crash("vps", "web"), crash("home2", "cache"), FULL_DISK, dependencies=[dependency(DATABASE_GONE)])
+    assert {*result.faults} == {WEB, Subject(Scope.WORKLOAD, P2, "shop/cache"), HOME2}
 
 
 def test_a_lost_host_hides_its_symptoms() -> None:
