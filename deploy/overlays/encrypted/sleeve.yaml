@@ -44,7 +44,7 @@ spec:
         - operator: Exists
       containers:
         - name: sleeve
-          image: weave.local/weave:3.0.0
+          image: weave.local/weave:3.1.0
           imagePullPolicy: IfNotPresent
           command: [weave-sleeve]
           envFrom:
