@@ -24,6 +24,8 @@ INSIDE = {4: "10.32.0.0/12", 6: "fd00:77::/64"}
 ENDS = ("stop", "power cut", "crash")
 ROUNDS = int(os.environ.get("WEAVE_OUTSIDE_ROUNDS", "2"))
 """The number of failovers; 20 take some minutes."""
+ADD_SHOP = ("service", "add", "shop", "80", "81", "--of", "label:app=web", "--external-ip", "any")
+PORT_RANGE = "net.ipv4.ip_local_port_range"
 ROUTED_VIPS = {4: "198.18.0.50", 6: "fd00:18::50"}
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 SECOND_NIC_VIP = "203.0.113.50"
@@ -69,7 +71,7 @@ def lan() -> Iterator[Outside]:
                 )
                 assert server.stdout is not None
                 assert server.stdout.readline() == "up\n"
-        made = net.weave("h1", "service", "add", "shop", "80", "81", "--of", "label:app=web", "--external-ip", "any")
+        made = net.weave("h1", *ADD_SHOP)
         assert set(ADDRESSES.values()) <= set(made.split())
         yield outside
 
@@ -97,13 +99,44 @@ def test_only_established_connections_are_tracked_for_long(lan: Outside, family:
     lan.net.until(lasting, lambda seen: seen == {False}, "connections that were reset would fill the map")
 
 
+def forget_ingress_hosts(lan: Outside, family: int) -> None:
+    """Make orphans of the next replies of all open connections."""
+    table = "bridge weave_outside"
+    for host in HOSTS:
+        lan.net.inside(host, "nft", f"flush set {table} learned{family}; flush map {table} next_hops{family}")
+
+
 def test_the_return_path_is_found_again_after_it_was_lost(lan: Outside) -> None:
     lan.net.until(lambda: lan.ask(ADDRESSES[4], 40), lambda seen: len(seen) == len(HOSTS), "a server is not used")
     with lan.hearing(ADDRESSES[4], ""):
-        for host in HOSTS:
-            lan.net.inside(
-                host, "nft", "flush set bridge weave_outside learned4; flush map bridge weave_outside next_hops4"
-            )
+        forget_ingress_hosts(lan, 4)
+
+
+@contextmanager
+def few_client_ports(lan: Outside) -> Iterator[None]:
+    """Make the client reuse the source ports of its streams, as a busy proxy does."""
+    sysctl = kernel.inside(lan.netns, "sysctl")
+    original = kernel.run(*sysctl, "-n", PORT_RANGE).strip()
+    kernel.run(*sysctl, f"{PORT_RANGE}=20000 20039")
+    try:
+        yield
+    finally:
+        kernel.run(*sysctl, f"{PORT_RANGE}={original}")
+
+
+@pytest.mark.parametrize("family", [4, 6])
+def test_the_next_owner_accepts_connections_from_the_ports_of_former_orphans(lan: Outside, family: int) -> None:
+    vip = ADDRESSES[family]
+    lan.net.until(lambda: lan.ask(vip, 40), lambda seen: len(seen) == len(HOSTS), "a server is not used")
+    successor = next(host for host in HOSTS if host != lan.holder(vip, "h1"))
+    with few_client_ports(lan), ExitStack() as undo:
+        with lan.hearing(vip, ""):
+            forget_ingress_hosts(lan, family)
+        lan.net.weave("h1", *ADD_SHOP, "--prefer-host", successor)
+        undo.callback(lan.net.weave, "h1", *ADD_SHOP)
+        lan.net.until(lambda: owners(lan), {successor}.__eq__, "the preferred host does not own the VIPs")
+        with lan.hearing(vip, ""):
+            assert lan.holder(vip, successor) == successor
 
 
 @contextmanager
@@ -598,8 +631,7 @@ def test_the_operator_chooses_the_owner_and_drains_it(lan: Outside) -> None:
     def backends() -> set[str]:
         return {answer.split()[0] for address in ADDRESSES.values() for answer in lan.ask(address, 40)}
 
-    add = ("service", "add", "shop", "80", "81", "--of", "label:app=web", "--external-ip", "any")
-    lan.net.weave("h1", *add, "--prefer-host", "h3", "--exclude-host", "h1")
+    lan.net.weave("h1", *ADD_SHOP, "--prefer-host", "h3", "--exclude-host", "h1")
     lan.net.until(lambda: owners(lan), lambda seen: seen == {"h3"}, "the preferred host does not own the VIPs")
     with lan.judging(ADDRESSES[4]):
         lan.net.weave("h3", "drain")
@@ -611,7 +643,7 @@ def test_the_operator_chooses_the_owner_and_drains_it(lan: Outside) -> None:
         assert "Drained: h3" in lan.net.weave("h1", "status")
         lan.net.weave("h3", "drain", "--undo")
         lan.net.until(lambda: owners(lan), lambda seen: seen == {"h3"}, "the VIPs do not return", 30)
-    lan.net.weave("h1", *add)
+    lan.net.weave("h1", *ADD_SHOP)
     lan.net.until(backends, lambda seen: len(seen) == len(HOSTS), "the backend is still draining")
 
 

@@ -31,6 +31,7 @@ from weave.features.traffic.balancing.host_table import LoadBalancerTable
 from weave.features.traffic.balancing.pools import Frontend, PoolChanges, PoolRegistry, Pools
 from weave.features.traffic.balancing.slots import assign_hash_slots_for_changes
 from weave.features.traffic.external_ips.former_backends import find_connected_backends
+from weave.features.traffic.external_ips.orphans import BackendsByFrontend, OrphanEntryConverter
 from weave.features.traffic.external_ips.relay import ingress_relay_configs, ingress_relay_tables
 from weave.features.traffic.external_ips.return_path import IngressHostTracker
 from weave.features.traffic.external_ips.ruleset import (
@@ -159,6 +160,7 @@ class DnatController:
             impact="connections to external IPs may hang after a firewall reload",
             debounce_s=CONNTRACK_DEBOUNCE_S,
         )
+        self._orphan_converter = OrphanEntryConverter(self._backends_by_frontend)
 
     def _subscribe_to_hooks(self) -> None:
         vips = self._vips
@@ -169,6 +171,7 @@ class DnatController:
         vips.on_protected_addresses_changed.subscribe(self._set_protected_addresses)
         vips.handover.on_udp_flows_imported.subscribe(self._schedule_udp_flow_rebalance)
         vips.handover.on_inbound_handover.subscribe(self._dnat_table.briefly_drop_untracked_tcp)
+        vips.handover.on_inbound_handover.subscribe(self._orphan_converter.request_scan)
 
     @property
     def component(self) -> Component:
@@ -186,6 +189,7 @@ class DnatController:
                 self._failed_backend_reconciler.run,
                 self._former_backend_reconciler.run,
                 self._conntrack_repair_reconciler.run,
+                self._orphan_converter.reconciler.run,
             ),
             gossip_handlers={ENDPOINTS: self._endpoints_changed},
             warnings=self._warnings,
@@ -293,7 +297,7 @@ class DnatController:
         published_changes = self._published_pool_registry.take_changes()
         before = self._desired_return_path
         self._desired_return_path = path = self._compute_return_path({**changes, **published_changes})
-        self._last_vip_owners = self._vip_owners()
+        self._record_vip_owners()
         self._ingress_relay_table.trigger()
         if before is None or before.vips != path.vips:
             self._on_vips_changed(path.vips)
@@ -318,6 +322,15 @@ class DnatController:
         await self._host_port_table.wait_until_kernel_in_sync()
         self._conntrack_reconciler.trigger()
         self._failed_backend_reconciler.trigger()
+
+    def _record_vip_owners(self) -> None:
+        owners = self._vip_owners()
+        moved = owners.items() - self._last_vip_owners.items()
+        self._orphan_converter.request_scan(vip for vip, owner in moved if owner == self._local_peer)
+        self._last_vip_owners = owners
+
+    def _backends_by_frontend(self) -> BackendsByFrontend:
+        return {} if self._desired_return_path is None else self._desired_return_path.backends_by_frontend
 
     def _adopt_frontends(self) -> None:
         """Read the previous router process's frontends. They lack their source ranges, so update the tables at once."""

@@ -46,7 +46,8 @@ NEXT_HOP_TIMEOUT = "1d"
 """How long the ingress host of an idle TCP connection is remembered. A later reply is an orphan."""
 LEARNED_TIMEOUT = "10s"
 """How often the next hop of a connection is rewritten while its ingress host stays the same. A rewrite deletes the old
-element, and the kernel keeps deleted elements for a second. One rewrite per packet would slow and break a transfer."""
+element, and the kernel keeps deleted elements for a second. One rewrite per packet would slow and break a transfer.
+If a VIP returns to a host within this time, a connection that reuses a port from both periods may time out."""
 RECENT_TIMEOUT = "2s"
 """How long the next hop is remembered for packets without ports: later fragments, and ICMP errors."""
 _IS_MARKED = FROM_EXTERNAL.match()

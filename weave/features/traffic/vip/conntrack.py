@@ -208,6 +208,19 @@ def delete_entries_blocking_snat(vips: Collection[IPAddress]) -> None:
         )
 
 
+def swap_entry_directions(test: StaleEntryFilter) -> None:
+    """Replace each stale entry with an entry that has the same NAT, but the other endpoint as its client."""
+    messages: list[Message] = []
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        entries = read_entries(netlink, addresses=test.involved_addresses, has_dnat=test.has_dnat)
+        for entry in filter(test.is_stale, entries):
+            swapped = nat_entries.with_swapped_directions(entry)
+            # The messages are adjacent, because a client's packet between them would be balanced again.
+            messages.append(conntrack.delete_entry(entry))
+            messages.append(conntrack.create_entry(swapped, min(entry.timeout_s, MAX_TIMEOUT_S)))
+        _update_entries(netlink, messages)
+
+
 def refresh_established_timeouts(entries: Sequence[NatEntry]) -> list[bool]:
     """Return whether each connection is established on this host, and restore the timeout of those that are.
 

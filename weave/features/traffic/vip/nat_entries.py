@@ -133,6 +133,23 @@ def tcp_tuples_and_zones(entry: NatEntry) -> list[tuple[FiveTuple, int]]:
     return [(entry.original_tuple, 0), (entry.reply_tuple, 0 if is_masqueraded(entry) else INGRESS_ZONE)]
 
 
+def with_swapped_directions(entry: NatEntry) -> NatEntry:
+    """Return an entry with the same NAT, whose original tuple is the reply tuple of `entry`."""
+    return NatEntry(
+        entry.protocol,
+        client_address=entry.server_address,
+        client_port=entry.server_port,
+        original_destination=entry.snat_address,
+        original_destination_port=entry.snat_port,
+        server_address=entry.client_address,
+        server_port=entry.client_port,
+        snat_address=entry.original_destination,
+        snat_port=entry.original_destination_port,
+        has_seen_reply=True,
+        tcp_state=entry.tcp_state,
+    )
+
+
 def find_br_netfilter_duplicates(entries: Collection[NatEntry]) -> list[NatEntry]:
     """Return the entries without NAT that duplicate an entry in `INGRESS_ZONE`.
 

@@ -14,7 +14,7 @@ from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.synced import InitialGossipSync
 from weave.features.traffic.balancing.connections import BackendPoolSnapshot
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.external_ips import dnat
+from weave.features.traffic.external_ips import dnat, orphans
 from weave.features.traffic.external_ips.dnat import DnatController
 from weave.features.traffic.external_ips.former_backends import local_ports_of_connections
 from weave.features.traffic.vip.controller import VipController
@@ -26,6 +26,7 @@ from weave.model.names import PeerName
 from weave.net import Endpoint
 from weave.nft import conntrack as nft_conntrack
 from weave.nft import managed
+from weave.nft.conntrack import StaleEntryFilter
 from weave.nft.hooks import VIP_DNAT
 from weave.nft.table import TableSchema, table_deletion_script
 from weave.system.concurrency import poll_until
@@ -42,6 +43,8 @@ class Host:
         monkeypatch.setattr(managed, "host_nftables", lambda: self.kernel)
         monkeypatch.setattr(dnat, "_end_stale_connections", lambda _destinations: None)
         monkeypatch.setattr(nft_conntrack, "delete_stale_on_host", lambda _is_stale: None)
+        self.orphan_scans: list[StaleEntryFilter] = []
+        monkeypatch.setattr(orphans, "swap_entry_directions", self.orphan_scans.append)
         (self.me,) = mesh.core.reachable_peers()
         self.presence = ScriptedPresence(self.me)
         self.vips = VipController(
@@ -91,6 +94,25 @@ async def test_a_failed_host_changes_only_one_set(
     assert host.dnat.are_rules_up_to_date()
     host.reach(OWNER)
     assert await host.transactions() == [f"add element bridge weave_outside dead_hosts {{ {FORMER} }}\n"]
+
+
+async def test_orphan_entries_are_converted_only_on_the_host_to_which_a_vip_moves(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    async def run_inline(function, *args, **_options):
+        return function(*args)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)  # the mock clock does not wait for a thread
+    host = Host(monkeypatch)
+    await host.start(nursery)
+    for port, (owner, scan_count) in enumerate([(OWNER, 0), (host.me, 1), (host.me, 1), (OWNER, 1)], 80):
+        monkeypatch.setattr(host.vips, "last_owner", {VIP: owner}.get)
+        host.dnat.set_pools("test", {Frontend(VIP, "tcp", port): Pool(())})
+        await trio.sleep(1)
+        assert len(host.orphan_scans) == scan_count
+    host.vips.handover.on_inbound_handover([VIP, ip_address("192.0.2.99")])  # with BGP, a VIP has no owner
+    await trio.sleep(1)
+    assert [scan.involved_addresses for scan in host.orphan_scans] == [{VIP}, {VIP}]
 
 
 async def test_a_protected_address_has_no_rules_until_it_is_free(
