@@ -106,6 +106,24 @@ def test_a_copied_directory_omits_the_secrets_of_other_hosts(project: Path) -> N
     assert {header.name for entries in web.copies.values() for header, _ in entries} == {"", "/index.html", "/web.key"}
 
 
+@pytest.mark.parametrize(
+    ("database", "rest"),
+    [
+        ("", "include: [db/compose.yaml]"),
+        ("", "include: [{path: [db/compose.yaml], env_file: db/.env, project_directory: db}]"),
+        ("", "include: ['${PART}/compose.yaml']"),
+        ("db: {extends: {file: db/compose.yaml, service: db}}", ""),
+    ],
+)
+def test_a_copied_directory_omits_the_settings_of_referenced_files(project: Path, database: str, rest: str) -> None:
+    write(project / ".env", "PART=db")
+    write(project / "db/compose.yaml", "services: {db: {image: i, env_file: 'of-${PART}.env'}}")
+    for name in ("db/.env", "db/of-db.env", "db/logo.png"):
+        write(project / name, "A=b")
+    web = bundle(project, "{a: [web], b: [db]}", f"web: {{image: i, volumes: ['.:/www:ro']}}, {database}", rest)["a"]
+    assert {header.name for entries in web.copies.values() for header, _ in entries} == {"", "/db", "/db/logo.png"}
+
+
 def test_a_pipe_or_too_much_content_is_refused(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write(project / "www/a", "12345")
     os.mkfifo(project / "www/b")

@@ -6,6 +6,7 @@ import re
 import subprocess
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 
 import yaml
@@ -41,27 +42,47 @@ class Source:
 
     def render(self) -> Project:
         """Return the project with all its profiles."""
-        host_lists = [_list_hosts(document) for document in self._documents()]
+        host_lists = [_list_hosts(document) for file in self.files for document in _load_documents(file)]
         options = [f"--file={file}" for file in self.files]
         model = self._run_config(options if self.name is None else [*options, f"--project-name={self.name}"])
         return parse_project(model, host_lists)
 
     def read_variables(self, names: Collection[str]) -> dict[str, str]:
         """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
-        if not names:
-            return {}
-        document = {
-            "services": {"variables": {"image": "none"}},
-            "x-values": {name: f"${{{name}?a config or a secret needs it}}" for name in names},
-        }
-        options = ["--file=-", "--project-name=variables", f"--project-directory={self.directory}"]
-        values = self._run_config(options, json.dumps(document))["x-values"]
-        return {name: unescape(value) for name, value in values.items()}
+        values = self._interpolate([f"${{{name}?a config or a secret needs it}}" for name in names])
+        return dict(zip(names, values, strict=True))
 
     def list_settings_files(self) -> set[Path]:
-        """Return the Compose files and the environment files, which have the secrets of all services."""
-        named = [self.directory / name for document in self._documents() for name in _list_env_files(document)]
-        return {path.resolve() for path in (*self.files, *self.env_files, self.directory / ".env", *named)}
+        """Return the Compose files and the environment files, which have the secrets of all services.
+
+        That covers the files of `include` and `extends`. Compose's output names none of these files.
+        """
+        paths, visited = set(self.env_files), set()
+        pending = [(file, self.directory) for file in self.files]
+        while pending:
+            file, directory = (path.resolve() for path in pending.pop())
+            if (file, directory) in visited or not file.is_file():  # an `include` may be a URL
+                continue
+            visited.add((file, directory))
+            paths |= {file, directory / ".env"}
+            for document in _load_documents(file):
+                paths.update(self._locate(directory, _find_values(document, "env_file")))
+                for names, project_directory in _list_references(document):
+                    files = self._locate(directory, names)
+                    bases = self._locate(directory, project_directory) or [first.parent for first in files[:1]]
+                    pending += product(files, bases)
+        return {path.resolve() for path in paths}
+
+    def _locate(self, directory: Path, node: object) -> list[Path]:
+        """Return the paths that the strings of a YAML node name."""
+        return [directory / name for name in self._interpolate(list(_list_strings(node)))]
+
+    def _interpolate(self, texts: list[str]) -> list[str]:
+        if not any("$" in text for text in texts):
+            return texts
+        document = {"services": {"variables": {"image": "none"}}, "x-values": texts}
+        options = ["--file=-", "--project-name=variables", f"--project-directory={self.directory}"]
+        return list(map(unescape, self._run_config(options, json.dumps(document))["x-values"]))
 
     def _run_config(self, options: Sequence[str], stdin: str = "") -> Model:
         env_files = [f"--env-file={file}" for file in self.env_files]
@@ -81,13 +102,6 @@ class Source:
             raise LocalError("`docker compose config` cannot render the project; see above")
         model: Model = json.loads(done.stdout)
         return model
-
-    def _documents(self) -> Iterator[object]:
-        for file in self.files:
-            try:
-                yield from yaml.load_all(_read_text(file), yaml.BaseLoader)  # builds only strings, lists and dicts
-            except (yaml.YAMLError, RecursionError) as exc:
-                raise LocalError(f"cannot parse {file}: {exc}") from exc
 
 
 def find_source(files: Sequence[Path], env_files: Sequence[Path], name: str | None) -> Source:
@@ -122,6 +136,13 @@ def _read_text(path: Path) -> str:
         raise LocalError(f"cannot read {path}: {exc}") from exc
 
 
+def _load_documents(file: Path) -> Iterator[object]:
+    try:
+        yield from yaml.load_all(_read_text(file), yaml.BaseLoader)  # builds only strings, lists and dicts
+    except (yaml.YAMLError, RecursionError) as exc:
+        raise LocalError(f"cannot parse {file}: {exc}") from exc
+
+
 def _list_hosts(document: object) -> list[str]:
     match document:
         case {"x-weave": {"hosts": dict(hosts)}}:
@@ -130,13 +151,29 @@ def _list_hosts(document: object) -> list[str]:
             return []
 
 
-def _list_env_files(node: object, *, is_env_file: bool = False) -> Iterator[str]:
-    """Yield the strings below each key `env_file`, also in anchors. Compose's output no longer has these keys."""
+def _list_references(document: object) -> Iterator[tuple[object, object]]:
+    """Yield the YAML nodes with the files and with the project directory of each `include` and `extends`."""
+    for extension in _find_values(document, "extends"):
+        yield _find_values(extension, "file"), None
+    includes = document.get("include") if isinstance(document, dict) else None
+    for entry in includes or ():
+        yield (entry.get("path"), entry.get("project_directory")) if isinstance(entry, dict) else (entry, None)
+
+
+def _find_values(node: object, key: str) -> list[object]:
+    """Return the values of a key at any depth, also in anchors."""
+    own = [node[key]] if isinstance(node, dict) and key in node else []
+    return own + [value for child in _list_children(node) for value in _find_values(child, key)]
+
+
+def _list_strings(node: object) -> Iterator[str]:
+    if isinstance(node, str):
+        yield node
+    for child in _list_children(node):
+        yield from _list_strings(child)
+
+
+def _list_children(node: object) -> Collection[object]:
     if isinstance(node, dict):
-        for key, value in node.items():
-            yield from _list_env_files(value, is_env_file=is_env_file or key == "env_file")
-    elif isinstance(node, list):
-        for value in node:
-            yield from _list_env_files(value, is_env_file=is_env_file)
-    elif is_env_file:
-        yield str(node)
+        return node.values()
+    return node if isinstance(node, list) else ()
