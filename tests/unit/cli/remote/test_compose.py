@@ -222,6 +222,19 @@ def test_a_copy_hides_the_files_of_an_adopted_project_only_with_force(world: Wor
     up(world)
 
 
+@pytest.mark.parametrize("mount", ["./data:/www:ro", "./data/page:/www/page:ro"])
+def test_a_copy_replaces_the_data_of_a_removed_writer_only_with_force(world: World, mount: str) -> None:
+    services = f"\nname: shop\nservices:\n  web: {{image: web, volumes: ['{mount}']}}\n"
+    write(world.project / "data/page", "of the operator")
+    write(world.directory / "vps/srv/weave/shop/data/page", "of the writer")
+    place(world, "vps: [web, db]", services + "  db: {image: db, volumes: ['./data:/data']}")
+    up(world)
+    place(world, "vps: [web]", services)
+    assert "instead of the data in /srv/weave/shop/data" in up(world, status=1)
+    up(world, "--force")
+    up(world)
+
+
 def test_down_stops_a_service_that_no_host_lists_and_names_its_anonymous_volume(world: World) -> None:
     start_by_hand(world, "home", "db")
     volume = {"Type": "volume", "Name": "5e" * 32, "Destination": "/data", "RW": True}
@@ -286,6 +299,20 @@ def test_only_an_external_network_that_weave_knows_is_created(world: World) -> N
 def test_a_bridge_cannot_stand_in_for_a_network_of_several_hosts(world: World) -> None:
     world.update("home", networks=[{"Name": "shop_default", "Driver": "bridge", "Internal": False}])
     assert "shop_default on home is a bridge" in up(world, status=1)
+
+
+@pytest.mark.parametrize("network", ["{driver: bridge}", "{external: true}"])
+def test_services_of_different_hosts_need_more_than_a_common_bridge(world: World, network: str) -> None:
+    def deploy(hosts: str, networks: str, status: int = 0) -> str:
+        services = f"\nservices: {{web: &web {{image: i, networks: {networks}}}, db: *web}}"
+        place(world, hosts, f"\nname: shop{services}\nnetworks: {{back: {network}}}")
+        return up(world, "--dry-run", status=status)
+
+    for host in ("home", "vps"):
+        world.update(host, networks=[{"Name": "back", "Driver": "bridge", "Internal": False}])
+    assert "db on home would not reach web on vps" in deploy("home: [db], vps: [web]", "[back]", status=1)
+    deploy("home: [db], vps: [web]", "[back, default]")
+    deploy("home: [db, web], vps: [db, web]", "[back]")
 
 
 def test_an_unhealthy_dependency_stops_the_later_hosts(world: World) -> None:

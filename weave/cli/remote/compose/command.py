@@ -96,6 +96,8 @@ def up(force: bool, skipped: Sequence[str], dry_run: bool) -> None:
     bundles = {name: bundler.build(name) for name in _select_hosts(project, skipped)}
     with _inspect_hosts(project, list(bundles)) as hosts:
         states = _states_of(hosts)
+        for name, state in states.items():
+            plan.require_connected_services(project, name, state)
         if not force:
             _refuse_data_risks(project, hosts, bundles)
         known = next(iter(hosts.values())).ssh.read_json("list weave's networks", "weave network ls --json")
@@ -167,6 +169,7 @@ def _states_of(hosts: Mapping[str, ProjectHost]) -> dict[str, plan.HostState]:
 def _refuse_data_risks(project: Project, hosts: Mapping[str, ProjectHost], bundles: Mapping[str, Bundle]) -> None:
     risks = list(data_guard.list_data_risks(project, _states_of(hosts)))
     for name, host in hosts.items():
+        risks += data_guard.list_replaced_data(name, host.state, bundles[name].copied_sources)
         risks += host.list_hidden_files(bundles[name])
     if risks:
         raise LocalError(f"{'; '.join(risks)}. Nothing was changed; copy the data if it is needed, and add --force")

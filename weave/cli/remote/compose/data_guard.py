@@ -7,7 +7,9 @@ the mounts only until `down`, so each host also keeps a `DataRecord`.
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from pathlib import PurePath
 
+from weave.cli.remote.compose.host_file import overlaps
 from weave.cli.remote.compose.plan import DataRecord, HostState, Mounts
 from weave.cli.remote.compose.project import Project
 
@@ -23,6 +25,20 @@ def list_data_risks(project: Project, states: Mapping[str, HostState]) -> Iterat
             elif locations := list(_locate_data(project, service, states)):
                 yield f"{service} would start on {host} without its data, which {' and '.join(locations)}"
     yield from _list_split_volumes(project, states)
+
+
+def list_replaced_data(host: str, state: HostState, copied_sources: Iterable[str]) -> Iterator[str]:
+    """Describe the mounted data that a copy would replace, because the project no longer has its writable mount."""
+    mounted = {source for container in state.containers for source in container.bind_sources}
+    written = [path for path in map(PurePath, _list_stored_sources(state)) if path.is_relative_to(state.directory)]
+    for source in copied_sources:
+        path = state.resolve(source)
+        if path in mounted and any(overlaps(PurePath(path), other) for other in written):
+            yield f"{host} would mount your {source} instead of the data in {path} (to keep that data, mount {path})"
+
+
+def _list_stored_sources(state: HostState) -> set[str]:
+    return {source for service in state.services for source in state.data_of(service).values()}
 
 
 def _list_split_volumes(project: Project, states: Mapping[str, HostState]) -> Iterator[str]:
@@ -66,8 +82,7 @@ def _list_sources_left_behind(project: Project, service: str, host: str, state: 
     mounts = _resolve_mounts(project, service, state)
     if service in state.services:
         return list((mounts | state.data_of(service)).values())
-    stored = {source for name in state.services for source in state.data_of(name).values()}
-    unused = stored - _resolve_sources(project, project.placement[host], state)
+    unused = _list_stored_sources(state) - _resolve_sources(project, project.placement[host], state)
     return [source for source in mounts.values() if source in unused]
 
 

@@ -72,6 +72,11 @@ def list_writable_sources(project: Project) -> set[str]:
     return mounts | {unescape(option["device"]) for option in options if "bind" in option.get("o", "")}
 
 
+def overlaps(path: PurePath, other: PurePath) -> bool:
+    """Return whether one of two paths contains the other."""
+    return path.is_relative_to(other) or other.is_relative_to(path)
+
+
 def select_copied_sources(project: Project, directory: PurePath, paths: Mapping[str, LocalPath]) -> set[str]:
     """Return the sources that exist in the project's `directory`, and that overlap no writable mount."""
     writable = [
@@ -83,8 +88,8 @@ def select_copied_sources(project: Project, directory: PurePath, paths: Mapping[
 
     def is_copied(path: LocalPath) -> bool:
         forms = (path.absolute, path.resolved)
-        overlaps = any(form.is_relative_to(other) or other.is_relative_to(form) for form in forms for other in writable)
-        return (path.is_file or path.is_directory) and path.resolved.is_relative_to(directory) and not overlaps
+        has_writer = any(overlaps(form, other) for form in forms for other in writable)
+        return (path.is_file or path.is_directory) and path.resolved.is_relative_to(directory) and not has_writer
 
     return {use.source for use in list_file_uses(project, project.services) if is_copied(paths[use.source])}
 

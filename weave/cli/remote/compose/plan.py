@@ -3,6 +3,7 @@
 import posixpath
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
+from itertools import product
 from typing import TypedDict
 
 from weave.api.check import CheckReport, FindingReport
@@ -76,6 +77,11 @@ class HostState:
         mounts = mounts or [self.record["services"].get(service, {})]
         return {target: source for mount in mounts for target, source in mount.items()}
 
+    def driver_of(self, network: Model) -> str:
+        """Return the driver that a network of the Compose file has on this host. `up` creates weave networks."""
+        driver = self.networks.get(network["name"], {}).get("Driver") if network.get("external") else None
+        return str(driver or network.get("driver", "weave"))
+
     def resolve(self, source: str) -> str:
         """Return the absolute path of a bind mount's source on this host."""
         if source == "~" or source.startswith("~/"):
@@ -121,6 +127,23 @@ def require_all_hosts_listed(project: Project, states: Mapping[str, HostState]) 
             f"the project {project.name} also runs on {', '.join(names)}; add the ssh destination to x-weave.hosts, "
             f"as in `{names[0][1:-1]}: []` to stop the project there. If that is an unrelated project, rename this one"
         )
+
+
+def require_connected_services(project: Project, host: str, state: HostState) -> None:
+    """Raise `LocalError` if a host's service shares only bridges with a service of other hosts.
+
+    On one host, Compose would connect the two services. A bridge ends at its host.
+    """
+    networks = project.model.get("networks", {})
+    bridges = {key for key, network in networks.items() if state.driver_of(network) == "bridge"}
+    local = project.placement[host]
+    for service, other in product(local, sorted(project.services.keys() - project.unlisted - {*local})):
+        shared = project.networks_of(service) & project.networks_of(other)
+        if shared and shared <= bridges:
+            raise LocalError(
+                f"{service} on {host} would not reach {other} on {', '.join(project.hosts_of(other))}, because the "
+                f"network {min(shared)} is a bridge; remove its `driver`, or attach both services to a weave network"
+            )
 
 
 def check_missing_path(host: str, path_on_host: str, use: FileUse, local: LocalPath) -> str:

@@ -44,6 +44,10 @@ class Project:
         """Return the hosts that list a service."""
         return [host for host, services in self.placement.items() if service in services]
 
+    def networks_of(self, service: str) -> set[str]:
+        """Return the keys of a service's networks."""
+        return set(self.services[service].get("networks", ()))
+
     def remote_dependencies(self, host: str) -> Iterator[tuple[str, str, Model]]:
         """Yield each service of a host that depends on a service of other hosts, that dependency, and its options."""
         for service in self.placement[host]:
@@ -150,6 +154,6 @@ def _require_dependencies_first(project: Project, host: str) -> None:
         if options.get("required", True) and earlier_hosts.isdisjoint(hosts):
             fix = f"list {hosts[0]} before {host}" if hosts else f"list {dependency}"
             raise LocalError(
-                f"{service} on {host} depends on {dependency}, which no earlier host starts; {fix} in x-weave.hosts, "
-                "or add `required: false` to the dependency"
+                f"{service} on {host} depends on {dependency}, which no earlier host starts; {fix} in x-weave.hosts. "
+                "If the hosts depend on each other, add `required: false` to one dependency"
             )
