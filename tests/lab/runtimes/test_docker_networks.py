@@ -10,6 +10,7 @@ import re
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -224,6 +225,26 @@ def test_an_invalid_network_is_refused(hosts: DockerHosts, option: str, reason: 
     refused = hosts.docker["h1"].call("network", "create", "-d", "weave", "--ipam-driver=weave", option, "bad")
     assert refused.returncode == 1
     assert reason in refused.stderr
+
+
+def test_a_crash_after_a_reload_signal_is_reported(hosts: DockerHosts) -> None:
+    docker, names = hosts.docker["h1"], ("crashed", "stopped", "killed")
+    options = ("--network=app", "--restart=unless-stopped", "--stop-signal=USR1")
+    server = "trap : HUP; trap 'exit 1' USR1; echo ready; until [ -e /crash ]; do sleep 0.2; done; exit 1"
+    for name in names:
+        docker.run("run", "-d", f"--name={name}", *options, IMAGE, "sh", "-c", server)
+        probes.wait_for(partial(docker.run, "logs", name), "ready".__eq__, "the server has not set its traps", 30.0)
+    try:
+        docker.run("kill", "--signal=HUP", *names)
+        docker.run("stop", "stopped")
+        docker.run("kill", "killed")
+        docker.call("exec", "crashed", "sh", "-c", ": > /crash")
+        docker.run("wait", *names)
+        check = json.loads(hosts.net.lab.execute("h1", "weave", "check", "--json", timeout=60).stdout)
+    finally:
+        docker.run("rm", "--force", *names)
+    crashes = [row["Container"]["Name"] for row in check["Findings"] if row["Code"] == "container-not-running"]
+    assert crashes == ["crashed"]
 
 
 def test_containers_keep_their_addresses_after_a_docker_restart(hosts: DockerHosts) -> None:

@@ -229,6 +229,7 @@ def build_docker_integration(
     )
     runtime_inventory.failure_sources.subscribe(failures.list_findings)
     watcher.on_event.subscribe(failures.handle_event)
+    watcher.on_received.subscribe(failures.track_reloads)
     driver = DockerDriver(
         local_peer=local_peer,
         daemon=daemon,

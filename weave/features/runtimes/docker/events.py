@@ -29,7 +29,9 @@ HttpEvent = TypeVar("HttpEvent", h11.Response, h11.Data)
 HEALTH_STATUS = "health_status"
 EXITS = ("die", "stop")
 """A container that is stopped while it waits for a restart causes only the event `stop`."""
-KINDS = ("create", "start", "rename", "destroy", *EXITS, "connect", "disconnect", HEALTH_STATUS)
+SIGNAL = "kill"
+"""Docker has sent a signal to a container, which may keep running."""
+KINDS = ("create", "start", "rename", "destroy", SIGNAL, *EXITS, "connect", "disconnect", HEALTH_STATUS)
 RETRY_S = 2.0
 STOPPING_S = 1.0
 """The timeout for a response from a daemon that may be shutting down."""
@@ -50,6 +52,8 @@ class ContainerEvent:
     """The network's id, in a network event."""
     attribute_keys: frozenset[str] = frozenset()
     """The keys of a container event's attributes, which include the container's labels. They save an inspection."""
+    signal: str = ""
+    """The signal's number, in the event `kill`."""
 
 
 class DockerEventWatcher:
@@ -59,8 +63,10 @@ class DockerEventWatcher:
         self.on_connected = AsyncHook[[]]()
         """Called whenever the watch connects: at startup, and after each restart of the daemon."""
         self.on_event = AsyncHook[[ContainerEvent]]()
+        self.on_received = Hook[[ContainerEvent]]()
+        """Called for every event. `on_event` omits signals and exits."""
         self.on_changed = Hook[[]]()
-        """Called when the watch connects, and for every event, including the exit of a container."""
+        """Called when the watch connects, and for every event except a signal."""
         self.is_connected = False
         """Docker serves its API, and so has finished starting its containers."""
         self._engine = engine
@@ -84,6 +90,9 @@ class DockerEventWatcher:
             for resync in self.on_connected:
                 await _call_subscriber(resync)
             async for event in events:
+                self.on_received(event)
+                if event.action == SIGNAL:
+                    continue
                 if event.action == "die":  # a stopping daemon kills its containers, then waits 5 s for open requests
                     await self._engine.negotiate_api_version(STOPPING_S)
                 self.on_changed()
@@ -148,4 +157,6 @@ def parse_event(line: bytes) -> ContainerEvent:
         actor = event["Actor"]
         if event.get("Type") == "network":
             return ContainerEvent(f"network-{kind}", str(actor["Attributes"].get("container", "")), str(actor["ID"]))
-        return ContainerEvent(kind, str(actor["ID"]), attribute_keys=frozenset(actor.get("Attributes") or ()))
+        attributes = dict(actor.get("Attributes") or ())
+        signal = str(attributes.get("signal", "")) if kind == SIGNAL else ""
+        return ContainerEvent(kind, str(actor["ID"]), attribute_keys=frozenset(attributes), signal=signal)

@@ -8,6 +8,7 @@ Docker still names the container's first network. For the other networks, the in
 """
 
 import re
+import signal
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -27,7 +28,7 @@ from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDae
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
 from weave.features.runtimes.docker.driver.protocol import Request
 from weave.features.runtimes.docker.engine import JoiningContainer, NoSuchObject, translate_parse_errors
-from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.events import SIGNAL, ContainerEvent
 from weave.model.labels import compose_service_of
 from weave.system.concurrency import gather
 
@@ -43,6 +44,8 @@ FINISHED = "Exited (0)"
 DATA_ROOT_REMEDY = "let all users traverse its parent directories (`chmod o+x`), or move Docker's `data-root`"
 COMMAND_FAILED = (126, 127)
 """The exit codes of a container whose command cannot be executed, which is no fault of its network."""
+RELOAD_SIGNALS = {str(int(number)) for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)}
+"""The signals at which servers reload their configuration, or reopen their logs."""
 MIN_RESTARTS = 2
 """The number of restarts at which a container that has just started again is in a restart loop."""
 _JUST_STARTED = re.compile(r"Up (Less than a|[12]?\d) second")
@@ -87,6 +90,8 @@ class DockerFailures:
         self._refusals: dict[FindingType, Refusal] = {}
         self._incomplete_joins: dict[str, set[str]] = {}
         """The ids of the networks that each container has begun to join at a start, by container id."""
+        self._reloaded: set[str] = set()
+        """The ids of the containers whose last signal was one of `RELOAD_SIGNALS`."""
         daemon.on_joining.subscribe(self._record_join)
 
     def _record_join(self, container: JoiningContainer, network_id: str) -> None:
@@ -99,6 +104,16 @@ class DockerFailures:
             self._incomplete_joins.get(event.container, set()).discard(event.network)
         elif event.action == "destroy":
             self._incomplete_joins.pop(event.container, None)
+
+    def track_reloads(self, event: ContainerEvent) -> None:
+        """Record a reload, because Docker marks a container as manually stopped after any signal (moby/moby#26087).
+
+        `docker stop` may send such a signal too, as to haproxy, but then the event `stop` follows.
+        """
+        if event.signal in RELOAD_SIGNALS:
+            self._reloaded.add(event.container)
+        elif event.action in (SIGNAL, "stop", "destroy"):
+            self._reloaded.discard(event.container)
 
     def record_response(self, method: str, request: Request, error: str) -> None:
         """Keep the error of a plugin request, until a request of the same kind succeeds."""
@@ -224,12 +239,15 @@ class DockerFailures:
                 with translate_parse_errors(f"container {container.name}"):
                     failure = _start_failure_finding(container, description, networks)
                     has_failed = _must_run(container, description) and description["State"].get("ExitCode")
-                if failure is None and has_failed and await self._daemon.has_exited_by_itself(container.container_id):
+                if failure is None and has_failed and await self._has_exited_by_itself(container.container_id):
                     return crash.qualified(Qualifier.UNUSED)
                 return failure
         except EnvironmentFailure as exc:
             return codes.ADDRESS_NOT_TESTED.finding(THIS_HOST, target=f"the container {container.name}", error=exc)
         return None
+
+    async def _has_exited_by_itself(self, container_id: str) -> bool:
+        return container_id in self._reloaded or await self._daemon.has_exited_by_itself(container_id)
 
 
 def _crash_finding(container: DockerContainerInfo, status: str) -> Finding:
