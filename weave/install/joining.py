@@ -123,7 +123,8 @@ async def _request_settings(
     except (ConnectionClosed, RemoteError) as exc:
         raise LocalError(
             f"cannot join through {host}: {exc}; check that its router is running and reachable, and "
-            f"that firewalls allow TCP port {split_address(key)[1]} to {split_address(key)[0]}"
+            f"that firewalls allow TCP port {split_address(key)[1]} to {split_address(key)[0]}. If all hosts are "
+            "behind NAT, install with --rejoin: docs/guide.md#add-a-vps-to-hosts-behind-nat"
         ) from exc
 
 

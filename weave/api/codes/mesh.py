@@ -61,7 +61,7 @@ PEER_STOPPED = FindingType(
     "peer-stopped",
     "mesh",
     "the router of {peer} was stopped",
-    remedy="start the router on {peer}",
+    remedy="power on {peer} if it is off, or start the router on {peer}",
     explains=ABSENT_ROUTER_SYMPTOMS,
 )
 PEER_TUNNEL_ONLY = FindingType(
