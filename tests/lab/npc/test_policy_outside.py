@@ -17,6 +17,7 @@ from tests.lab.policy import Controllers, controllers
 from tests.lab.web import ASK, CONNECT, GREET, HEAR, INSIST, KEEP, SERVE, address, program
 from tests.lab.world import LAB
 from tests.scripts import read_script
+from weave.lab import probes
 
 pytestmark = [*LAB, pytest.mark.needs("haproxy")]
 
@@ -91,8 +92,13 @@ def test_an_agent_may_read_but_not_write(running: Controllers) -> None:
     ]
     assert ask(running, "job", "api.example", "POST /open/a") == ["200 198.51.100.1 /open/a h2c"]
     assert "denied by default/cilium:read (egress): POST /open/a" in running.world.weave("h1", "flows", "--denied")
-    flows = json.loads(running.world.weave("h1", "flows", "--from", "agent", "--json"))["Flows"]
-    assert [flow["Connections"] for flow in flows if (flow["Port"], flow["Verdict"]) == (80, "allowed")] == [2]
+
+    def count_allowed_connections() -> list[int]:
+        flows = json.loads(running.world.weave("h1", "flows", "--from", "agent", "--json"))["Flows"]
+        return [flow["Connections"] for flow in flows if (flow["Port"], flow["Verdict"]) == (80, "allowed")]
+
+    # A query may use the counters of a poll that preceded the requests by less than a second.
+    probes.wait_for(count_allowed_connections, [2].__eq__, "the two connections are not counted", 30.0)
 
 
 def test_a_spoofed_name_allows_no_other_address(running: Controllers, noted: Path) -> None:
