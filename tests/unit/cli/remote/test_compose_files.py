@@ -124,6 +124,28 @@ def test_a_copied_directory_omits_the_settings_of_referenced_files(project: Path
     assert {header.name for entries in web.copies.values() for header, _ in entries} == {"", "/db", "/db/logo.png"}
 
 
+@pytest.mark.parametrize(
+    ("include", "settings", "withheld"),
+    [
+        ("db/compose.yaml", {"db/.env": "NAME=inner"}, "inner"),
+        ("db/compose.yaml", {"db/.env": "NAME=inner", ".env": "NAME=outer"}, "outer"),
+        ("db/compose.yaml", {"db/.env": "NAME=${PREFIX}ner", ".env": "PREFIX=in"}, "inner"),
+        ("{path: db/compose.yaml, env_file: names}", {"names": "NAME=inner"}, "inner"),
+        ("all/compose.yaml", {"all/compose.yaml": "include: [../db/compose.yaml]", "all/.env": "NAME=outer"}, "outer"),
+    ],
+)
+def test_a_copied_directory_omits_the_env_file_that_compose_selects_in_an_included_project(
+    project: Path, include: str, settings: dict[str, str], withheld: str
+) -> None:
+    write(project / "db/compose.yaml", "services: {db: {image: i, env_file: '${NAME}.env'}}")
+    for name, text in {"db/inner.env": "FILE=inner", "db/outer.env": "FILE=outer", **settings}.items():
+        write(project / name, text)
+    bundles = bundle(project, "{a: [web], b: [db]}", "web: {image: i, volumes: ['.:/www:ro']}", f"include: [{include}]")
+    assert bundles["b"].model["services"]["db"]["environment"] == {"FILE": withheld}
+    contents = {content.decode() for entries in bundles["a"].copies.values() for _, content in entries}
+    assert contents == {"", "FILE=inner", "FILE=outer"} - {f"FILE={withheld}"}
+
+
 def test_a_pipe_or_too_much_content_is_refused(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write(project / "www/a", "12345")
     os.mkfifo(project / "www/b")

@@ -9,11 +9,13 @@ import tarfile
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from copy import copy
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 
 from weave.cli.remote.compose import host_file
 from weave.cli.remote.compose.host_file import FileUse, LocalPath
 from weave.cli.remote.compose.project import Model, Project, unescape
+from weave.cli.remote.compose.settings_files import list_settings_files
 from weave.cli.remote.compose.source import Source
 from weave.errors import LocalError
 from weave.system.text_files import read_file
@@ -72,7 +74,8 @@ class Bundler:
         services = self._project.placement[host]
         uses = list(host_file.list_file_uses(self._project, services))
         sources = sorted({use.source for use in uses if not use.is_writable} & self._copied_sources)
-        private = self._list_private_files(services)
+        has_directory = any(self._paths[name].is_directory for name in sources)
+        private = self._list_private_files(services) if has_directory else set()
         copies: dict[str, Sequence[Entry]] = {}
         digests, variable_digests, withheld = {}, {}, []
         for name in sources:
@@ -110,7 +113,11 @@ class Bundler:
         own = {use.source for use in host_file.list_file_uses(self._project, services) if not use.is_bind_mount}
         definitions = self._project.model.get("secrets", {}).values()
         secrets = {unescape(definition["file"]) for definition in definitions if "file" in definition}
-        return self._source.list_settings_files() | {Path(self._inspect(name).resolved) for name in secrets - own}
+        return self._settings_files | {Path(self._inspect(name).resolved) for name in secrets - own}
+
+    @cached_property
+    def _settings_files(self) -> set[Path]:
+        return list_settings_files(self._source)
 
     def _read_source(self, source: str) -> list[Entry]:
         if source not in self._entries_by_source:

@@ -4,9 +4,9 @@ import json
 import os
 import re
 import subprocess
+import tempfile
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import product
 from pathlib import Path
 
 import yaml
@@ -26,6 +26,9 @@ _OVERRIDE_FILES = (
 )
 _SETS_COMPOSE_FILE = re.compile(r"^\s*(export\s+)?COMPOSE_FILE\s*[=:]", re.MULTILINE)
 
+EnvFiles = tuple[Path, ...]
+"""The files whose variables one `include` adds."""
+
 
 @dataclass(frozen=True, slots=True)
 class Source:
@@ -42,47 +45,29 @@ class Source:
 
     def render(self) -> Project:
         """Return the project with all its profiles."""
-        host_lists = [_list_hosts(document) for file in self.files for document in _load_documents(file)]
+        host_lists = [_list_hosts(document) for file in self.files for document in load_documents(file)]
         options = [f"--file={file}" for file in self.files]
         model = self._run_config(options if self.name is None else [*options, f"--project-name={self.name}"])
         return parse_project(model, host_lists)
 
     def read_variables(self, names: Collection[str]) -> dict[str, str]:
         """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
-        values = self._interpolate([f"${{{name}?a config or a secret needs it}}" for name in names])
+        values = self.interpolate([f"${{{name}?a config or a secret needs it}}" for name in names])
         return dict(zip(names, values, strict=True))
 
-    def list_settings_files(self) -> set[Path]:
-        """Return the Compose files and the environment files, which have the secrets of all services.
-
-        That covers the files of `include` and `extends`. Compose's output names none of these files.
-        """
-        paths, visited = set(self.env_files), set()
-        pending = [(file, self.directory) for file in self.files]
-        while pending:
-            file, directory = (path.resolve() for path in pending.pop())
-            if (file, directory) in visited or not file.is_file():  # an `include` may be a URL
-                continue
-            visited.add((file, directory))
-            paths |= {file, directory / ".env"}
-            for document in _load_documents(file):
-                paths.update(self._locate(directory, _find_values(document, "env_file")))
-                for names, project_directory in _list_references(document):
-                    files = self._locate(directory, names)
-                    bases = self._locate(directory, project_directory) or [first.parent for first in files[:1]]
-                    pending += product(files, bases)
-        return {path.resolve() for path in paths}
-
-    def _locate(self, directory: Path, node: object) -> list[Path]:
-        """Return the paths that the strings of a YAML node name."""
-        return [directory / name for name in self._interpolate(list(_list_strings(node)))]
-
-    def _interpolate(self, texts: list[str]) -> list[str]:
+    def interpolate(self, texts: list[str], includes: Sequence[EnvFiles] = ()) -> list[str]:
+        """Interpolate texts as Compose does in a file that it reaches through `includes`, the outermost first."""
         if not any("$" in text for text in texts):
             return texts
-        document = {"services": {"variables": {"image": "none"}}, "x-values": texts}
+        document: Model = {"services": {"variables": {"image": "none", "command": texts}}}
         options = ["--file=-", "--project-name=variables", f"--project-directory={self.directory}"]
-        return list(map(unescape, self._run_config(options, json.dumps(document))["x-values"]))
+        with tempfile.TemporaryDirectory() as directory:
+            for depth, env_files in enumerate(reversed(includes)):
+                file = Path(directory, f"{depth}.json")
+                file.write_text(json.dumps(document))
+                document = {"include": [{"path": _escape(file), "env_file": list(map(_escape, env_files))}]}
+            model = self._run_config(options, json.dumps(document))
+        return list(map(unescape, model["services"]["variables"]["command"]))
 
     def _run_config(self, options: Sequence[str], stdin: str = "") -> Model:
         env_files = [f"--env-file={file}" for file in self.env_files]
@@ -136,7 +121,12 @@ def _read_text(path: Path) -> str:
         raise LocalError(f"cannot read {path}: {exc}") from exc
 
 
-def _load_documents(file: Path) -> Iterator[object]:
+def _escape(path: Path) -> str:
+    return str(path).replace("$", "$$")
+
+
+def load_documents(file: Path) -> Iterator[object]:
+    """Yield the YAML documents of a Compose file, without interpolation."""
     try:
         yield from yaml.load_all(_read_text(file), yaml.BaseLoader)  # builds only strings, lists and dicts
     except (yaml.YAMLError, RecursionError) as exc:
@@ -149,31 +139,3 @@ def _list_hosts(document: object) -> list[str]:
             return list(hosts)
         case _:
             return []
-
-
-def _list_references(document: object) -> Iterator[tuple[object, object]]:
-    """Yield the YAML nodes with the files and with the project directory of each `include` and `extends`."""
-    for extension in _find_values(document, "extends"):
-        yield _find_values(extension, "file"), None
-    includes = document.get("include") if isinstance(document, dict) else None
-    for entry in includes or ():
-        yield (entry.get("path"), entry.get("project_directory")) if isinstance(entry, dict) else (entry, None)
-
-
-def _find_values(node: object, key: str) -> list[object]:
-    """Return the values of a key at any depth, also in anchors."""
-    own = [node[key]] if isinstance(node, dict) and key in node else []
-    return own + [value for child in _list_children(node) for value in _find_values(child, key)]
-
-
-def _list_strings(node: object) -> Iterator[str]:
-    if isinstance(node, str):
-        yield node
-    for child in _list_children(node):
-        yield from _list_strings(child)
-
-
-def _list_children(node: object) -> Collection[object]:
-    if isinstance(node, dict):
-        return node.values()
-    return node if isinstance(node, list) else ()
