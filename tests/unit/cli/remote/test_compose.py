@@ -219,18 +219,21 @@ def test_a_copy_hides_the_files_of_an_adopted_project_only_with_force(world: Wor
     assert "$conf/photo.jpg' (to keep the host's files, mount /home/anna's" in up(world, status=1)
     assert world.take_events() == []
     up(world, "--force")
+    world.weave("compose", "down", stdin=PASSWORD)
     up(world)
 
 
-@pytest.mark.parametrize("mount", ["./data:/www:ro", "./data/page:/www/page:ro"])
-def test_a_copy_replaces_the_data_of_a_removed_writer_only_with_force(world: World, mount: str) -> None:
+@pytest.mark.parametrize(("mount", "is_down"), [("./data:/www:ro", True), ("./data/page:/www/page:ro", False)])
+def test_a_copy_replaces_the_data_of_a_removed_writer_only_with_force(world: World, mount: str, is_down: bool) -> None:
     services = f"\nname: shop\nservices:\n  web: {{image: web, volumes: ['{mount}']}}\n"
     write(world.project / "data/page", "of the operator")
     write(world.directory / "vps/srv/weave/shop/data/page", "of the writer")
     place(world, "vps: [web, db]", services + "  db: {image: db, volumes: ['./data:/data']}")
     up(world)
+    if is_down:
+        world.weave("compose", "down")
     place(world, "vps: [web]", services)
-    assert "instead of the data in /srv/weave/shop/data" in up(world, status=1)
+    assert "hide the host's file '/srv/weave/shop/data/page'" in up(world, status=1)
     up(world, "--force")
     up(world)
 

@@ -169,7 +169,6 @@ def _states_of(hosts: Mapping[str, ProjectHost]) -> dict[str, plan.HostState]:
 def _refuse_data_risks(project: Project, hosts: Mapping[str, ProjectHost], bundles: Mapping[str, Bundle]) -> None:
     risks = list(data_guard.list_data_risks(project, _states_of(hosts)))
     for name, host in hosts.items():
-        risks += data_guard.list_replaced_data(name, host.state, bundles[name].copied_sources)
         risks += host.list_hidden_files(bundles[name])
     if risks:
         raise LocalError(f"{'; '.join(risks)}. Nothing was changed; copy the data if it is needed, and add --force")
@@ -204,12 +203,16 @@ def _deploy(
 ) -> None:
     """Upload to all hosts before any host starts, so that a repetition knows where each service belongs."""
     active = [name for name in hosts if project.placement[name]]
+    records = {
+        name: data_guard.record_for_up(project, name, host.state, bundles[name].copied_sources)
+        for name, host in hosts.items()
+    }
     for name in active:
-        hosts[name].upload(bundles[name], data_guard.record_for_up(project, name, hosts[name].state))
+        hosts[name].upload(bundles[name], records[name])
     started: list[str] = []
     for name, host in hosts.items():
         if name not in active:
-            host.stop(data_guard.record_for_up(project, name, host.state))
+            host.stop(records[name])
             continue
         for earlier, service, condition in plan.list_awaited_dependencies(project, name, started):
             hosts[earlier].wait_for(service, condition)

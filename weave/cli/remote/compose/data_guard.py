@@ -27,14 +27,10 @@ def list_data_risks(project: Project, states: Mapping[str, HostState]) -> Iterat
     yield from _list_split_volumes(project, states)
 
 
-def list_replaced_data(host: str, state: HostState, copied_sources: Iterable[str]) -> Iterator[str]:
-    """Describe the mounted data that a copy would replace, because the project no longer has its writable mount."""
-    mounted = {source for container in state.containers for source in container.bind_sources}
-    written = [path for path in map(PurePath, _list_stored_sources(state)) if path.is_relative_to(state.directory)]
-    for source in copied_sources:
-        path = state.resolve(source)
-        if path in mounted and any(overlaps(PurePath(path), other) for other in written):
-            yield f"{host} would mount your {source} instead of the data in {path} (to keep that data, mount {path})"
+def has_had_writer(state: HostState, path: str) -> bool:
+    """Return whether a path overlaps a writable mount that a service has had in the project's directory."""
+    sources = map(PurePath, _list_stored_sources(state))
+    return any(overlaps(PurePath(path), source) for source in sources if source.is_relative_to(state.directory))
 
 
 def _list_stored_sources(state: HostState) -> set[str]:
@@ -111,7 +107,7 @@ def list_abandoned_volumes(state: HostState, services: Collection[str]) -> Itera
                 yield f"{target} of {container.service} stays in the anonymous volume {volume}; `up` creates a new one"
 
 
-def record_for_up(project: Project, host: str, state: HostState) -> DataRecord:
+def record_for_up(project: Project, host: str, state: HostState, copied_sources: Iterable[str]) -> DataRecord:
     """Return the data of a host's services, and the data that removed services have left there.
 
     A removed service whose source another service now mounts counts as renamed, so its record goes.
@@ -124,20 +120,21 @@ def record_for_up(project: Project, host: str, state: HostState) -> DataRecord:
     }
     placed = {name: _resolve_mounts(project, name, state) for name in project.placement[host]}
     hosts = {name for name, services in project.placement.items() if any(map(project.data_mounts, services))}
-    return _build_record(removed | placed, hosts)
+    return _build_record(removed | placed, hosts, map(state.resolve, copied_sources))
 
 
 def record_for_down(host: str, states: Mapping[str, HostState]) -> DataRecord:
     """Return the data that the services of a host leave there. Only `up` forgets a host."""
     hosts = {name for name, state in states.items() if any(map(state.data_of, state.services))}
     services = {name: states[host].data_of(name) for name in states[host].services}
-    return _build_record(services, hosts | _recorded_hosts(states))
+    return _build_record(services, hosts | _recorded_hosts(states), states[host].record["copied"])
 
 
-def _build_record(services: Mapping[str, Mounts], hosts: Set[str]) -> DataRecord:
+def _build_record(services: Mapping[str, Mounts], hosts: Set[str], copied: Iterable[str]) -> DataRecord:
     return {
         "services": {name: _omit_anonymous_volumes(mounts) for name, mounts in sorted(services.items())},
         "hosts": sorted(hosts),
+        "copied": sorted(copied),
     }
 
 

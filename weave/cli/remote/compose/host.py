@@ -3,7 +3,7 @@
 weave writes only to `.weave/` in the project's directory, which only root can read:
 
     compose.json    the host's Compose file
-    data.json       the services whose data is on this host, the sources of their mounts, and all hosts with data
+    data.json       the `DataRecord`: where the data is, and which paths the copies replace
     files/DIGEST    the copies of configs, secrets and read-only mounts
 """
 
@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from weave.cli.progress import show_progress
 from weave.cli.remote.compose.copies import Bundle
+from weave.cli.remote.compose.data_guard import has_had_writer
 from weave.cli.remote.compose.host_file import UNLISTED_SERVICE
 from weave.cli.remote.compose.plan import (
     PROJECTS,
@@ -30,6 +31,7 @@ from weave.errors import EnvironmentFailure
 DEPENDENCY_TIMEOUT_S = 600.0
 """How long a dependency may take to become healthy or to complete, as a migration of a database does."""
 POLL_S = 1.0
+_EMPTY_RECORD = DataRecord(services={}, hosts=(), copied=())
 
 _FIND_DIRECTORY = f"""
 name=$1; shift; link={PROJECTS}/$name; directory=$(readlink "$link") || directory=$link
@@ -55,14 +57,17 @@ for used; do
     [ "$used" -ef "$directory" ] || fail "the project has two directories, $used and $directory"
 done
 [ -d "$directory" ] || [ ! -L "$link" ] || fail "$link points to $directory, which does not exist"
-record='{{"services": {{}}, "hosts": []}}'
+record={{}}
 [ ! -e "$directory/.weave/data.json" ] || record=$(cat "$directory/.weave/data.json")
 printf '%s\\n' "$directory" ~ "$record"
 echo $(ls "$directory/.weave/files" 2>/dev/null)
 """
 _LIST_NETWORKS = "docker compose version >&2; docker network inspect $(docker network ls -q)"
 _LIST_MISSING = 'for path; do if [ -e "$path" ]; then echo present; else echo missing; fi; done'
-_LIST_FILES = '[ ! -d "$1" ] || { cd "$1"; find . -name .weave -prune -o ! -type d -print | head -n "$2"; }'
+_LIST_FILES = """
+if [ -d "$1" ]; then cd "$1"; find . -name .weave -prune -o ! -type d -print | head -n "$2"
+elif [ -e "$1" ]; then echo .; fi
+"""
 _ENTER_PRIVATE_DIRECTORY = f"""
 link={PROJECTS}/$1; umask 022; mkdir -p {PROJECTS} "$2"; [ -e "$link" ] || ln -s "$2" "$link"
 cd -P "$2"; parent=$PWD; umask 077; mkdir -p .weave; cd -P .weave
@@ -97,7 +102,7 @@ class ProjectHost:
             containers=containers,
             directory=lines[0],
             home=lines[1],
-            record=ssh.parse_json(f"read {lines[0]}/.weave/data.json", lines[2]),
+            record=_EMPTY_RECORD | ssh.parse_json(f"read {lines[0]}/.weave/data.json", lines[2]),
             digests=frozenset(lines[3].split()),
             networks={network["Name"]: network for network in networks},
         )
@@ -113,15 +118,16 @@ class ProjectHost:
         return {path for path, answer in zip(paths, answers, strict=True) if answer == "missing"}
 
     def list_hidden_files(self, bundle: Bundle) -> Iterator[str]:
-        """Describe the host's own directories, such as those of an adopted project, that the first copies replace."""
-        if self.state.digests:
-            return
+        """Describe the host's files that a new copy would hide: a service's data, or files that the copy lacks."""
         for source, names in bundle.copied_sources.items():
             path = self.state.resolve(source)
+            if path in self.state.record["copied"]:
+                continue
+            replaceable = set() if has_had_writer(self.state, path) else names
             files = self.ssh.read(f"list the files in {path}", _LIST_FILES, path, str(len(names) + 1)).splitlines()
-            if hidden := {file.removeprefix(".") for file in files} - names:
+            if hidden := {file.removeprefix(".") for file in files} - replaceable:
                 yield (
-                    f"{self.ssh.name} would mount your {source}, which lacks the host's file {path + min(hidden)!r} "
+                    f"{self.ssh.name} would mount your {source}, and hide the host's file {path + min(hidden)!r} "
                     f"(to keep the host's files, mount {path} instead)"
                 )
 

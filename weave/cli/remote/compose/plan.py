@@ -32,6 +32,8 @@ class DataRecord(TypedDict):
     """The services that were deployed on this host, and have not moved."""
     hosts: Sequence[str]
     """All ssh destinations with data of the project, so that `up` notices a host that is no longer listed."""
+    copied: Sequence[str]
+    """The host's paths in whose place the services mount a copy."""
 
 
 @dataclass(frozen=True, slots=True)
