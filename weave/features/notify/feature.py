@@ -33,16 +33,18 @@ def build(
 
     def build_controller() -> "NotifyController":
         from weave.features.notify.controller import NetworkView, NotifyController
-        from weave.features.notify.survey import Observations
+        from weave.features.notify.survey import Observations, select_watched_hosts
 
         async def observe() -> Observations:
             result, host_findings = await check()
-            known = {*core.mesh.core.nicknames(), *core.ipam_controller.ring_owners()}
+            nicknames = select_watched_hosts(
+                core.hosts.nicknames(), core.mesh.core.nicknames(), core.ipam_controller.ring_owners()
+            )
             return Observations(
                 check=result,
                 host_findings=host_findings,
                 report=report(),
-                nicknames={peer: nickname for peer, nickname in core.hosts.nicknames().items() if peer in known},
+                nicknames=nicknames,
                 presence=core.presence.current,
             )
 

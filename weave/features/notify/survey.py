@@ -4,7 +4,7 @@ The absence of a finding proves little: the mesh forgets a dead host, a finding 
 was not checked has no findings at all. So `Survey.outcome_of` asks for a host that has answered and was inspected.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
@@ -98,6 +98,14 @@ class Survey:
         if required <= self.verified:
             return Outcome.RECOVERED
         return Outcome.REMOVED if subject.scope is Scope.WORKLOAD and subject.peer in self.inventoried else None
+
+
+def select_watched_hosts(
+    nicknames: Mapping[PeerName, str], mesh_peers: Collection[PeerName], ring_owners: Collection[PeerName]
+) -> dict[PeerName, str]:
+    """Return `Observations.nicknames`. A new or restored router may know an absent host only from the ring."""
+    peers = (nicknames.keys() & mesh_peers).union(ring_owners)
+    return {peer: nicknames.get(peer, "") for peer in peers}
 
 
 def build_survey(observed: Observations, absences: Mapping[PeerName, Absence]) -> Survey:

@@ -12,7 +12,7 @@ from weave.controllers.presence.view import Presence
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
 from weave.features.notify.gossip import Absence, Incident, Scope, Subject
 from weave.features.notify.messages import describe_fault
-from weave.features.notify.survey import NETWORK, Outcome, Survey, build_survey
+from weave.features.notify.survey import NETWORK, Outcome, Survey, build_survey, select_watched_hosts
 from weave.model.names import PeerName
 
 P1, P2, P3 = map(PeerName, ("p1", "p2", "p3"))
@@ -55,6 +55,13 @@ def test_a_crash_names_the_sites_of_its_project() -> None:
         DATABASE: "BROKEN on home2: the container shop-db-1 has crashed. It affects shop.example.com. "
         "Fix: start the container; if it keeps exiting, read `docker logs shop-db-1`"
     }
+
+
+def test_an_absent_host_that_only_the_ring_names_is_a_fault_until_it_is_removed() -> None:
+    hosts = select_watched_hosts({P1: "vps", P2: "forgotten"}, mesh_peers={P1}, ring_owners={P1, P3})
+    observed = observe(hosts, Presence.of_connected(P1, {P1}))
+    assert [*build_survey(observed, {}).faults] == [Subject(Scope.REACHABILITY, P3)]
+    assert build_survey(observed, {P3: Absence(is_removed=True)}).faults == {}
 
 
 def test_a_client_that_crashes_with_its_server_is_no_root_cause() -> None:
