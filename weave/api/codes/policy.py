@@ -218,7 +218,8 @@ POLICY_SET_UNKNOWN = FindingType(
     "policy",
     "this host admits no container, because it has not received the network's policies since it joined or lost its "
     "state",
-    remedy="connect this host to another host of the network; to run without policy, run `weave-npc --wipe`",
+    remedy="connect this host to another host of the network; after the loss of all hosts, restore each missing host, "
+    "or remove it with `weave rmpeer`; to run without policy, run `weave-npc --wipe`",
     explains=("npc-not-enforcing",),
 )
 POLICY_SET_NOT_ENFORCED = FindingType(

@@ -127,7 +127,8 @@ def require_all_hosts_listed(project: Project, states: Mapping[str, HostState]) 
         names = sorted(map(ascii, others.values()))
         raise LocalError(
             f"the project {project.name} also runs on {', '.join(names)}; add the ssh destination to x-weave.hosts, "
-            f"as in `{names[0][1:-1]}: []` to stop the project there. If that is an unrelated project, rename this one"
+            f"as in `{names[0][1:-1]}: []` to stop the project there. If that host has failed permanently, "
+            "remove it with `weave rmpeer`. If that is an unrelated project, rename this one"
         )
 
 
