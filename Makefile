@@ -36,7 +36,7 @@ LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/te
 	$(addprefix netlink/test_,codec.py messages.py nftables.py replies.py wireguard.py xfrm.py) system/test_pidfd.py \
 	features/flows/cache/test_state.py features/traffic/services/backends/test_sockets.py)
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
-LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
+LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.15 --generate-hashes --no-header --no-annotate --no-emit-index-url
 CLUSTER_OPTIONS := --timeout=900 --timeout-method=thread
 CLUSTER_PYTEST = $(PY) -m pytest $(CLUSTER_OPTIONS)
 STOCK = $(PY) -m tests.testbed.vm
@@ -118,7 +118,7 @@ bytecode: setup  ## compile the eBPF programs of the flow cache, after a change 
 	@scripts/programs.sh bytecode
 	@$(PY) scripts/bytecode.py
 
-lock: setup      ## pin the newest dependencies, for Python 3.11 and newer (needs uv)
+lock: setup      ## pin the newest dependencies (needs uv)
 	$(LOCK) pyproject.toml -o requirements/runtime.txt
 	$(LOCK) --group build -o requirements/build.txt
 	$(LOCK) --group docs -o requirements/docs.txt

@@ -8,7 +8,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from tests import programs, schedule, selection
 
@@ -47,6 +48,8 @@ def pytest_collection() -> Generator[None, object, object]:
     try:
         return (yield)
     finally:
+        # Hypothesis registers its PRNG in the first test, and warns if the collector sees no reference to the PRNG.
+        given(st.none())(lambda _: None)()
         gc.freeze()
         gc.set_threshold(GC_THRESHOLD)
         gc.enable()
@@ -129,7 +132,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 
 @pytest.hookimpl(wrapper=True, trylast=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
     """After a lab test fails, tear down the fixtures of every scope, so that the next test gets a new lab."""
     is_clean = False
     try:

@@ -100,7 +100,9 @@ def networks(cluster: Cluster) -> Iterator[Cluster]:
     annotations = {name: {ANNOTATION: annotation} for name, annotation in selected.items()}
     annotations["placed"] = {"weave.network/subnet": "10.41.0.0/24", "weave.network/addresses": "10.41.0.9"}
     annotations["elsewhere"] = {"v1.multus-cni.io/default-network": "default/listed"}
-    cluster.apply("".join([*map(definition, DEFINITIONS), *map(selecting, annotations, annotations.values())]))
+    cluster.apply(
+        "".join([*map(definition, DEFINITIONS), *map(selecting, annotations, annotations.values(), strict=True)])
+    )
     yield cluster
     cluster.kubectl("delete", "pods", "-l", "app=networks", "--wait=false")
     cluster.kubectl("delete", "net-attach-def", "--all")

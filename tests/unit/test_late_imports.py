@@ -36,8 +36,7 @@ UNUSED = (
 )
 """Modules that a router imports only for a password, or when the host uses their feature."""
 UNUSED_BY_DAEMONS = ("click", "prometheus_client", "rich", "urllib.request", "yaml")
-HAS_BUILT_IN_HASHES = bool(find_spec("_sha2") or find_spec("_sha256"))
-OPENSSL = {"ssl", "_hashlib"} if HAS_BUILT_IN_HASHES else {"ssl"}
+OPENSSL = {"ssl", "_hashlib"} if find_spec("_sha2") else {"ssl"}
 
 
 def late_imports(path: Path) -> Iterator[tuple[str, str]]:
@@ -62,10 +61,10 @@ def test_every_late_import_finds_its_module_and_name(package: str) -> None:
 
 
 def loaded_modules(code: str) -> set[str]:
-    """Run the code in a new interpreter, and return its modules. A placeholder has not run any code."""
-    report = "print(*(name for name, module in sys.modules.items() if module and is_loaded(module)))"
-    is_loaded = "lambda module: '__builtins__' in vars(module) or not getattr(module, '__cached__', None)"
-    script = f"import sys\n{code}\nis_loaded = {is_loaded}\n{report}"
+    """Run the code in a new interpreter, and return its modules. The placeholder of `ssl` does not count."""
+    is_placeholder = "lambda name, module: name == 'ssl' and 'SSLContext' not in vars(module)"
+    report = "print(*(name for name, module in sys.modules.items() if module and not is_placeholder(name, module)))"
+    script = f"import sys\n{code}\nis_placeholder = {is_placeholder}\n{report}"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     return set(done.stdout.splitlines()[-1].split())
 

@@ -156,6 +156,7 @@ class _ReplyParser:
         """Parse one resource record and return its end offset. Discard the OPT record and any later records."""
         start = self._offset
         fixed = self._skip_name(start)
+        length: int
         rtype, _, ttl, length = _RECORD.unpack_from(self._data, fixed)
         self._offset = fixed + _RECORD.size + length
         if rtype == rtypes.OPT:

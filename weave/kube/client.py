@@ -208,7 +208,7 @@ class KubeClient:
         }
 
 
-async def _split_lines(chunks: AsyncIterator[bytes], subject: str) -> AsyncGenerator[bytes, None]:
+async def _split_lines(chunks: AsyncIterator[bytes], subject: str) -> AsyncGenerator[bytes]:
     splitter = LineSplitter(limits.MAX_LINE_BYTES)
     async for data in chunks:
         try:

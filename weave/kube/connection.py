@@ -138,7 +138,7 @@ def _create_tls_context(config: ApiConfig) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cadata=config.authority)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        # Since Python 3.13 the default rejects CA certificates without key identifiers, which many clusters have.
+        # Python's default rejects CA certificates without key identifiers, which many clusters have.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if config.certificate:
             _load_certificate(context, config)

@@ -36,7 +36,7 @@ def use_built_in_hashes() -> None:
     Without `_hashlib`, both use Python's built-in hash functions. Some builds of Python omit these functions, and keep
     `_hashlib`.
     """
-    if find_spec("_sha2") or find_spec("_sha256"):
+    if find_spec("_sha2"):
         sys.modules.setdefault("_hashlib", None)  # type: ignore[arg-type]
 
 

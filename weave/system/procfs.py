@@ -1,7 +1,7 @@
 """Scan the processes in /proc. Blocking.
 
 A scan builds its paths as strings, because pathlib interns every component of a path. An interned string for each PID
-makes Python enlarge its table of interned strings by megabytes, and Python 3.12 may never free these strings.
+makes Python enlarge its table of interned strings by megabytes.
 """
 
 import os

@@ -62,8 +62,8 @@ async def test_elements_change_without_replacing_the_table(tables) -> None:
     try:
         for text in (
             "".join(map(table_replacement_script, tables(1))),
-            "".join(map(element_diff_script, tables(1), tables(2))),
-            "".join(map(element_diff_script, tables(2), tables(3))),
+            "".join(map(element_diff_script, tables(1), tables(2), strict=True)),
+            "".join(map(element_diff_script, tables(2), tables(3), strict=True)),
             "".join(map(element_replacement_script, tables(1))),
         ):
             await nft.load(text, namespace, "load the tables", text)

@@ -219,7 +219,7 @@ def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(
         try:
             lan.net.until(
                 lambda: (attempt(lan, TOO_BIG, vip), errors()),
-                lambda seen: all(map(int.__gt__, seen[1], before)),
+                lambda seen: all(map(int.__gt__, seen[1], before, strict=True)),
                 "a backend does not get the ICMP error",
             )
         finally:

@@ -162,14 +162,17 @@ async def test_a_stream_that_does_not_take_its_replies_is_cut_off(
 ) -> None:
     monkeypatch.setattr("weave.dns.tcp.TCP_SEND_S", 0.1)
 
+    async def send_until_reset(stream: trio.SocketStream) -> None:
+        while True:  # the kernel's socket buffers have no fixed size
+            await send_framed(stream, *[make_query("big.weave.local.")] * 1000)
+
     async with running_server(tmp_path) as served:
         for number in range(250):
             register(served.record_store, ME, "big", f"10.40.{number}.1")
-        stream = await served.connect()
-        with pytest.raises(trio.BrokenResourceError):
-            await send_framed(stream, *[make_query("big.weave.local.")] * 20000)
+        async with await served.connect() as stream:
+            with trio.fail_after(60), pytest.raises(trio.BrokenResourceError):
+                await send_until_reset(stream)
         await until(lambda: not served.server._tcp_connections)
-        await stream.aclose()
 
 
 async def test_a_stream_of_nonsense_is_closed(tmp_path: Path) -> None:

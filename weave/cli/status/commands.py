@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -258,7 +258,7 @@ def _format_secondary_interface(row: Mapping[str, object]) -> str:
     return f"{row['network']}@{row['interface']}" if "network" in row else ""
 
 
-def _bridge_interface_row(report: "Report") -> dict[str, object]:
+def _bridge_interface_row(report: "Report") -> dict[str, Any]:
     bridge = report["Bridge"]
     return {
         "container": EXPOSE,

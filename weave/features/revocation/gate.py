@@ -59,7 +59,7 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
         """`psks` are the stretched `passwords`. The `previous` passwords expire once all known hosts have switched."""
         super().__init__(psks)
         self._previous_passwords = previous
-        self.keyring = Keyring(tuple(map(PasswordAndPsk, passwords, psks)))
+        self.keyring = Keyring(tuple(map(PasswordAndPsk, passwords, psks, strict=True)))
         self.rejected_message_counts: Counter[str] = Counter()
         self.on_password_replaced = Hook[[]]()
         """Called when the meshes must evict the peers for which `is_member_after_rekey` is false."""

@@ -177,7 +177,7 @@ def _batch_rules(rules: Sequence[Rule]) -> Iterator[Sequence[Rule]]:
     batch: list[Rule] = []
     length = 0
     for rule in rules:
-        shared = len(list(takewhile(bool, map(eq, rule, batch[-1] if batch else ()))))
+        shared = len(list(takewhile(bool, map(eq, rule, batch[-1] if batch else (), strict=False))))
         length += sum(map(expanded_regex_length, rule[shared:])) + len("(?:|)")
         if batch and length > MAX_JOINED_CHARACTERS:
             yield batch

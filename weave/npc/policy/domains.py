@@ -76,7 +76,7 @@ def matches_domain(pattern: str, name: str) -> bool:
     labels = name.split(".")
     if pattern.startswith(WILDCARD):
         labels = labels[-len(globs) :]
-    return len(globs) == len(labels) and all(map(fnmatchcase, labels, globs))
+    return len(globs) == len(labels) and all(map(fnmatchcase, labels, globs, strict=True))
 
 
 def domain_to_regex(name: str) -> str:

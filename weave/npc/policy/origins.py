@@ -51,7 +51,7 @@ class OriginMerger:
         """Return the host's snapshot with the policies and namespaces of the network's set, and the local policies."""
         if not any(added.policies or added.cluster_policies or added.namespaces for added in (network, local)):
             return host
-        if not self._inputs or not all(map(is_, self._inputs, (host, network, local))):
+        if not self._inputs or not all(map(is_, self._inputs, (host, network, local), strict=True)):
             self._inputs = (host, network, local)
             merged = add_network_policies(replace(host, namespaces=merge_namespaces(host, network)), network)
             merged = add_network_policies(_add_local_namespaces(merged, local), local, PolicyOrigin.LOCAL)

@@ -299,7 +299,7 @@ class RulesetCompiler:
         if (
             len(state) == len(self._policy_index_cache_key)
             and cluster.frontends_by_domain == self._frontends_by_domain
-            and all(map(is_, state, self._policy_index_cache_key))
+            and all(map(is_, state, self._policy_index_cache_key, strict=True))
         ):
             return
         self._policy_index_cache_key = state

@@ -158,7 +158,7 @@ class SetElementTracker:
     def _domain_elements(self, spec: DomainAddressesSpec, family: int) -> frozenset[str]:
         parts = [self._cluster.addresses_by_domain.get(name, frozenset()) for name in spec.names]
         known = self._element_cache.get((spec, family))
-        if known is None or not all(map(is_, known[0], parts)):
+        if known is None or not all(map(is_, known[0], parts, strict=True)):
             elements = frozenset(
                 format_address(address) for part in parts for address in part if address.version == family
             )
@@ -186,7 +186,7 @@ class SetElementTracker:
             for namespace, selector in backends.pod_selectors
         ]
         known = self._element_cache.get((spec, family))
-        if known is None or not all(map(is_, known[0], [backends, *pods])):
+        if known is None or not all(map(is_, known[0], [backends, *pods], strict=False)):
             elements = frozenset(
                 format_address(address) for address in backends.addresses if address.version == family
             ).union(*pods)
