@@ -81,7 +81,7 @@ def is_journal(stream: TextIO) -> bool:
     """Return whether the service manager connected this stream to the journal (systemd.exec(5), $JOURNAL_STREAM)."""
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):  # closed, or no file at all
+    except OSError, ValueError:  # closed, or no file at all
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 

@@ -170,7 +170,7 @@ def _memory(pid: int) -> float:
         try:
             if has_called_exec(process):
                 total += usage(process).own_mib
-        except (CannotMeasure, KeyError, OSError):  # the process has exited
+        except CannotMeasure, KeyError, OSError:  # the process has exited
             continue
     return total
 

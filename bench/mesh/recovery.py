@@ -192,7 +192,7 @@ class Faults:
 def _is_sleeve(pid: int) -> bool:
     try:
         return b"weave.net.sleeve.main" in Path(f"/proc/{pid}/cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

@@ -88,5 +88,5 @@ def _wait_listening(process: "subprocess.Popen[str]") -> None:
 def _error_of(done: "subprocess.CompletedProcess[str]") -> str:
     try:
         return str(json.loads(done.stdout)["error"])
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return (done.stderr or done.stdout).strip()[-200:] or f"exit status {done.returncode}"

@@ -46,7 +46,7 @@ def cut_off(disk: Disk, fuse: int, steps: Sequence[Migration]) -> bool:
     try:
         engine = open_engine(disk, steps=steps)
         engine.commit([[Put("t", b"one", b"1"), Put("u", b"two", b"2")]])
-    except (StoreError, apsw.Error):
+    except StoreError, apsw.Error:
         return False
     finally:
         if engine is not None:

@@ -160,7 +160,7 @@ class Agent:
                 return await (self._resume(probe) if probe["resume"] else self._connect(probe, connected))
         except TimeoutError:
             return "!a timeout after the TCP handshake" if connected.is_set() else "!timeout"
-        except (ConnectionError, EOFError):
+        except ConnectionError, EOFError:
             return "!reset"
         except OSError as exc:
             return f"!{errno.errorcode.get(exc.errno or 0, exc)}"

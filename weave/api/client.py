@@ -194,7 +194,7 @@ def refusal_in(answer: HttpResponse) -> Refused | None:
     try:
         body = json.loads(answer.body)
         return Refused(answer.status, str(body["reason"]), str(body["error"]), str(body.get("option", "")))
-    except (ValueError, RecursionError, KeyError, TypeError):
+    except ValueError, RecursionError, KeyError, TypeError:
         return None
 
 

@@ -32,7 +32,7 @@ def explain_allocation_delay(router: Client, awaited_action: str = "an address")
             return
         try:
             reason = ipam_not_ready_reason(router.report())
-        except (LocalError, RemoteError):  # the request itself will fail with the reason
+        except LocalError, RemoteError:  # the request itself will fail with the reason
             return
         if reason and not is_done.is_set():
             click.echo(f"weave: waiting for {awaited_action}: {reason}", err=True)

@@ -26,7 +26,7 @@ def read_cni_configs_by_file(directory: Path) -> Iterator[tuple[str, JsonFields 
     for path in paths[:MAX_FILES]:
         try:
             yield path.name, decode_cni_config(read_file(path, MAX_CONFIGURATION_BYTES))
-        except (CniError, OSError):
+        except CniError, OSError:
             yield path.name, None
 
 

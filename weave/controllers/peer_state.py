@@ -50,7 +50,7 @@ def read_marker(database: Path, suffix: str) -> dict[str, int]:
         text = Path(f"{database}{suffix}").read_bytes()[:MAX_BYTES].decode()
         peer, incarnation = text.split()
         return {peer: int(incarnation)}
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

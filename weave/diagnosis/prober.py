@@ -358,7 +358,7 @@ class ContainerProber:
             replies = await self._reader.run_in_endpoint_netns(
                 src, partial(count_ping_replies_per_flow, source, dst.address)
             )
-        except (OSError, EnvironmentFailure):  # a firewall in the sender limits pings
+        except OSError, EnvironmentFailure:  # a firewall in the sender limits pings
             return []
         return dead_flow_findings(replies, PINGS_PER_FLOW, f"{src.display_name} and {dst.display_name}")
 

@@ -127,6 +127,6 @@ def _load_library() -> ctypes.CDLL | None:
             function = getattr(library, name)
             function.restype = result
             function.argtypes = arguments
-    except (OSError, AttributeError):  # missing, or built from older sources
+    except OSError, AttributeError:  # missing, or built from older sources
         return None
     return library

@@ -218,7 +218,7 @@ class Responder:
         """Return the reply to an intercepted query; empty if the query is passed on."""
         try:
             query = parse_query(data)
-        except (NotAQuery, BadQuery):
+        except NotAQuery, BadQuery:
             self._query_counts[_PASSED_ON] += 1
             return b""
         result = answer_query(self._record_store, query, view)

@@ -46,7 +46,7 @@ class TcpListener:
         self._active_streams.add(stream)
         try:
             await self._serve_messages(stream)
-        except* (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, OSError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, OSError:
             self._drop_counts["tcp_broken"] += 1
         finally:
             self._active_streams.discard(stream)

@@ -236,7 +236,7 @@ class Forwarder:
             return reply
         try:
             return await self._query_tcp(server, outgoing, with_edns=knows_edns)
-        except (OSError, trio.BrokenResourceError):
+        except OSError, trio.BrokenResourceError:
             return reply  # a truncated reply is better than none, and is marked as such
 
     async def _query_udp(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:

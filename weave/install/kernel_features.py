@@ -38,7 +38,7 @@ def describe_lost_features() -> list[str]:
 def _succeeds(attempt: Callable[[], object], namespace: int) -> bool:
     try:
         run_in_netns(namespace, attempt)
-    except (EnvironmentFailure, OSError):
+    except EnvironmentFailure, OSError:
         return False
     return True
 

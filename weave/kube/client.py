@@ -247,7 +247,7 @@ async def _response_to_failure(response: httpcore2.Response, subject: str) -> Ap
     """Return the failure that the API server's error response describes."""
     try:
         status = as_mapping(json.loads(await _read_body(response, limits.MAX_ERROR_BYTES, subject)))
-    except (ValueError, RecursionError, ApiFailure):
+    except ValueError, RecursionError, ApiFailure:
         status = {}
     seconds = next((value for name, value in response.headers if name.lower() == b"retry-after"), b"")
     retry_after = float(seconds) if seconds.isdigit() and len(seconds) < 10 else 0.0

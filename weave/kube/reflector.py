@@ -210,7 +210,7 @@ class Reflector:
         """Process one line of the watch stream, which is one JSON event; return the resulting changes."""
         try:
             event = as_mapping(json.loads(line))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             self.skipped_object_count += 1  # the line may have been a change, so relist
             return self._relist_after_backoff(now)
         value = event.get("object")

@@ -64,7 +64,7 @@ class PublicIdentity:
             Ed25519PublicKey.from_public_bytes(self.signing_key).verify(
                 signature, _prepend_signature_context(context, data)
             )
-        except (InvalidSignature, ValueError):
+        except InvalidSignature, ValueError:
             return False
         return True
 

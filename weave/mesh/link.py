@@ -228,7 +228,7 @@ async def _send_rejection(stream: trio.SocketStream, reply: bytes) -> None:
             await stream.send_eof()
             while await stream.receive_some(RECEIVE_BYTES):
                 pass
-        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, OSError:
             return
 
 

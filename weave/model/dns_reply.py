@@ -51,7 +51,7 @@ def parse_dns_reply(message: bytes) -> DnsResolution | None:
             return None
         name, at = _read_name(message, _HEADER.size)
         parsed = _read_answers(message, at + 4, answers)
-    except (IndexError, ValueError, struct_error):
+    except IndexError, ValueError, struct_error:
         return None
     addresses = _follow_cname_chain(parsed, name)
     return DnsResolution(name, tuple(addresses), min(parsed.ttls_s)) if addresses else None

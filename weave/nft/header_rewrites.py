@@ -73,7 +73,7 @@ def _passes_dry_run(netns: int | None) -> bool | None:
         command, passed = ["nsenter", f"--net=/proc/self/fd/{netns}", *command], [netns]
     try:
         done = subprocess.run(command, pass_fds=passed, capture_output=True, timeout=PROGRAM_DEADLINE_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     if b"Operation not permitted" in done.stderr:
         return False

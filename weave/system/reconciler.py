@@ -182,7 +182,7 @@ class Reconciler:
     async def _reconcile_once(self) -> None:
         try:
             await self.reconcile_now()
-        except (WeaveError, trio.TooSlowError):
+        except WeaveError, trio.TooSlowError:
             return  # `_record_failure` has recorded the error and scheduled the retry
 
     def _record_failure(self, reason: str) -> None:

@@ -105,7 +105,7 @@ def list_and_watch(body: bytes) -> None:
 def take(mode: int, body: bytes) -> None:
     try:
         value = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     if mode == PAGE:
         Reflector("things", Random(1)).handle_page(value, 0.0)

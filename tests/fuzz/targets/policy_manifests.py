@@ -32,7 +32,7 @@ SOMEBODY = Pod("x", "a", {"app": "a"}, (ip_address("10.0.0.1"),))
 def target(data: bytes) -> None:
     try:
         manifest = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     try:
         value = parse_manifest(manifest)

@@ -43,7 +43,7 @@ def target(data: bytes) -> None:
 def read_json(body: bytes) -> None:
     try:
         value = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     try:
         _, endpoints = parse_router_endpoints(value)

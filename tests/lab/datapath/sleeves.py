@@ -51,7 +51,7 @@ def command_of(pid: int) -> bytes:
     """Return the command line of a process; nothing if it has already exited."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return b""
 
 

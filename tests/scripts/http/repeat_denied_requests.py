@@ -10,6 +10,6 @@ while True:
         try:
             connection.request("GET", path)
             connection.getresponse().read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             pass
         connection.close()

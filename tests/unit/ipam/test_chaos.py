@@ -81,7 +81,7 @@ def test_planted_bug_is_found(bug: str) -> None:
 def is_broken(seed: int) -> bool:
     try:
         live(seed)
-    except (AssertionError, KeyError):
+    except AssertionError, KeyError:
         return True
     return False
 

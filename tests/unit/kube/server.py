@@ -61,7 +61,7 @@ class Server:
             async with stream:
                 while await self._exchange(stream, connection):
                     connection.start_next_cycle()
-        except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError:
             pass
         finally:
             self.open_connections -= 1

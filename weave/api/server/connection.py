@@ -91,7 +91,7 @@ async def serve_connection(
                 break
             wire.start_next_cycle()
         await stream.close_gracefully()
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError:
         return  # the client has disconnected
 
 
@@ -151,7 +151,7 @@ class _HttpExchange:
         """Run the application for this request."""
         try:
             await self._server_state.app(self._build_asgi_scope(), self._receive, self._send)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             raise
         except Exception:
             self._server_state.log.exception("cannot answer a request")

@@ -166,7 +166,7 @@ class _Server:
                 await self._serve_cni(accepted, initial_data, self.handle_cni)
             else:
                 await serve_connection(self.state, stream, initial_data)
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError:
             log.debug("an API connection ended early: the client disconnected, or the router is stopping")
         except* Exception as group:  # noqa: BLE001 - a supervisor: one connection never ends the router
             self._record_connection_error(first_error(group))

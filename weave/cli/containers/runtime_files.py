@@ -65,7 +65,7 @@ def _find_oci_processes(owner_id: str) -> Iterator[tuple[str, int]]:
         for directory in _find_state_directories(place, "", owner_id):
             try:
                 process = json.loads(_read_state_file(directory / file)).get(key)
-            except (ValueError, RecursionError, AttributeError):
+            except ValueError, RecursionError, AttributeError:
                 continue
             if isinstance(process, int) and process > 0:
                 yield directory.name, process

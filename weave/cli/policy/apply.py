@@ -311,7 +311,7 @@ def _fetch_denied_flows(since_s: float) -> "list[FlowReport]":
     query = {"denied": "true", "since": str(int(since_s) + 1)}
     try:
         flows_report = cast("FlowsReport", router_client().request_json("GET", "flows", query=query))
-    except (Unreachable, Refused):
+    except Unreachable, Refused:
         return []
     return [flow for flow in flows_report["Flows"] if flow["SecondsAgo"] <= since_s]
 

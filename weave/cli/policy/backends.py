@@ -40,7 +40,7 @@ def resolve_own_name(name: str) -> list[str]:
     """Return the IPs with which weave answers a domain name; none for a name of the upstream servers."""
     try:
         return cast("dict[str, list[str]]", router_client().request_json("GET", "lookup", name))["addresses"]
-    except (Refused, Unreachable):
+    except Refused, Unreachable:
         return []
 
 
@@ -48,7 +48,7 @@ def resolve_external_name(name: str) -> list[IPAddress]:
     """Return the IPs of a domain name from this host's resolver; none if the lookup fails."""
     try:
         answers = socket.getaddrinfo(f"{name}.", None, type=socket.SOCK_STREAM)
-    except (socket.gaierror, UnicodeError):
+    except socket.gaierror, UnicodeError:
         return []
     return [ip_address(str(sockaddr[0])) for *_, sockaddr in answers]
 

@@ -62,5 +62,5 @@ def _resolve_deny_endpoints(
         return [policies.endpoint_at(network.network_address)]
     try:
         return [policies.endpoint_at(ip_address(resolve_endpoint_addresses(argument, "host")[0]))]
-    except (Refused, LocalError):  # the router does not know the name either
+    except Refused, LocalError:  # the router does not know the name either
         return []

@@ -150,7 +150,7 @@ def _decode_manifest(text: str) -> object:
     """Return the value of a manifest; an invalid one stays text, so that it can still be listed and removed."""
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

@@ -31,7 +31,7 @@ class EnforcementQuery:
         while self.report is None:
             try:
                 self.report = fetch_enforcement(router)
-            except (Unreachable, Refused):  # the router is restarting
+            except Unreachable, Refused:  # the router is restarting
                 time.sleep(RETRY_S)
 
 

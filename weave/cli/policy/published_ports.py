@@ -28,7 +28,7 @@ def resolve_published_port(
         return []
     try:
         published = request_path_diagnosis("trace", source, destination, port or DEFAULT_PORT).get("Published", [])
-    except (Refused, Unreachable):  # the router traces from an external client only to a published port
+    except Refused, Unreachable:  # the router traces from an external client only to a published port
         published = []
     if not published and fetch_npc_status(npc_socket_path()).get("mode") != "kubernetes":
         warn(f"{destination} is evaluated as a host; if another host publishes this port, run the command on that host")

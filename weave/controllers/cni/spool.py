@@ -114,5 +114,5 @@ def _read_del_request(path: Path) -> bytes | None:
             return None
         body = path.read_bytes()
         return body if decode_request(body).environment.get("CNI_COMMAND") == CniCommand.DEL.value else None
-    except (OSError, LocalError):
+    except OSError, LocalError:
         return None

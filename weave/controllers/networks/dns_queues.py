@@ -153,5 +153,5 @@ def _receive(queue_socket: socket.socket) -> bytes:
 def _build_servfail(query: bytes) -> bytes | None:
     try:
         return build_servfail(parse_query(query))
-    except (NotAQuery, BadQuery):
+    except NotAQuery, BadQuery:
         return None

@@ -92,7 +92,7 @@ def _find_certificate_error(der: bytes, host_name: str) -> str:
     try:
         certificate = x509.load_der_x509_certificate(der)
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion:
         return "its certificate has no valid subject alternative name"
     if not covers_host_name([str(name.value) for name in names], host_name):
         return "it sends its default certificate, or that of another name"

@@ -25,7 +25,7 @@ def read_process_facts(pid: int) -> ProcessFacts:
         limits = Path(f"/proc/{pid}/limits").read_text().splitlines()
         limit = next(line.split()[3] for line in limits if line.startswith("Max open files"))
         return ProcessFacts(pid, state, len(os.listdir(f"/proc/{pid}/fd")), int(limit) if limit.isdecimal() else 0)
-    except (OSError, StopIteration, IndexError):
+    except OSError, StopIteration, IndexError:
         return ProcessFacts(pid, "")
 
 

@@ -141,7 +141,7 @@ class IngressChecker:
         try:
             with trio.fail_after(RUNTIME_TIMEOUT_S):
                 containers = await self.inventory.list_containers()
-        except (WeaveError, trio.TooSlowError):
+        except WeaveError, trio.TooSlowError:
             return [IngressProbe(status.nickname, ALL_TARGETS, untested_reason="the runtime did not respond")]
         proxies = [proxy for proxy in self.components.local_proxies() if _are_attached(status, proxy.addresses)]
         ports = self._list_ports(status, containers, scope)

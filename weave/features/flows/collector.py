@@ -114,7 +114,7 @@ async def fetch_npc_flow_reports(
                 for row in answer.get("requests", ())
             ],
         )
-    except (Refused, KeyError, TypeError, ValueError):
+    except Refused, KeyError, TypeError, ValueError:
         return NpcFlowReports(unavailable_reason=OLD)
     except NotRunning:
         return NpcFlowReports()

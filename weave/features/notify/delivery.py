@@ -30,7 +30,7 @@ async def resolve(url: ReceiverUrl) -> list[str]:
     try:
         with trio.fail_after(RESOLVE_TIMEOUT_S):
             answers = await trio.socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
-    except (OSError, trio.TooSlowError):
+    except OSError, trio.TooSlowError:
         raise EnvironmentFailure("cannot resolve the URL's host") from None
     addresses = [*dict.fromkeys(str(answer[4][0]) for answer in answers)]
     for address in addresses:

@@ -28,7 +28,7 @@ def decode_allocations(content: str) -> dict[str, IpAssignment]:
     """Parse the record of which external IPs are allocated to which services, skipping invalid entries."""
     try:
         document = as_mapping(json.loads(content)) if content else {}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     assignments = {}
     for key, value in document.items():

@@ -36,7 +36,7 @@ def read_file(path: Path) -> bytes | None:
     """Return the content of a file, None if it does not exist."""
     try:
         return text_files.read_file(path, MAX_FILE_BYTES)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as exc:
         raise EnvironmentFailure(f"cannot read {path}: {exc.strerror}") from exc

@@ -50,7 +50,7 @@ def parse_common_cni_versions(response: bytes) -> tuple[str, ...]:
     """Return the CNI versions that both weave and a plugin's VERSION response support, oldest first."""
     try:
         supported = as_list(as_mapping(json.loads(response)).get("supportedVersions"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ()
     return tuple(version for version in VERSIONS if version in supported)
 

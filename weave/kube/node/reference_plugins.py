@@ -74,7 +74,7 @@ def _belongs_to_node(plugin: Path) -> bool:
     try:
         with open(os.open(plugin, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
             return file.read(len(_LAUNCHER_HEADER)) != _LAUNCHER_HEADER
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError as exc:
         raise EnvironmentFailure(f"cannot read {plugin}: {exc.strerror}") from exc

@@ -51,7 +51,7 @@ def remove_cni_files(bin_dir: Path, conf_dir: Path) -> None:
 def _is_generated_config(path: Path) -> bool:
     try:
         config = json.loads(read_file(path, MAX_CONFIG_BYTES))
-    except (OSError, ValueError, RecursionError):  # not provably Weave Net's
+    except OSError, ValueError, RecursionError:  # not provably Weave Net's
         return False
     if not isinstance(config, dict):
         return False

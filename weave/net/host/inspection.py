@@ -92,7 +92,7 @@ def list_namespaces(netlink: Netlink) -> Iterator[tuple[int | None, Path]]:
             path = Path(name)
             with namespace(path) as descriptor:
                 answer = netlink.query(messages.get_namespace_id(descriptor), "get the id of a namespace")
-        except (OSError, WeaveError):
+        except OSError, WeaveError:
             continue
         yield read_namespace_id(answer), path
 

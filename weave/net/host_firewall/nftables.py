@@ -182,7 +182,7 @@ def _objects_of_kind(listing: Json, kind: str) -> list[Mapping[str, Any]]:
         ]
         if all(_FIELDS[kind] <= entry.keys() for entry in objects):
             return objects
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         pass
     raise EnvironmentFailure("cannot read the output of nft; install nftables 1.0 or newer")
 

@@ -114,5 +114,5 @@ class LearnedAddressJournal:
             origin, address, expires_at = json.loads(body)
             origin = origin if isinstance(origin, str) else tuple(origin)
             return LearnedAddress(origin, ip_address(address), float(expires_at))
-        except (TypeError, ValueError, WeaveError):  # the format of a later release
+        except TypeError, ValueError, WeaveError:  # the format of a later release
             return None

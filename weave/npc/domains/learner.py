@@ -105,7 +105,7 @@ class DnsReplySender:
     def _mtu(self) -> int:
         try:
             return int(self._mtu_file.read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return SAFE_MTU
 
 

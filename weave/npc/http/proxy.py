@@ -367,7 +367,7 @@ class HttpProxy:
                 return
             self._bridge_port_ifindexes = _links_to_ifindexes(await self._list_non_proxy_bridge_ports())
             maps = await self._runtime_client.read_maps()
-        except (EnvironmentFailure, OSError, ValueError):  # normally no proxy is running
+        except EnvironmentFailure, OSError, ValueError:  # normally no proxy is running
             await self._kill()
             return
         self._loaded_ruleset_and_maps = (None, maps)

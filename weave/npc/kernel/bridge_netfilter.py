@@ -134,5 +134,5 @@ def _enable_sysctl(path: Path) -> bool:
 def _load_br_netfilter() -> None:
     try:
         subprocess.run(["modprobe", "br_netfilter"], check=False, capture_output=True, timeout=10)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return  # the caller reports the missing module

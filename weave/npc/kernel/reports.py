@@ -86,7 +86,7 @@ async def receive_denied_packets(nflog_socket: socket.socket) -> list[DeniedPack
     await trio.lowlevel.wait_readable(nflog_socket)
     try:
         data = nflog_socket.recv(RECEIVE_BYTES)
-    except (BlockingIOError, OSError):
+    except BlockingIOError, OSError:
         return []  # reports were lost; the counters are still correct
     return parse_denied_packets(data)
 

@@ -31,7 +31,7 @@ class AcceptedFilesRecord:
         try:
             record = json.loads(read_file(path, MAX_RECORD_BYTES))
             self.directory, self.files = Path(record["directory"]), _parse_files(record["files"])
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError, ManifestError) as exc:
             log.warning("ignoring the record of the accepted policy files", extra=fields(file=path, reason=exc))

@@ -32,7 +32,7 @@ class RequiredFilesRecord:
         """Return the stored names; raise `EnvironmentFailure` if the record exists but is unreadable."""
         try:
             text = read_file(self._path, MAX_RECORD_BYTES).decode("latin-1")
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             text = ""
         except OSError as exc:
             raise EnvironmentFailure(

@@ -26,7 +26,7 @@ def may_contain_policies(directory: Path) -> bool:
     try:
         with os.scandir(directory) as entries:
             return any(entry.is_dir() or Path(entry.name).suffix.lower() in MANIFEST_SUFFIXES for entry in entries)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError:
         return True

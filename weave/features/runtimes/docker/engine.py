@@ -223,5 +223,5 @@ def _socket_peer_pid(stream: trio.SocketStream) -> int:
 def _read_error_message(response: HttpResponse) -> str:
     try:
         return str(json.loads(response.body)["message"])
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return f"HTTP status {response.status}"

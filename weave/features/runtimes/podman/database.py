@@ -198,7 +198,7 @@ def _try_shared_lock(file: FileIO, *, is_bolt: bool) -> bool:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
         else:
             fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, *SQLITE_SHARED_LOCK)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True
 

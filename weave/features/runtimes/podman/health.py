@@ -54,6 +54,6 @@ class HealthLogReader:
 def _read_log(log_file: Path) -> Health | None:
     try:
         status = json.loads(read_file(log_file, MAX_LOG_BYTES))
-    except (OSError, ValueError, RecursionError):  # no health check, or Podman is rewriting the file
+    except OSError, ValueError, RecursionError:  # no health check, or Podman is rewriting the file
         return None
     return Health.__members__.get(str(status.get("Status")).upper()) if isinstance(status, dict) else None

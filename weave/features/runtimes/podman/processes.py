@@ -123,7 +123,7 @@ def _list_config_files(process: PodmanProcess) -> Iterator[Path]:
 def _read_configured_directories(path: Path) -> Iterator[str]:
     try:
         config = tomllib.loads(read_file(path, MAX_CONFIG_BYTES).decode())
-    except (OSError, ValueError):  # Podman cannot use such a file either
+    except OSError, ValueError:  # Podman cannot use such a file either
         return
     for section, key in CONFIG_KEYS:
         if isinstance(table := config.get(section), dict) and isinstance(directory := table.get(key), str):

@@ -194,7 +194,7 @@ def decode_frontends(sets: Collection[str], read: ReadSet) -> Assignments | None
     """
     try:
         by_frontend = _read_backend_hash_tables(sets, read)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     frontends: dict[Frontend, HashSlotAssignment] = {}
     for frontend, slots in by_frontend.items():

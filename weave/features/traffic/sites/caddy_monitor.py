@@ -43,7 +43,7 @@ async def read_revision(netns: Path) -> str:
             await client.send(b"GET / HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
             while len(response) < MAX_RESPONSE_BYTES and (data := await client.recv(MAX_RESPONSE_BYTES)):
                 response += data
-    except (LocalError, OSError, trio.TooSlowError):
+    except LocalError, OSError, trio.TooSlowError:
         return ""
     return response.partition(b"\r\n\r\n")[2].decode(errors="replace")
 

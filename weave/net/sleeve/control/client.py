@@ -127,7 +127,7 @@ class SleeveClient:
                 stream = await trio.open_unix_socket(str(self._config.socket))
                 async with stream:
                     return (await self._read_initial_sync(stream, MessageReader()))[1]
-        except (OSError, RemoteError, trio.TooSlowError, trio.BrokenResourceError):
+        except OSError, RemoteError, trio.TooSlowError, trio.BrokenResourceError:
             return RunningSleeveConfig()
 
     async def take_over(self) -> None:

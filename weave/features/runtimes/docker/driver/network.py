@@ -200,7 +200,7 @@ class DockerDriver:
         await self._ipam_driver.release_ips_on_join_timeout(trio.current_time())
         try:
             await self._resync_with_docker()
-        except (WeaveError, trio.TooSlowError):
+        except WeaveError, trio.TooSlowError:
             raise
         except Exception as exc:  # a supervisor: an unexpected response from Docker must not crash the router
             log.exception("internal error while resyncing with Docker")

@@ -56,7 +56,7 @@ async def _handle_request(
     try:
         request = json.loads(body or b"{}")
         json.dumps(request, ensure_ascii=False).encode()  # refuses half a surrogate pair, which JSON allows
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {"Err": f"{method}: the request is not JSON"}
     if not isinstance(request, dict):
         return {"Err": f"{method}: the request should be a JSON object"}
