@@ -80,10 +80,6 @@ class MemoryDisk:
         """Return the error for a failed disk."""
         return DatabaseFile("memory").io_error(reason)
 
-    # Backward-compatible aliases.
-    failure = build_io_error
-    unsynced = unsynced_count
-
 
 @dataclass(slots=True)
 class _CommitWaiter:

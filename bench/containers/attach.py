@@ -115,7 +115,8 @@ def plugin_directory() -> Path:
 async def _datapath(host: str, containers: Sequence[str]) -> tuple[list[float], list[float]]:
     """Attach and detach all by the datapath; return the times of both."""
     from weave.model.names import parse_peer_name
-    from weave.net import AttachRequest, Datapath, DatapathConfig
+    from weave.net.datapath import Datapath
+    from weave.net.model import AttachRequest, DatapathConfig
 
     attached, detached = [], []
     with (kernel.NETNS_DIR / host).open("rb") as where:

@@ -300,9 +300,10 @@ def serve() -> None:
     """Be our side: a server that knows the services, until terminated."""
     import trio
 
-    from weave.dns import DnsConfig, DnsServer, RecordStore
     from weave.dns.cluster.services import ClusterService
     from weave.dns.cluster.zone import ClusterZone
+    from weave.dns.record_store import RecordStore
+    from weave.dns.server import DnsConfig, DnsServer
     from weave.model.names import PeerName
 
     record_store = RecordStore(me=PeerName("7a:00:00:00:00:01"), ranges=[ip_network("10.32.0.0/12")])

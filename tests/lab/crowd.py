@@ -17,7 +17,7 @@ from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.service import MeshService, MeshServiceConfig
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 PORT = 6783
 FIRST = ip_address("10.46.0.1")

@@ -22,7 +22,7 @@ from weave.controllers.containers.remote_endpoints import (
 )
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 if TYPE_CHECKING:
     from tests.sim.node import Node

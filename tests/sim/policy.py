@@ -35,7 +35,7 @@ from weave.mesh.peers import MeshConfig, RemotePeer
 from weave.mesh.routing.network import RouteCache
 from weave.mesh.views import PeerView
 from weave.model.addresses import ip_interface
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.wire import Plain
 
 STEP_S = 0.02

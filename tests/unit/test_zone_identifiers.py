@@ -1,7 +1,7 @@
 """An IPv6 zone identifier is almost arbitrary text, and must never reach an nftables ruleset."""
 
 from collections.abc import Callable
-from ipaddress import IPv6Address, IPv6Interface
+from ipaddress import IPv6Interface
 
 import pytest
 
@@ -17,7 +17,6 @@ from weave.features.traffic.services.gossip import decode_definition
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
 from weave.model import addresses
 from weave.model.names import PeerName
-from weave.net.containers.dns_redirect import dns_redirect_nft_script
 from weave.nft.hooks import quote_ifname
 from weave.wire import WireError, pack
 
@@ -106,10 +105,9 @@ def test_a_stored_request_loses_its_zone() -> None:
     assert spec.address_requests == tuple(parse_address_requests([str(IPv6Interface("fd00::50/64"))]))
 
 
-def test_a_link_local_name_server_is_usable_but_stays_out_of_rulesets() -> None:
+def test_a_link_local_name_server_is_usable() -> None:
     servers = parse_name_servers("nameserver fe80::1%eth0\nnameserver 192.0.2.1")
     assert servers == ("fe80::1%eth0", "192.0.2.1")
-    assert "%" not in dns_redirect_nft_script(servers, IPv6Address("fd00::1"))
 
 
 @pytest.mark.parametrize("name", ['a"b', "eth*", "a\\b", "a\nb"])

@@ -121,10 +121,6 @@ class Client:
         )
         return decode_json(answer)
 
-    # Backward-compatible aliases.
-    call = request_or_raise
-    value = request_json
-
     def server_pid(self) -> int:
         """Return the PID of the process that listens on the socket; raise `Unreachable` if there is none."""
         return peer_pid(self.socket_path)

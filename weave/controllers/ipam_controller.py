@@ -9,7 +9,7 @@ from weave.controllers.component import Component
 from weave.controllers.containers import endpoints
 from weave.controllers.containers.remote_endpoints import Announced, announced_addresses
 from weave.controllers.peer_state import LocalPeerState, StateFileOrigin
-from weave.ipam import Allocators
+from weave.ipam.allocators import Allocators
 from weave.mesh import channels
 from weave.mesh.effects import (
     CloneStateChanged,

@@ -31,10 +31,12 @@ from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.members.network_identity import AddressSpace
 from weave.mesh.peers import Decoder, LocalPeer, MeshConfig
 from weave.model.names import PeerName
-from weave.net import Datapath, features_of, has_tap
+from weave.net.crypt.candidates import features_of
+from weave.net.datapath import Datapath
+from weave.net.sleeve.io.tap import has_tap
 
 if TYPE_CHECKING:
-    from weave.net import SecureLinks
+    from weave.net.crypt.service import SecureLinks
 
 
 def gossip_decoders_by_channel(local_peer: PeerName) -> Mapping[str, Decoder]:

@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from weave.api.report import DnsRecordReport, EndpointReport
 from weave.controllers.containers.endpoints import endpoint_to_report
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 MAX_REVISIONS = 4
 """The number of endpoint lists that are kept. Requests of other clients add revisions between two long polls."""

@@ -64,8 +64,8 @@ from weave.controllers.presence.prober import PresenceProber
 from weave.controllers.report_rows import EndpointRowCache
 from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
+from weave.dns.record_store import RecordStore
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.core import IpamCore
 from weave.mesh.dialing.dial_address import normalize_address
@@ -76,15 +76,19 @@ from weave.mesh.inter_cluster import InterClusterService
 from weave.mesh.service import MeshService, MeshServiceConfig
 from weave.model.addresses import IPAddress, IPInterface, parse_host_ip
 from weave.model.names import PeerName
-from weave.net import Datapath, Endpoint, SleeveClient, VxlanProber, has_tap
+from weave.net.datapath import Datapath
 from weave.net.host.namespace import OWN
+from weave.net.model import Endpoint
+from weave.net.sleeve.control.client import SleeveClient
+from weave.net.sleeve.io.tap import has_tap
+from weave.net.vxlan_probe.prober import VxlanProber
 from weave.nft.admission import has_policy_table
 from weave.system.boot_id import read_boot_id
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectRoutingController
-    from weave.net import SecureLinks
+    from weave.net.crypt.service import SecureLinks
 
 KEYS_KIND = "keys"
 """Message kind of the key exchange for encrypted links."""

@@ -67,8 +67,8 @@ from weave.mesh.service import MeshService
 from weave.model.addresses import split_destination
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.names import PeerName
-from weave.net import Datapath, DatapathConfig
-from weave.net.model import DIRECT_DEVICE
+from weave.net.datapath import Datapath
+from weave.net.model import DIRECT_DEVICE, DatapathConfig
 from weave.system.recent import CachedResult
 from weave.wire import Plain, WireError
 

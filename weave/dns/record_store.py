@@ -225,10 +225,10 @@ class RecordStore:
             self.own_names = names
             self._advance_generation()
 
-    def serve_names(self, services: Mapping[str, Sequence[IPAddress]]) -> None:
-        """Replace the names and IPs of all services, for backward compatibility."""
-        for name in sorted({*self._entries_by_service, *services}):
-            self.set_service_ips(name, services.get(name, ()))
+    def clear_services(self) -> None:
+        """Remove the names and IPs of all services."""
+        for name in sorted(self._entries_by_service):
+            self.set_service_ips(name, ())
 
     def set_service_ips(self, name: str, addresses: Sequence[IPAddress], *, is_fallback: bool = False) -> None:
         """Set the IPs to which a service name resolves. An empty list removes the name.
@@ -625,14 +625,6 @@ class RecordStore:
     def soa(self) -> bytes:
         """Return the SOA RDATA that all local zones share. The serial increases with each record change."""
         return self._soa_mname_and_rname + _SOA_TIMERS.pack(self.generation & 0xFFFFFFFF, 3600, 600, 86400, self.ttl)
-
-    # Backward-compatible aliases.
-    cluster_changed = kubernetes_services_changed
-    joined_changed = joined_clusters_changed
-    in_networks = resolve_in_networks
-    serve_at = set_nameserver_ips
-    serve_name = set_service_ips
-    single_label = lookup_single_label
 
     def _ptr_names(self, reverse: Labels) -> set[str]:
         entries = [entry for _, entry in self._reachable_entries(reverse)]

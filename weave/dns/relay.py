@@ -156,9 +156,9 @@ class _ReplyParser:
         """Parse one resource record and return its end offset. Discard the OPT record and any later records."""
         start = self._offset
         fixed = self._skip_name(start)
-        length: int
         rtype, _, ttl, length = _RECORD.unpack_from(self._data, fixed)
-        self._offset = fixed + _RECORD.size + length
+        end: int = fixed + _RECORD.size + length
+        self._offset = end
         if rtype == rtypes.OPT:
             self._opt_offset = start if self._opt_offset is None else self._opt_offset
             self._extended_rcode = ttl >> 24
@@ -170,7 +170,7 @@ class _ReplyParser:
             if rtype == rtypes.SOA and length > _SOA_TIMERS_BYTES:
                 minimum = int.from_bytes(self._data[self._offset - 4 : self._offset])
                 self._negative_ttl_s = min(ttl, minimum, MAX_NEGATIVE_CACHED_S)
-        return self._offset
+        return end
 
     def _skip_name(self, offset: int) -> int:
         while length := self._data[offset]:

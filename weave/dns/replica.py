@@ -204,7 +204,7 @@ class StoreReplica:
         addresses: dict[str, list[IPAddress]] = {}
         for fqdn, packed, _ in sorted(rows):
             addresses.setdefault(fqdn, []).append(ip_address(packed))
-        self.store.serve_names({})
+        self.store.clear_services()
         for fqdn, service_ips in addresses.items():
             self.store.set_service_ips(fqdn, service_ips, is_fallback=fqdn in fallback_names)
 

@@ -168,10 +168,6 @@ class DnsServer:
                 await self._addresses_changed.wait()
                 self._apply_listen_addresses(nursery)
 
-    # Backward-compatible aliases.
-    bound = bound_addresses
-    set_rewritten = set_port_redirected
-
     def _apply_listen_addresses(self, nursery: trio.Nursery) -> None:
         """Reconcile the running listeners with the desired listen addresses."""
         self._addresses_changed = trio.Event()

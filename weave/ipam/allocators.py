@@ -227,21 +227,6 @@ class Allocators:
         for service in self._ipam_by_ip_version.values():
             service.set_clone_running(has_clone)
 
-    # The names of earlier releases.
-    surrender = hand_over
-    doubt = resync
-    keep_apart = set_exclusions
-    expect_nobody = assume_standalone
-    clone_seen = set_clone_running
-    entries_changed = gossip_entries_changed
-    message = handle_unicast
-    others_use = set_remotely_used_addresses
-    outdated = mark_state_outdated
-    own_blocks = owned_blocks
-    reserve_one = reserve_specific_ip
-    takeover = take_over_ranges
-    targets_changed = configured_peers_changed
-
     def _ipam_for_ip_version(self, family: int) -> IpamService:
         service = self._ipam_by_ip_version.get(family)
         if service is None:

@@ -298,13 +298,6 @@ class IpamCore(IpamStatus):
             self._ring_member.leave(request, now)
         return self._collect_effects(now)
 
-    # The names of earlier releases.
-    surrender = hand_over
-    doubt = resync
-    keep_apart = set_exclusions
-    expect_nobody = assume_standalone
-    take_back = roll_back
-
     def _run_request(self, request: int, action: Callable[[], None], now: float) -> list[Effect]:
         try:
             action()
@@ -401,11 +394,6 @@ class IpamCore(IpamStatus):
             return []
         self._ring_member.handle_unicast(source, payload, now)
         return self._collect_effects(now)
-
-    # Backward-compatible aliases.
-    message = handle_unicast
-    others_use = record_remotely_used_ips
-    outdated = mark_state_file_stale
 
     def _may_reveal_competing_ring(self, peer: PeerName, entry: AnyEntry, now: float) -> bool:
         """Return whether a gossip entry may reveal a competing IPAM ring.

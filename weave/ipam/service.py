@@ -254,19 +254,6 @@ class IpamService:
         """Set whether a clone (another machine with this peer's key) is running."""
         self._dispatch(lambda core, now: core.clone_seen(has_clone, now))
 
-    # The names of earlier releases.
-    surrender = hand_over
-    doubt = resync
-    keep_apart = set_exclusions
-    expect_nobody = assume_standalone
-    clone_seen = set_clone_running
-    entries_changed = gossip_entries_changed
-    message = handle_message
-    others_use = record_remotely_used_ips
-    outdated = mark_state_file_stale
-    reserve_one = reserve_specific_address
-    takeover = take_over_ranges
-
     # --- calling the core ------------------------------------------------------------------------------------------
 
     def _require_core(self) -> IpamCore:

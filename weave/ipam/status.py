@@ -105,10 +105,6 @@ class IpamStatus:
             if (allocation := self.space.allocation(address)) is not None
         }
 
-    def is_losing(self) -> bool:
-        """Return `is_superseded`, for backward compatibility."""
-        return self.is_superseded
-
     def format_peer(self, peer: PeerName) -> str:
         """Format a peer for messages: `nickname (name)`, or only the name if the nickname is unknown."""
         nickname = self.nicknames.get(peer)
@@ -156,10 +152,6 @@ class IpamStatus:
                 sorted(self.nicknames.get(peer) or peer for peer in self._peers_yet_to_reply() & self.reachable)
             ),
         )
-
-    # Backward-compatible aliases.
-    name = format_peer
-    own_blocks = owned_blocks
 
     def _peers_yet_to_reply(self) -> set[PeerName]:
         """Return the peers that have not answered a request for free addresses."""

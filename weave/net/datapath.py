@@ -625,29 +625,6 @@ class Datapath:
             "neighbours": len(actual.neighbours),
         }
 
-    # Backward-compatible aliases
-    damage = wait_for_drift
-    tend = run
-    way_to = next_hop
-    ask_for_members = send_membership_queries
-    conceal = unexpose
-    decide = plan_interface
-    end_direct_links = remove_direct_links
-    adopted_sleeve = adopted_endpoints_via_sleeve
-    inherited_sleeve = adopted_endpoints_via_sleeve
-    inherited = adopted
-    direct_links = create_direct_links
-    hindrance = device_error
-    host_end = host_veth_name_and_mac
-    keep_sources = set_preserve_client_ips
-    masquerade_after = restore_table_before_snat
-    members_changed = wait_for_membership_change
-    query_members = send_membership_queries
-    restore_exposed = restore_exposed_addresses
-    routes_into = overlapping_routes
-    set_egress_subnets = set_vip_subnets
-    shape = limit_bandwidth
-
     async def _update_local_neighbours(self) -> None:
         registry = self._veth_pairs.registry
         await self._overlay.set_local_macs_and_ips(

@@ -92,8 +92,6 @@ class DatapathConfig:
         """Names of weave's devices, without veth pairs."""
         return *self.tunnel_device_names.values(), WIREGUARD_DEVICE, DIRECT_DEVICE, self.bridge
 
-    tunnels = tunnel_device_names  # backward-compatible alias
-
 
 @dataclass(frozen=True, slots=True)
 class Remote:

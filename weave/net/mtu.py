@@ -65,10 +65,6 @@ class SegmentMtu:
             return f"{name} supports only {supported}, which is too low: large packets do not reach it"
         return f"{name} supports no larger MTU; this host supports {self.own}"
 
-    # Backward-compatible aliases.
-    hear = update
-    words = explain
-
 
 def read_claim(value: object) -> int | None:
     """Decode the MTU that a peer announces; None if it is missing or invalid."""

@@ -61,7 +61,6 @@ QUERIES = {
     4: TableName("ip", "weave_names", TableOwner.CONTAINER),
     6: TableName("ip6", "weave_names", TableOwner.CONTAINER),
 }
-REDIRECT = TableName("ip", "weave_redirect", TableOwner.CONTAINER)
 SERVICES = TableName("inet", "weave_services")
 """The table also exists in the network namespace of each container, and is deleted with that namespace."""
 INBOUND = TableName("inet", "weave_inbound")
@@ -252,17 +251,10 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     ),
     "ip6 prerouting": (BaseChain(RELAYS[6], "relay", -140), BaseChain(RELAYS[6], "forward_errors", -80)),
     # packets that a Docker or Podman container sends
-    "ip output": (
-        BaseChain(QUERIES[4], "queries", -300),
-        BaseChain(REDIRECT, "queries", -100, "nat"),
-        BaseChain(EGRESS_REROUTE, "mark_outbound", -50, "route"),
-    ),
+    "ip output": (BaseChain(QUERIES[4], "queries", -300), BaseChain(EGRESS_REROUTE, "mark_outbound", -50, "route")),
     "ip input": (BaseChain(QUERIES[4], "block_resolver", -300), BaseChain(EGRESS_REROUTE, "clamp_mss", -150)),
     "ip6 output": (BaseChain(QUERIES[6], "queries", -300),),
-    "ip postrouting": (
-        BaseChain(EGRESS_REROUTE, "snat_outbound", 90, "nat"),
-        BaseChain(REDIRECT, "source", 100, "nat"),
-    ),
+    "ip postrouting": (BaseChain(EGRESS_REROUTE, "snat_outbound", 90, "nat"),),
 }
 """The chains at each hook, in the order in which the kernel calls them. The order of equal priorities is undefined."""
 

@@ -17,12 +17,11 @@ import trio
 from store import Store
 from weave.config.range_overlaps import check_no_host_ip_in_range, check_no_route_overlap
 from weave.config.settings import Settings
-from weave.ipam import ConsensusMode
-from weave.ipam.bootstrap.modes import RejoinMode
+from weave.ipam.bootstrap.modes import ConsensusMode, RejoinMode
 from weave.ipam.encoding.rows import table_names
 from weave.mesh.dialing.dial_address import normalize_address, split_address
 from weave.model.addresses import IPAddress, IPNetwork, ip_address
-from weave.net import ForeignRoute
+from weave.net.model import ForeignRoute
 
 RESOLVE_S = 3.0
 """How long the start waits for a name server. A name that is not resolved by then counts as another host."""

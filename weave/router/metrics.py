@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 from weave.api.samples import Sample, SampleKind
 from weave.mesh.service import MeshService
-from weave.net import Datapath, SleeveClient
+from weave.net.datapath import Datapath
+from weave.net.sleeve.control.client import SleeveClient
 
 KERNEL = {
     "attached_total": "Containers attached to the bridge.",

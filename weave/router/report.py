@@ -33,7 +33,8 @@ from weave.config.settings import Settings
 from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.underlay import LinkDecision
 from weave.controllers.presence.view import Presence
-from weave.dns import DnsServer, RecordStore
+from weave.dns.record_store import RecordStore
+from weave.dns.server import DnsServer
 from weave.ipam.views import IpamView
 from weave.mesh.dialing.attempts import DialTargetView
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
@@ -43,11 +44,13 @@ from weave.model.addresses import join_host_port
 from weave.model.clusters import CLUSTER
 from weave.model.connection_failures import ConnectionFailure
 from weave.model.names import PeerName
-from weave.net import Datapath, PeerStatus, SegmentMtu
+from weave.net.datapath import Datapath
+from weave.net.mtu import SegmentMtu
+from weave.net.sleeve.model import PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 
 if TYPE_CHECKING:
-    from weave.net import TunnelQuality
+    from weave.net.crypt.effects import TunnelQuality
 
 REFUSAL_SHOWN_S = 120.0
 """How long a refused inbound connection is shown in `weave status connections`."""

@@ -43,8 +43,11 @@ from weave.features.traffic.vip.reverse_path import remove_rp_filter_rules
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.model.names import PeerName
-from weave.net import Datapath, DatapathConfig, VxlanProber, end_sleeve
 from weave.net.crypt.leftovers import may_have_encrypted_links
+from weave.net.datapath import Datapath
+from weave.net.model import DatapathConfig
+from weave.net.sleeve.control.client import end_sleeve
+from weave.net.vxlan_probe.prober import VxlanProber
 from weave.net.weave_net.detection import require_weave_net_stopped
 from weave.nft.hooks import TableOwner, tables_owned_by
 from weave.nft.runner import remove
@@ -58,7 +61,8 @@ from weave.system.commands import run_program
 from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
 
 if TYPE_CHECKING:
-    from weave.net import KernelCapabilities, SecureLinks
+    from weave.net.crypt.candidates import KernelCapabilities
+    from weave.net.crypt.service import SecureLinks
 
 log = logging.getLogger("weave.router")
 
@@ -123,7 +127,7 @@ async def _remove_kernel_state(
 
 async def _remove_encrypted_links(config: DatapathConfig) -> None:
     if may_have_encrypted_links():
-        from weave.net import wipe_links
+        from weave.net.crypt.cleanup import wipe_links
 
         await wipe_links(config)
 
@@ -246,7 +250,7 @@ class Router:
         """Probe the kernel's encryption support; return None if no password is set or VXLAN is disabled."""
         if not self._settings.passwords or self._settings.no_vxlan:
             return None
-        from weave.net import probe_kernel
+        from weave.net.crypt.capability import probe_kernel
 
         return probe_kernel()
 
@@ -317,7 +321,7 @@ def _open_secure_links(
     capabilities: "KernelCapabilities",
 ) -> AbstractAsyncContextManager["SecureLinks"]:
     """Return the context manager that sets up the encrypted kernel tunnels and yields their `SecureLinks`."""
-    from weave.net import CryptConfig, SecureLinks
+    from weave.net.crypt.service import CryptConfig, SecureLinks
 
     return SecureLinks.open(
         CryptConfig(

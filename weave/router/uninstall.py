@@ -11,8 +11,8 @@ import trio
 from weave.config.settings import PLACEHOLDER_PEER
 from weave.errors import WeaveError
 from weave.features.traffic.vip.lan import end_vip_lease
-from weave.net import DatapathConfig
 from weave.net.host_firewall.service import HostFirewall
+from weave.net.model import DatapathConfig
 from weave.net.repairs import DriftRepairLog
 from weave.netlink.connection import Netlink
 from weave.nft.hooks import HOST_PORTS, VIP_DNAT

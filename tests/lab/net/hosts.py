@@ -26,9 +26,8 @@ from weave.lab.probes import wait_for
 from weave.lab.userns import UNPRIVILEGED, is_privileged
 from weave.model.addresses import IPAddress, parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import AttachRequest, DatapathConfig, Endpoint, Remote
 from weave.net.host.namespace import new_namespace
-from weave.net.model import Attachment
+from weave.net.model import Attachment, AttachRequest, DatapathConfig, Endpoint, Remote
 
 LAB = [pytest.mark.lab, pytest.mark.skipif(not is_privileged(), reason=UNPRIVILEGED)]
 DEADLINE_S = 20

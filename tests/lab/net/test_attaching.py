@@ -17,9 +17,10 @@ import trio.testing
 from tests.lab.addresses import list_pending_addresses
 from weave.errors import EnvironmentFailure, LocalError
 from weave.model.addresses import parse_ip_interface
-from weave.net import AssignedAddresses, Datapath, limits
+from weave.net import limits
 from weave.net.containers import veth
-from weave.net.model import Attachment, Route
+from weave.net.datapath import Datapath
+from weave.net.model import AssignedAddresses, Attachment, Route
 from weave.netlink.connection import Netlink, NetlinkFailure
 
 from .hosts import DEADLINE_S, LAB, Host, Place, Underlay, eventually, request, underlay

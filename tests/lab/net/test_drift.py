@@ -4,7 +4,7 @@ import shlex
 
 import trio
 
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.net.naming import host_veth_name
 
 from .hosts import LAB, request, underlay

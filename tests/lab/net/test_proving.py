@@ -5,9 +5,10 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from weave.net import Datapath, VxlanProber
 from weave.net.crypt.probing import LARGE_DROPPED
+from weave.net.datapath import Datapath
 from weave.net.vxlan_probe.core import VxlanPath
+from weave.net.vxlan_probe.prober import VxlanProber
 
 from .hosts import LAB, eventually, underlay
 

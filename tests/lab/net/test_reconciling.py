@@ -18,8 +18,9 @@ import trio
 
 from tests.scripts import read_script
 from weave.errors import EnvironmentFailure
-from weave.net import Datapath, DatapathConfig, Endpoint, Remote
+from weave.net.datapath import Datapath
 from weave.net.host.namespace import run_in_netns
+from weave.net.model import DatapathConfig, Endpoint, Remote
 from weave.net.sleeve.io import tap
 from weave.netlink.constants import NTF_EXT_LEARNED, NUD_NOARP, NUD_PERMANENT, RTM_DELNEIGH, RTM_NEWNEIGH
 from weave.nft import runner as nft

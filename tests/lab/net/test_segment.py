@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from weave.lab.probes import CAPTURE_READS_S
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 
 from .hosts import LAB, Host, Place, Underlay, eventually, output_with, request, underlay
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from weave.controllers.networks import isolation_ruleset
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.net.firewall.tables import nftables_for_netns
 from weave.netlink.nftables import get_generation, read_generation
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION

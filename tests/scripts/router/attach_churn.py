@@ -7,7 +7,8 @@ from pathlib import Path
 import trio
 
 from weave.model.names import PeerName
-from weave.net import AttachRequest, Datapath, DatapathConfig
+from weave.net.datapath import Datapath
+from weave.net.model import AttachRequest, DatapathConfig
 
 host, inside = int(sys.argv[1]), Path(f"/proc/self/fd/{sys.argv[2]}")
 

@@ -49,8 +49,8 @@ from weave.features.flows.probes import ProbeLog
 from weave.features.traffic.services import findings as services
 from weave.model.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.model.networks import NetworkMap
-from weave.net import ContainerLinkState, NextHop
 from weave.net.host.bridges import HostBridges
+from weave.net.model import ContainerLinkState, NextHop
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 from weave.wire import pack, unpack
 

@@ -51,7 +51,7 @@ from weave.controllers.lww import VersionedValue
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.errors import DiskFull
 from weave.features.clusters.exports.findings import explain_missing_backends
 from weave.features.clusters.findings import explain_isolated_client_subnet
@@ -82,7 +82,7 @@ from weave.mesh.views import PeerView
 from weave.model.addresses import ip_address, ip_interface, ip_network
 from weave.model.names import PeerName
 from weave.model.runtime_containers import ContainerDetails
-from weave.net import Endpoint, ForeignRoute
+from weave.net.model import Endpoint, ForeignRoute
 from weave.netlink.replies import Address
 from weave.nft import conntrack, managed
 from weave.router.components import _core_components

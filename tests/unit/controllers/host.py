@@ -30,13 +30,15 @@ from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.runtime_table import RuntimeTable
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.errors import EnvironmentFailure
 from weave.hooks import AsyncHook
-from weave.ipam import Allocators, IpamService, SeedMode
+from weave.ipam.allocators import Allocators
+from weave.ipam.bootstrap.modes import SeedMode
+from weave.ipam.service import IpamService
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.model.names import PeerName
-from weave.net import Attachment, AttachRequest, BridgeState, ContainerLinkState, Endpoint
+from weave.net.model import Attachment, AttachRequest, BridgeState, ContainerLinkState, Endpoint
 
 ME = PeerName("02:00:00:00:00:01")
 RANGE = ip_network("10.32.0.0/24")

@@ -9,7 +9,7 @@ from weave.controllers.containers.endpoints import MAX_ADDRESSES, encode_endpoin
 from weave.controllers.mesh_config import gossip_decoders_by_channel
 from weave.errors import LocalError
 from weave.mesh.peers import MeshConfig
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 CONFIG = MeshConfig(decoders_by_channel=gossip_decoders_by_channel(name(1)))
 

@@ -41,7 +41,7 @@ from weave.diagnosis.status import EgressIp, parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import PathKernelState, TraceContext, TracedFlow
 from weave.diagnosis.trace.steps import trace_steps
-from weave.net import Route
+from weave.net.model import Route
 from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save, parse_nft_ruleset
 
 

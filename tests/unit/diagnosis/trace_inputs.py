@@ -10,7 +10,7 @@ from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import ANY_FLOW, PathKernelState, TraceContext, TracedFlow
 from weave.diagnosis.trace.steps import trace_steps
-from weave.net import ContainerLinkState, NextHop
+from weave.net.model import ContainerLinkState, NextHop
 
 C1, C2 = "02:00:00:00:00:01", "02:00:00:00:00:02"
 INSIDE = ContainerLinkState(

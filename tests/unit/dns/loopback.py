@@ -17,7 +17,8 @@ import dns.rrset
 import trio
 
 from tests.unit.dns.support import small_catalogue
-from weave.dns import DnsConfig, DnsServer, RecordStore
+from weave.dns.record_store import RecordStore
+from weave.dns.server import DnsConfig, DnsServer
 
 SERVER = "127.0.0.2"
 UPSTREAMS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")

@@ -11,9 +11,10 @@ import pytest
 
 from tests.unit.dns.support import ME, OTHER, make_query, rcode, read, records, register, small_catalogue
 from weave.defaults import EXTERN_OWNER_ID
-from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.dns.answer import ContainerView
+from weave.dns.record_store import RecordStore
 from weave.dns.responder import Responder
+from weave.dns.server import DnsConfig, DnsServer
 from weave.model.addresses import IPAddress
 
 ISOLATED_SUBNETS = {"shop_front": ip_network("10.40.1.0/24"), "shop_back": ip_network("10.40.2.0/24")}

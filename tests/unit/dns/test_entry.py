@@ -5,8 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave import wire
-from weave.dns import NameEntry, decode_name_entry, encode_name_entry
-from weave.dns.entry import _derive_entry_key, validate_dns_record
+from weave.dns.entry import NameEntry, _derive_entry_key, decode_name_entry, encode_name_entry, validate_dns_record
 from weave.errors import LocalError
 from weave.wire import WireError
 

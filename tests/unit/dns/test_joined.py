@@ -5,9 +5,11 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.dns.support import GONE, ME, OTHER, intercept, make_query, rcode, read, register
-from weave.dns import NameEntry, RecordStore, rtypes
+from weave.dns import rtypes
+from weave.dns.entry import NameEntry
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of, labels_to_wire, reverse_name_of
+from weave.dns.record_store import RecordStore
 from weave.dns.responder import Responder
 from weave.model.networks import COMMON
 

@@ -5,9 +5,9 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.dns.support import OTHER, intercept, make_query, rcode, read, records, replicate, small_catalogue
-from weave.dns import RecordStore
 from weave.dns.labels import labels_of
 from weave.dns.own_domains import qualify_own_name
+from weave.dns.record_store import RecordStore
 from weave.dns.responder import Responder
 from weave.errors import LocalError
 from weave.model.addresses import ip_network

@@ -6,9 +6,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from tests.unit.dns.support import GONE, ME, OTHER, RANGES, register, small_catalogue
-from weave.dns import NameEntry, RecordStore, encode_name_entry, rtypes
+from weave.dns import rtypes
+from weave.dns.entry import NameEntry, encode_name_entry
 from weave.dns.finding import LookupOutcome, LookupResult
 from weave.dns.labels import labels_of, reverse_name_of
+from weave.dns.record_store import RecordStore
 from weave.errors import LocalError
 from weave.model.names import PeerName
 

@@ -7,11 +7,13 @@ import dns.rcode
 import pytest
 
 from tests.unit.dns.support import GONE, ME, OTHER, intercept, make_query, read, records, register, small_catalogue
-from weave.dns import NameEntry, RecordStore, rtypes
+from weave.dns import rtypes
 from weave.dns.answer import ContainerView, answer_query
 from weave.dns.cluster.services import ClusterService
 from weave.dns.cluster.zone import ClusterZone
+from weave.dns.entry import NameEntry
 from weave.dns.message import parse_query
+from weave.dns.record_store import RecordStore
 from weave.dns.replica import StoreReplica, export_rows, export_settings
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap

@@ -14,9 +14,10 @@ from trio.testing import MockClock
 
 from tests.unit.dns.loopback import SERVER, Served, address_reply, running_server, until
 from tests.unit.dns.support import ME, has_flag, make_query, rcode, records, register, small_catalogue
-from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.dns.limits import BIND_RETRY_MAX_S, UDP_BURST
 from weave.dns.listen_address import DnsListener, ListenSockets, bind
+from weave.dns.record_store import RecordStore
+from weave.dns.server import DnsConfig, DnsServer
 
 
 async def send_framed(stream: trio.SocketStream, *queries: dns.message.Message) -> None:

@@ -14,7 +14,7 @@ import pytest
 from tests.unit.docs.test_docs import REFERENCE, ROOT
 from weave.controllers.presence.observations import BOOT_FEATURE
 from weave.mesh.members import removal
-from weave.net import TunnelSupport, features_of
+from weave.net.crypt.candidates import TunnelSupport, features_of
 from weave.router.metrics import KERNEL
 
 METRIC = re.compile(r'(?:Sample|HistogramMetric|_gauge|_counter)\(\s*"(weave_\w+)"')

@@ -12,7 +12,10 @@ from trio.testing import MockClock
 from store import MemoryStore
 from tests.unit.ipam.cluster import peer
 from weave.errors import LocalError
-from weave.ipam import AddressNotHeld, Allocators, IpamService, SeedMode
+from weave.ipam.allocators import Allocators
+from weave.ipam.bootstrap.modes import SeedMode
+from weave.ipam.errors import AddressNotHeld
+from weave.ipam.service import IpamService
 
 V4, V6 = ip_network("10.32.0.0/24"), ip_network("fd00:32::/64")
 NARROW = ip_network("fd00:32::100/120")

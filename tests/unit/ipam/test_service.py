@@ -14,8 +14,9 @@ from store import MemoryStore
 from store.changes import Change
 from tests.unit.ipam.cluster import peer
 from weave.errors import DiskFull, EnvironmentFailure, LocalError
-from weave.ipam import AddressNotHeld, AddressTaken, InitMode, IpamService, SeedMode
-from weave.ipam.service import FULL_RETRY_S
+from weave.ipam.bootstrap.modes import InitMode, SeedMode
+from weave.ipam.errors import AddressNotHeld, AddressTaken
+from weave.ipam.service import FULL_RETRY_S, IpamService
 from weave.model.names import PeerName
 
 RANGE = ip_network("10.32.0.0/24")

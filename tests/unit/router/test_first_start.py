@@ -12,11 +12,10 @@ from store.changes import Put
 from weave.config.settings import parse_settings
 from weave.controllers.containers.range_watch import diverts_container_traffic
 from weave.errors import LocalError
-from weave.ipam import ConsensusMode
-from weave.ipam.bootstrap.modes import RejoinMode
+from weave.ipam.bootstrap.modes import ConsensusMode, RejoinMode
 from weave.ipam.encoding.rows import table_names
 from weave.model.addresses import ip_interface
-from weave.net import ForeignRoute
+from weave.net.model import ForeignRoute
 from weave.router import first_start
 
 OWN = {ip_address("192.0.2.1"): "eth0", ip_address("127.0.0.1"): "lo"}

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultInterface, ResultRoute
 from weave.model.addresses import IPInterface
-from weave.net import ContainerLinkState
+from weave.net.model import ContainerLinkState
 from weave.netlink.constants import RT_TABLE_MAIN
 
 

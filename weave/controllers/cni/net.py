@@ -35,7 +35,8 @@ from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.model.labels import Labels
 from weave.model.policy_labels import encode_policy_labels, override_labels
-from weave.net import BandwidthLimit, Datapath
+from weave.net.containers.shaping import BandwidthLimit
+from weave.net.datapath import Datapath
 
 log = logging.getLogger("weave.cni")
 

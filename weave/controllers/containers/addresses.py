@@ -17,9 +17,12 @@ from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.defaults import EXTERN_OWNER_ID
 from weave.errors import LocalError, WeaveError
 from weave.hooks import AsyncHook, Hook, QueryHook
-from weave.ipam import AddressNotHeld, AddressTaken, Allocators, Reservation
+from weave.ipam.allocators import Allocators
+from weave.ipam.errors import AddressNotHeld, AddressTaken
+from weave.ipam.service import Reservation
 from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
-from weave.net import AttachRequest, Datapath, Route
+from weave.net.datapath import Datapath
+from weave.net.model import AttachRequest, Route
 
 EXPOSE_OWNER_ID = "weave:expose"
 """The IPAM owner of the bridge's addresses, as in Weave Net."""

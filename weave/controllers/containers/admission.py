@@ -13,7 +13,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 
 log = logging.getLogger("weave.admission")
 

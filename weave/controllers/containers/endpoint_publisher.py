@@ -15,7 +15,7 @@ from weave.errors import LocalError
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.announce")

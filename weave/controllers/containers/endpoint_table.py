@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 
 class EndpointTable:

@@ -9,7 +9,7 @@ from weave.mesh import channels
 from weave.model.addresses import mac_bytes
 from weave.model.labels import check_labels
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.schema import IP_INTERFACE, TEXT, Codec, Key, Record, list_of, map_of, sort_map, text
 from weave.wire import WireError, expect_bytes, unpack
 

@@ -34,10 +34,11 @@ from weave.controllers.containers.rollback import rollback_on_error
 from weave.controllers.stored_table import InvalidRow, StoredTable
 from weave.errors import EnvironmentFailure, LocalError
 from weave.hooks import Hook, QueryHook
-from weave.ipam import Reservation
+from weave.ipam.service import Reservation
 from weave.logs import fields
 from weave.model.addresses import IPInterface, IPNetwork, parse_ip_interface, strip_zone_id
-from weave.net import Datapath, Endpoint
+from weave.net.datapath import Datapath
+from weave.net.model import Endpoint
 from weave.wire import expect_bool, expect_map, pack, unpack
 
 log = logging.getLogger("weave.exposure")

@@ -39,14 +39,15 @@ from weave.controllers.containers.recovery import ContainerRecovery
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.rollback import rollback_on_error, shield_from_cancellation
 from weave.controllers.runtime_table import RuntimeTable
-from weave.ipam import Reservation
+from weave.ipam.service import Reservation
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.labels import LABELS_UNKNOWN, Labels
 from weave.model.policy_labels import override_labels
 from weave.model.withheld_labels import check_container_labels
-from weave.net import Attachment as KernelAttachment
-from weave.net import AttachRequest, Datapath, Route, in_order
+from weave.net.datapath import Datapath
+from weave.net.model import Attachment as KernelAttachment
+from weave.net.model import AttachRequest, Route, in_order
 from weave.system.concurrency import run_concurrently
 from weave.system.reconciler import Reconciler
 

@@ -9,7 +9,8 @@ from collections.abc import Callable, Collection, Sequence
 import trio
 
 from weave.model.addresses import IPInterface, IPNetwork
-from weave.net import Datapath, ForeignRoute
+from weave.net.datapath import Datapath
+from weave.net.model import ForeignRoute
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.router")

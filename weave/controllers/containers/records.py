@@ -17,7 +17,7 @@ from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTabl
 from weave.model.addresses import parse_address, parse_ip_interface, strip_zone_id
 from weave.model.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.model.withheld_labels import withhold_labels
-from weave.net import AssignedAddresses, Endpoint
+from weave.net.model import AssignedAddresses, Endpoint
 from weave.schema import TEXT, Record, lenient, list_of, map_of
 from weave.wire import expect_map, unpack
 

@@ -31,13 +31,13 @@ from weave.controllers.containers.records import (
 )
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
-from weave.ipam import Reservation
+from weave.ipam.service import Reservation
 from weave.logs import fields
 from weave.model.addresses import IPInterface
 from weave.model.labels import LABELS_UNKNOWN
 from weave.model.withheld_labels import traefik_keys
-from weave.net import Attachment as KernelAttachment
-from weave.net import Datapath
+from weave.net.datapath import Datapath
+from weave.net.model import Attachment as KernelAttachment
 
 log = logging.getLogger("weave.containers")
 

@@ -15,7 +15,7 @@ from weave.errors import RemoteError
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 Announced = list[tuple[IPAddress, frozenset[PeerName]]]
 """Addresses, each with the peers that announce an endpoint with it; the set is empty after the last withdrawal."""

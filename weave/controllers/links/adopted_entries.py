@@ -14,7 +14,7 @@ from weave.controllers.links.underlay import LinkDecision
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.names import PeerName
-from weave.net import Endpoint, Remote
+from weave.net.model import Endpoint, Remote
 
 ANNOUNCE_S = 5.0
 """How long a newly connected peer has to announce its endpoints. It takes a few round trips."""

@@ -17,7 +17,9 @@ from weave.controllers.links.underlay import LinkDecision
 from weave.mesh.views import PeerView
 from weave.model.addresses import IPNetwork, ip_network
 from weave.model.names import PeerName
-from weave.net import DirectLinks, DirectPeer, Endpoint
+from weave.net.direct.lan import DirectPeer
+from weave.net.direct.service import DirectLinks
+from weave.net.model import Endpoint
 from weave.wire import Plain
 
 DIRECT = "direct"
@@ -101,7 +103,7 @@ class DirectRoutingController:
         }
         # After a restart, the inherited endpoints of a host that is not known yet have a placeholder for a peer name.
         known = [endpoint for endpoint in endpoints if endpoint.peer in views]
-        self.direct_links.want(
+        self.direct_links.set_peers(
             {name: outcome for name, outcome in candidates.items() if isinstance(outcome, DirectPeer)}, known, mtu
         )
 

@@ -34,23 +34,18 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import OBSERVED_ADDRESS
 from weave.model.addresses import IPAddress, IPNetwork, mac_bytes, parse_host_ip
 from weave.model.names import PeerName
-from weave.net import (
-    INNER_NETWORK,
-    Datapath,
-    Endpoint,
-    Remote,
-    SegmentMtu,
-    SleeveClient,
-    VxlanProber,
-    inner_address,
-    read_claim,
-    sleeve_psk,
-)
+from weave.net.crypt.keys import INNER_NETWORK, inner_address
+from weave.net.datapath import Datapath
+from weave.net.model import Endpoint, Remote
+from weave.net.mtu import SegmentMtu, read_claim
+from weave.net.sleeve.control.client import SleeveClient
+from weave.net.sleeve.protocol.keys import sleeve_psk
+from weave.net.vxlan_probe.prober import VxlanProber
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectRoutingController
-    from weave.net import SecureLinks
+    from weave.net.crypt.service import SecureLinks
 
 log = logging.getLogger("weave.links")
 

@@ -36,10 +36,17 @@ from weave.mesh.service import OBSERVED_ADDRESS, TRUSTS_LOCAL
 from weave.mesh.views import ConnectionView, PeerView
 from weave.model.addresses import IPAddress, ip_address, ip_network, parse_host_ip
 from weave.model.names import PeerName
-from weave.net import Datapath, Key, PeerConfig, SleeveClient, TunnelSupport, VxlanProber, VxlanWay, read_features
+from weave.net.crypt.candidates import TunnelSupport, read_features
+from weave.net.datapath import Datapath
+from weave.net.sleeve.control.client import SleeveClient
+from weave.net.sleeve.model import PeerConfig
+from weave.net.sleeve.protocol.wire import Key
+from weave.net.vxlan_probe.core import VxlanPath
+from weave.net.vxlan_probe.prober import VxlanProber
 
 if TYPE_CHECKING:
-    from weave.net import SecureLinks, TunnelPeer
+    from weave.net.crypt.peer import TunnelPeer
+    from weave.net.crypt.service import SecureLinks
 
 log = logging.getLogger("weave.links")
 T = TypeVar("T")
@@ -81,7 +88,7 @@ class LinkModeSelector:
         """The mode of the link to each reachable peer, and since when."""
         self.vxlan_unreachable_peers: dict[PeerName, IPAddress] = {}
         """Peers that plain VXLAN does not reach, with the addresses to which its probes go."""
-        self.vxlan_paths_to_probe: dict[PeerName, VxlanWay] = {}
+        self.vxlan_paths_to_probe: dict[PeerName, VxlanPath] = {}
         """The paths on which plain VXLAN must be probed."""
         self.alternate_vxlan_sources: set[IPAddress] = set()
         """The other IPs from which multihomed peers may send plain VXLAN and its probes."""
@@ -212,7 +219,7 @@ class LinkModeSelector:
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
         slow_s = max(pass_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
         to_prove = {
-            link.peer: VxlanWay(
+            link.peer: VxlanPath(
                 link.underlay_address,
                 self._mesh.is_reachable(link.peer),
                 link.peer in rtts,
@@ -269,7 +276,7 @@ class LinkModeSelector:
 
     def _tunnel_peer_config(self, peer: PeerUnderlay, link: LinkDecision) -> "TunnelPeer | None":
         """Return a peer's parameters for an encrypted tunnel; None if its public key or the route to it is unknown."""
-        from weave.net import TunnelPeer
+        from weave.net.crypt.peer import TunnelPeer
 
         identity = self._mesh.identity_of(peer.name)
         way = (

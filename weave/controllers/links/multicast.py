@@ -32,7 +32,9 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.model.names import PeerName
-from weave.net import Datapath, Mac, MulticastMembership, Receivers, is_pruned
+from weave.net.bridge.groups import MulticastMembership, Receivers, is_pruned
+from weave.net.datapath import Datapath
+from weave.net.model import Mac
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError, pack
 

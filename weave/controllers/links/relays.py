@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from math import inf
 
 from weave.model.names import PeerName
-from weave.net import PeerStatus
+from weave.net.sleeve.model import PeerStatus
 
 KIND = "standby"
 """Kind of the unicast message that requests a session. It has no content."""

@@ -19,7 +19,11 @@ from weave.controllers.links.wan import WanLinks
 from weave.controllers.peer_state import LocalPeerState
 from weave.model.addresses import mac_bytes
 from weave.model.names import PeerName
-from weave.net import Datapath, DatapathConfig, Endpoint, Keys, Remote, SleeveClient, SleeveConfig, sleeve_psk
+from weave.net.datapath import Datapath
+from weave.net.model import DatapathConfig, Endpoint, Remote
+from weave.net.sleeve.control.client import SleeveClient, SleeveConfig
+from weave.net.sleeve.control.messages import Keys
+from weave.net.sleeve.protocol.keys import sleeve_psk
 
 SLEEVE_UNUSED_S = 30.0
 """The sleeve process and its device are removed after this time without a peer. A flapping link keeps them."""

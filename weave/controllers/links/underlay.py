@@ -19,7 +19,7 @@ from weave.model.names import PeerName
 from weave.net.crypt.probing import LARGE_DROPPED, NEVER_ANSWERED, NO_LONGER_ANSWERED
 
 if TYPE_CHECKING:
-    from weave.net import SecureLink
+    from weave.net.crypt.effects import SecureLink
 
 
 @dataclass(frozen=True, slots=True)

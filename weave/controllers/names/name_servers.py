@@ -25,15 +25,16 @@ from weave.controllers.containers.endpoints import CHANNEL
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.presence.view import Hosts, Presence
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import DnsConfig, DnsServer, RecordStore
+from weave.dns.record_store import RecordStore
+from weave.dns.server import DnsConfig, DnsServer
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPInterface, ip_network
 from weave.model.names import PeerName
-from weave.net import Endpoint
 from weave.net.bridge.dns_address import DnsAddressManager
 from weave.net.bridge.dns_port import LISTEN_PORT, DnsPortRewriter
+from weave.net.model import Endpoint
 
 log = logging.getLogger("weave.router")
 

@@ -12,9 +12,9 @@ from store.changes import Change, Delete
 from weave.api.errors import FeatureDisabled
 from weave.controllers.component import Component
 from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
-from weave.dns import RecordStore
 from weave.dns.cluster.services import ClusterService, InvalidServiceJson, parse_service, parse_service_changes
 from weave.dns.cluster.zone import ClusterZone
+from weave.dns.record_store import RecordStore
 from weave.errors import LocalError
 from weave.logs import fields
 

@@ -14,7 +14,7 @@ from weave.api.services import ONE_OFF_LABEL
 from weave.model.addresses import IPNetwork
 from weave.model.labels import HAS_VOLUME, compose_service_of
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 REPLICAS_LABEL = "weave.replicas"
 """The number of hosts on which a Compose service with a volume is meant to run, or `any`."""

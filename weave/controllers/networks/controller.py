@@ -19,9 +19,9 @@ from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import DnsServer
+from weave.dns.server import DnsServer
 from weave.model.addresses import IPInterface, IPNetwork
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 
 class NetworkController:

@@ -18,16 +18,16 @@ from weave.controllers.networks.dns_process_client import DnsProcessFiles, end_d
 from weave.controllers.networks.dns_supervisor import DnsProcessSupervisor
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import CATCH_UP_S, InitialGossipSync
-from weave.dns import DnsServer
 from weave.dns.answer import ContainerView
 from weave.dns.limits import PEER_STATE_TIMEOUT_S
 from weave.dns.resolved_names import ResolvedIp
+from weave.dns.server import DnsServer
 from weave.errors import LocalError, WeaveError
 from weave.hooks import Hook, QueryHook
 from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.model.labels import COMPOSE_PROJECT
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 log = logging.getLogger("weave.networks")
 

@@ -19,8 +19,8 @@ from weave.controllers.networks.registry import HAS_SIBLING_SUBNETS, NetworkRegi
 from weave.controllers.synced import InitialGossipSync
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.model.networks import Siblings
-from weave.net import Datapath
 from weave.net.containers.namespace_state import NamespaceScope
+from weave.net.datapath import Datapath
 
 METRIC = 6786
 

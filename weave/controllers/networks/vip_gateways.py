@@ -27,7 +27,7 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.hooks import Hook
 from weave.model.addresses import IPAddress, IPNetwork, is_subnet_of
 from weave.model.networks import outermost_subnets
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.net.host import inspection, sysctl
 from weave.netlink.connection import Netlink
 from weave.netlink.replies import NetworkDevice

@@ -22,9 +22,11 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import mac_bytes
 from weave.model.names import PeerName
-from weave.net import Datapath, Endpoint, arp_ndp
+from weave.net import arp_ndp
 from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6
+from weave.net.datapath import Datapath
 from weave.net.host.uplink import LanNeighbour
+from weave.net.model import Endpoint
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, attach_filter
 
 log = logging.getLogger("weave.presence")

@@ -38,7 +38,7 @@ from weave.diagnosis.trace.path import PathKernelState, TracedFlow
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 
 T = TypeVar("T")

@@ -26,7 +26,7 @@ from weave.diagnosis.trace.endpoints import (
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
-from weave.net import ContainerLinkState, NextHop
+from weave.net.model import ContainerLinkState, NextHop
 from weave.nft.foreign.evaluator import TracedPacket
 
 VXLAN_PORT = 6784

@@ -24,8 +24,8 @@ from weave.diagnosis.trace.filters import packet_filter_steps
 from weave.diagnosis.trace.path import TraceContext
 from weave.diagnosis.trace.routes import route_steps, unassigned_address_step
 from weave.model.addresses import ip_network
-from weave.net import ContainerLinkState, NextHop
 from weave.net.bridge import dns_port
+from weave.net.model import ContainerLinkState, NextHop
 
 MAX_PORTS_SHOWN = 8
 

@@ -58,7 +58,7 @@ from weave.model.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION,
 from weave.model.connection_failures import FailureCode
 from weave.model.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.model.names import PeerName
-from weave.net import ForeignRoute
+from weave.net.model import ForeignRoute
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.clusters")

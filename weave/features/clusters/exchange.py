@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from weave.controllers.containers import endpoints, names
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.links import multicast
-from weave.dns import RecordStore
 from weave.dns.entry import decode_name_entry
+from weave.dns.record_store import RecordStore
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.inter_cluster import SHARED_CHANNELS

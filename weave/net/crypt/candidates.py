@@ -49,8 +49,6 @@ class KernelCapabilities:
             return limits.ESP_OVERHEAD + longer
         return limits.ESP_OVERHEAD if not self.esp4 else 0
 
-    overhead = max_encryption_overhead_bytes  # backward-compatible alias
-
 
 @dataclass(frozen=True, slots=True)
 class TunnelSupport:

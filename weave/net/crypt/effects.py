@@ -93,5 +93,3 @@ class SecureLink:
     def describe(self) -> str:
         """Return why each tunnel type that ranks above the peer's current tunnel is not in use, as one string."""
         return "; ".join(f"no {tunnel.link_mode}: {reason}" for tunnel, reason in self.reasons)
-
-    words = describe  # the name in earlier releases

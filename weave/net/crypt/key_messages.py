@@ -51,11 +51,6 @@ class UnderlayAddressPair:
         """Return whether the remote peer reports the same two IPs (`seen`), swapped. If so, the path has no NAT."""
         return seen is not None and (seen.own, seen.other) == (self.other, self.own)
 
-    fits = matches_remote_view  # backward-compatible alias
-
-
-Way = UnderlayAddressPair  # the name in earlier releases
-
 
 @dataclass(frozen=True, slots=True)
 class KeyExchangeParameters:

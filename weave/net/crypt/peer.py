@@ -58,8 +58,6 @@ class TunnelPeer:
         """Return the local and the remote underlay address of the link."""
         return self.way
 
-    pair = underlay_address_pair  # backward-compatible alias
-
 
 @dataclass(frozen=True, slots=True)
 class LocalTunnelConfig:

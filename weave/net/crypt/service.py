@@ -213,10 +213,6 @@ class SecureLinks:
         """Set the peers that need encrypted tunnels."""
         self._apply_effects(self._core.set_peers(counterparts, trio.current_time()))
 
-    # The names in earlier releases.
-    want = set_peers
-    way_to = address_pair
-
     async def reconcile(self, trusted: Iterable[IPAddress]) -> None:
         """Allow plain VXLAN only to the `trusted` addresses; wait until the nftables table is updated."""
         self._trusted_addresses = frozenset(trusted)
@@ -259,16 +255,6 @@ class SecureLinks:
                 nursery.start_soon(self._watch_xfrm_events, monitor)
             await nursery.start(self._vxlan_filter_table.run)
             task_status.started()
-
-    # Backward-compatible aliases.
-    accepted = accepted_vxlan_sources
-    adopted = adopted_vteps
-    inherited = adopted_vteps
-    message = handle_message
-    qualities = tunnel_qualities
-    remove_unknown = remove_leftover_tunnels
-    resize = set_segment_mtu
-    settle = reconcile
 
     # -- events -----------------------------------------------------------------------------------------------------
 

@@ -148,12 +148,6 @@ class DirectLinks:
         self._is_stopping = True
         self._renew_or_revoke_nft_lease([])
 
-    # Backward-compatible aliases.
-    want = set_peers
-    failure = host_wide_error
-    states = inactive_reasons
-    why_not = link_unused_reason
-
     # -- probes ---------------------------------------------------------------------------------------------------
 
     async def _receive_probes(self, receiver: socket.socket) -> None:

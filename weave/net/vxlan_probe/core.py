@@ -42,9 +42,6 @@ class VxlanPath:
     """The latency of messages outside VXLAN; extends the probe timeout for a busy router."""
 
 
-VxlanWay = VxlanPath  # the name in earlier releases
-
-
 class _VxlanPathState:
     def __init__(self, path: VxlanPath, monitor: TunnelMonitor, grace_period_start: float) -> None:
         self.path = path

@@ -71,10 +71,6 @@ class VxlanProber:
         self._core.mtu = mtu
         self._send_and_report_path_changes(self._core.set_paths(paths, trio.current_time()))
 
-    # The names in earlier releases.
-    doubt = mark_broken
-    want = set_paths
-
     @property
     def invalid_frame_count(self) -> int:
         """Return the number of received frames that were not a probe of a known peer."""

@@ -25,7 +25,7 @@ from weave.controllers.containers.remote_endpoints import (
 )
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 SHOP = "weave:service/shop"
 

@@ -16,7 +16,7 @@ from weave.errors import LocalError
 from weave.mesh.service import MeshService
 from weave.model.addresses import parse_ip_interface
 from weave.model.names import parse_peer_name
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 ME = parse_peer_name("7a:00:00:00:00:01")
 MAC, OTHER = "02:00:00:00:00:01", "02:00:00:00:00:02"

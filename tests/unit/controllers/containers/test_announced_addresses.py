@@ -5,7 +5,7 @@ from weave.controllers.containers.remote_endpoints import Announced, GossipedAdd
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.addresses import IPAddress, parse_address, parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 ONE, TWO = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 

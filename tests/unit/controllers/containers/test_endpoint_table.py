@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.model.addresses import parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 PEERS = [PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 4)]
 

@@ -8,7 +8,7 @@ from weave.controllers.containers.endpoints import decode_endpoint, encode_endpo
 from weave.errors import RemoteError
 from weave.model.addresses import parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.wire import pack
 
 OWNER = PeerName("02:00:00:00:00:01")

@@ -16,7 +16,7 @@ from weave.controllers.containers.exposure import GatewayPurpose
 from weave.errors import EnvironmentFailure, LocalError
 from weave.model.addresses import IPInterface, parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 OWN = parse_ip_interface("10.32.0.1/24")
 """The bridge's own address."""

@@ -20,7 +20,7 @@ from weave.controllers.containers.records import read_assigned_addresses
 from weave.errors import EnvironmentFailure, LocalError
 from weave.model.addresses import parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import AssignedAddresses, Endpoint
+from weave.net.model import AssignedAddresses, Endpoint
 from weave.router.control import RouterControl
 
 SOON_S = 1.0

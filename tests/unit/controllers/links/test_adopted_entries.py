@@ -6,7 +6,7 @@ from weave.api.report import MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S, AdoptedFdbEntries
 from weave.controllers.links.underlay import LinkDecision
 from weave.model.names import PeerName
-from weave.net import Endpoint, Remote
+from weave.net.model import Endpoint, Remote
 
 #   after a restart: h2 (192.0.2.2) is known again, h3 (192.0.2.3) is still unknown
 H2, H3 = ip_address("192.0.2.2"), ip_address("192.0.2.3")

@@ -16,7 +16,8 @@ from weave.controllers.links.direct import (
     evaluate_direct_peer,
 )
 from weave.controllers.links.underlay import LinkDecision, degrade_to_sleeve
-from weave.net import DirectPeer, Endpoint
+from weave.net.direct.lan import DirectPeer
+from weave.net.model import Endpoint
 
 THERE = ip_address("192.0.2.2")
 LAN, RANGE, OTHER_RANGE = ip_network("192.0.2.0/24"), ip_network("10.32.0.0/12"), ip_network("10.0.0.0/16")

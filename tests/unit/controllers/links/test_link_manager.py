@@ -26,8 +26,8 @@ from weave.mesh.identity import Identity
 from weave.mesh.views import PeerView
 from weave.model.addresses import ip_address, mac_bytes, parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import Endpoint, Remote
 from weave.net.limits import MTU_RAISE_S
+from weave.net.model import Endpoint, Remote
 from weave.net.sleeve.control.client import RunningSleeveConfig
 from weave.net.sleeve.model import PeerStatus
 

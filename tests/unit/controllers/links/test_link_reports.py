@@ -8,7 +8,8 @@ from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN, SLEEVE_STARTS
 from weave.api.text.hosts import is_link_encrypted
 from weave.controllers.links.underlay import LinkDecision
 from weave.model.names import PeerName
-from weave.net import PeerStatus, SegmentMtu
+from weave.net.mtu import SegmentMtu
+from weave.net.sleeve.model import PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.router.report import link_reports
 

@@ -6,7 +6,8 @@ import pytest
 
 from weave.controllers.links.multicast import ALL_GROUPS, SETTLE_S, GroupMembershipTable
 from weave.model.names import PeerName
-from weave.net import Mac, MulticastMembership
+from weave.net.bridge.groups import MulticastMembership
+from weave.net.model import Mac
 
 H2, H3 = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")
 PEERS = (H2, H3)

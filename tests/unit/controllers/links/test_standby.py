@@ -10,7 +10,7 @@ from weave.controllers.links.relays import (
     peers_needing_relay,
 )
 from weave.model.names import PeerName
-from weave.net import PeerStatus
+from weave.net.sleeve.model import PeerStatus
 
 PEERS = [PeerName(f"02:00:00:00:00:{number:02x}") for number in range(1, 8)]
 CUT, *OTHERS = PEERS

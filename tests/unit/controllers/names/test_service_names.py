@@ -7,10 +7,10 @@ from store.memory import MemoryStore
 from tests.unit.dns.support import ME
 from weave.api.errors import FeatureDisabled
 from weave.controllers.names.service_names import TABLE, KubernetesDnsController
-from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
+from weave.dns.record_store import RecordStore
 from weave.errors import LocalError
 
 WEB = {"namespace": "shop", "name": "web", "addresses": ["10.96.0.9"]}

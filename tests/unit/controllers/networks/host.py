@@ -7,7 +7,7 @@ from tests.unit.controllers.host import ME, RANGE, FakeHost, FakeMesh
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import DnsConfig, DnsServer
+from weave.dns.server import DnsConfig, DnsServer
 from weave.hooks import QueryHook
 from weave.model.addresses import IPNetwork
 

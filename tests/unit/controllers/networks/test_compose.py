@@ -18,7 +18,7 @@ from weave.controllers.networks.compose import (
 from weave.features.runtimes.docker.engine import read_container_labels
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, LABELS_UNKNOWN, MAX_LABELS, Labels
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 DB = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"}
 VOLUME = {"Type": "volume", "Destination": "/data", "RW": True}

@@ -8,8 +8,8 @@ from weave.controllers.presence.limits import HOLD_S
 from weave.controllers.presence.prober import encode_tunnel_probe
 from weave.model.addresses import parse_address, parse_ip_interface
 from weave.model.names import PeerName
-from weave.net import Endpoint
 from weave.net.arp_ndp import NeighbourPacket, decode_packet
+from weave.net.model import Endpoint
 
 ME, PEER = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 

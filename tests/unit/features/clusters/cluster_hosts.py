@@ -17,7 +17,7 @@ from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.features.clusters.controller import ClusterController, ClusterDependencies
 from weave.features.clusters.exchange import GossipImportSinks
 from weave.features.clusters.gossip import decode_cluster
@@ -29,7 +29,7 @@ from weave.mesh.invitations import JoinSettings
 from weave.mesh.peers import MeshConfig
 from weave.model.addresses import IPNetwork
 from weave.model.labels import UNKNOWN_LABELS
-from weave.net import Endpoint, ForeignRoute
+from weave.net.model import Endpoint, ForeignRoute
 
 WEST, EAST = "west 10.32.0.0/13", "east 10.40.0.0/13"
 CONFIG = MeshConfig(

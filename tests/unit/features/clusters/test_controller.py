@@ -27,7 +27,7 @@ from weave.install.joining import _request_settings
 from weave.mesh.invitations import JoinSettings, make_token
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.model.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION
-from weave.net import ForeignRoute
+from weave.net.model import ForeignRoute
 from weave.router.report import inter_cluster_connection_rows
 
 pytestmark = pytest.mark.slow

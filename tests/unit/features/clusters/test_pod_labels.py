@@ -16,7 +16,7 @@ from weave.features.runtimes.secondary.pods import TABLE, PodNetworkSelectionSto
 from weave.mesh.limits import MAX_VALUE_BYTES
 from weave.model.labels import MAX_LABELS, POD_NAME, POD_NAMESPACE, POD_UID, UNKNOWN_LABELS, PodLabels, read_pod_labels
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 DB = {"pod": {"app": "db"}, "namespace": {"team": "a"}}
 JOB = {"pod": {"app": "job"}, "namespace": {"team": "a"}}

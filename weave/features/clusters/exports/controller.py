@@ -24,7 +24,7 @@ from weave.controllers.lww import PerPeerMap
 from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.features.clusters.exports import findings, state
 from weave.features.clusters.exports.addresses import ALLOCATES, ClusterSetIpAllocator
 from weave.features.clusters.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes_service

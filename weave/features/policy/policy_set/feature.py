@@ -19,8 +19,7 @@ from weave.features.policy.policy_set.service import PolicySetService
 from weave.features.policy.policy_set.state import Author
 from weave.features.policy.policy_set.storage import ReplicaStorage
 from weave.features.policy.policy_set.supervisor import MarkerFile, NpcSupervisor
-from weave.ipam import ConsensusMode
-from weave.ipam.bootstrap.modes import RejoinMode
+from weave.ipam.bootstrap.modes import ConsensusMode, RejoinMode
 from weave.nft.admission import has_policy_admission_table
 
 

@@ -51,7 +51,7 @@ from weave.features.runtimes.secondary.controller import SecondaryInterfaceContr
 from weave.logs import fields
 from weave.model.addresses import IPInterface
 from weave.model.names import PeerName
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.docker")

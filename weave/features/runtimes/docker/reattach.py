@@ -30,7 +30,7 @@ from weave.features.runtimes.docker.engine import (
 )
 from weave.features.runtimes.docker.events import ContainerEvent
 from weave.logs import fields
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.schema import FLAG, TEXT, Record, lenient, list_of, map_of
 from weave.wire import unpack
 

@@ -27,7 +27,7 @@ from weave.features.runtimes.published_ports.ruleset import (
     published_ports_table,
 )
 from weave.logs import fields
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.net.host import sysctl
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import PUBLISHED

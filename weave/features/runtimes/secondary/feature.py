@@ -10,7 +10,7 @@ from weave.controllers.router_core import MASQUERADE_DEBOUNCE_S, RouterCore
 from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.features.runtimes.secondary.pod_plugin import PodCniPlugin
 from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
-from weave.net import use_gateways
+from weave.net.containers.gateway import use_gateways
 from weave.net.containers.secondary_links import SecondaryInterfaceManager
 from weave.system.reconciler import Reconciler
 

@@ -9,7 +9,7 @@ import trio
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.features.traffic.bgp.prefixes import AdvertisedPrefixes, prefixes_to_advertise
-from weave.ipam import Allocators
+from weave.ipam.allocators import Allocators
 from weave.model.addresses import IPAddress
 
 VIP_TIMEOUT_S = 5.0

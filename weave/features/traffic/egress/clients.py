@@ -15,7 +15,7 @@ from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 START_TIMEOUT_S = 30.0
 """How long a starting Docker container is held while it has no default route."""

@@ -12,7 +12,7 @@ from weave.features.traffic.egress.state import find_unrouted_clients
 from weave.features.traffic.egress.table_controller import EgressTableController
 from weave.features.traffic.vip.controller import VipController
 from weave.model.addresses import IPAddress
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.system.reconciler import Reconciler
 
 

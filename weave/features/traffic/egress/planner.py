@@ -21,7 +21,7 @@ from weave.features.traffic.vip.election import VipRequest
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.names import PeerName
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.net.naming import derive_peer_mac
 
 _MAC_PURPOSE = "egress"

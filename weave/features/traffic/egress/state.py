@@ -20,7 +20,7 @@ from weave.model.addresses import (
 )
 from weave.model.labels import LABELS_UNKNOWN
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.nft.marks import SOURCE_ROUTE
 
 _REQUEST = VipRequest("what containers send outside", allows_bgp=False)

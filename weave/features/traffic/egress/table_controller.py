@@ -29,7 +29,7 @@ from weave.features.traffic.vip.controller import VipController
 from weave.features.traffic.vip.election import VipRequest
 from weave.hooks import Hook
 from weave.model.addresses import IPAddress, ip_address, unspecified_address
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import EGRESS, EGRESS_REDIRECT
 from weave.nft.managed import ADVICE, ManagedTable

@@ -47,7 +47,7 @@ from weave.features.traffic.vip.handover import REBALANCE_DELAY_S
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.net.naming import bridge_mac
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER

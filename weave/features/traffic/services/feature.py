@@ -5,7 +5,7 @@ from functools import partial
 from weave.controllers.component import Feature
 from weave.controllers.replicated import GossipTable, ReplicatedMap
 from weave.controllers.router_core import RouterCore
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.features.traffic.external_ips.dnat import DnatController
 from weave.features.traffic.services import routes
 from weave.features.traffic.services.backends.backend_controller import BackendController

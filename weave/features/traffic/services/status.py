@@ -24,7 +24,7 @@ from weave.features.traffic.services.table_controller import ServiceTableControl
 from weave.features.traffic.vip.controller import VipController
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 
 class ServiceStatusReader:

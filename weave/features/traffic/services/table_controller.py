@@ -23,11 +23,11 @@ from weave.features.traffic.services.state import ServiceState
 from weave.features.traffic.vip.controller import VipController
 from weave.features.traffic.vip.handover import REBALANCE_DELAY_S
 from weave.hooks import Hook
-from weave.ipam import Allocators
+from weave.ipam.allocators import Allocators
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.01

@@ -47,7 +47,7 @@ from weave.features.traffic.sites.view import Members, SiteView, parse_members
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address
 from weave.model.names import PeerName
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.05

@@ -12,7 +12,7 @@ from weave.features.traffic.sites.traefik.objects import lacks_enable_label
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.labels import compose_service_of, is_label_value
 from weave.model.runtime_containers import ContainerDetails, Health
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 _STATES = {
     Health.HEALTHY: BackendState.UP,

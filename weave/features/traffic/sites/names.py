@@ -15,8 +15,9 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.services import ServiceReport
 from weave.api.sites import LAN_DNS_PORT, normalise_host_name
-from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.dns.labels import labels_of
+from weave.dns.record_store import RecordStore
+from weave.dns.server import DnsConfig, DnsServer
 from weave.features.traffic.sites.ownership import host_name_of
 from weave.features.traffic.sites.report import SiteList
 from weave.features.traffic.sites.state import Member, SiteSettings

@@ -19,7 +19,7 @@ from weave.features.traffic.sites.state import SiteSettings
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.names import PeerName
 from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.05

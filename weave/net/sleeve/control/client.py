@@ -113,8 +113,6 @@ class SleeveClient:
         if desired:
             self._peers_configured_event.set()
 
-    want = configure  # the name in earlier releases
-
     def set_psks(self, psks: Iterable[bytes]) -> None:
         """Replace the pre-shared keys. Existing sessions last until they are rekeyed."""
         self._config = replace(self._config, keys=replace(self._config.keys, psks=tuple(psks)))

@@ -20,7 +20,7 @@ from weave.controllers.containers.remote_endpoints import GossipedAddressTracker
 from weave.dns.labels import labels_of
 from weave.features.clusters.exports.addresses import ClusterSetIpAllocator
 from weave.features.clusters.exports.controller import ExportDependencies, ServiceExportController
-from weave.ipam import Allocators
+from weave.ipam.allocators import Allocators
 from weave.ipam.bootstrap.modes import ConsensusMode
 from weave.kube.exports.controller import KubeServiceExportController
 from weave.kube.informer import Informer

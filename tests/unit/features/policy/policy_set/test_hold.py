@@ -28,7 +28,7 @@ from weave.features.policy.policy_set.hold.state import (
 from weave.features.policy.policy_set.hold.storage import TABLE, LagStorage
 from weave.features.policy.policy_set.state import Author, PolicySet, apply_change
 from weave.model.addresses import ip_address, ip_interface
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 OLD = apply_change(PolicySet(), {"db": "old"}, Author(1, "h1"), 0)
 NEW = apply_change(OLD, {"db": "new"}, Author(1, "h1"), 0)

@@ -31,7 +31,7 @@ from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress
 from weave.model.labels import LABELS_UNKNOWN
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.netlink.policy_routing import Rule
 from weave.wire import WireError, pack, unpack
 

@@ -23,7 +23,7 @@ from weave.features.traffic.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.nft import conntrack as nft_conntrack
 from weave.nft import managed
 from weave.nft.conntrack import StaleEntryFilter

@@ -21,7 +21,7 @@ from weave.controllers.containers.remote_endpoints import GossipedAddressTracker
 from weave.controllers.hosts.directory import HostDirectory, HostRecord
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.synced import InitialGossipSync
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.traffic.balancing.pools import Frontend
 from weave.features.traffic.balancing.ruleset import Assignments
@@ -37,7 +37,7 @@ from weave.model.address_ranges import AddressRanges
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_network, parse_ip_interface
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.nft import conntrack, managed
 
 ME, PEER = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2))

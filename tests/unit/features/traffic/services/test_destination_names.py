@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.features.traffic.services.destinations.names import resolve_patterns
 from weave.model.dns_reply import DnsResolution
 from weave.model.names import PeerName

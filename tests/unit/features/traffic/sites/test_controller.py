@@ -17,7 +17,7 @@ from weave.controllers.component import start_component_tasks
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.errors import LocalError
 from weave.features.traffic.sites.controller import SiteController
 from weave.features.traffic.sites.gossip import SettingKind
@@ -28,7 +28,7 @@ from weave.mesh import channels
 from weave.mesh.peers import MeshConfig
 from weave.model.networks import NetworkMap
 from weave.model.runtime_containers import ContainerDetails, ContainerNetworking, Health, RuntimeContainer
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 SITE = {"weave.site": "a.example.com 80"}
 HOST = "Host(`a.example.com`)"

@@ -26,7 +26,7 @@ from weave.features.traffic.sites.local_containers import select_site_containers
 from weave.features.traffic.sites.names import find_public_addresses, resolve_sites
 from weave.features.traffic.sites.report import list_sites
 from weave.model.runtime_containers import ContainerDetails
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 SITE = {"weave.site": "a.example.com"}
 SERVICE = "site:a.example.com"

@@ -31,7 +31,7 @@ from weave.features.policy.policy_set.state import PolicySet
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.nft.hooks import POLICY_HOLD
 from weave.nft.managed import ManagedTable
 from weave.nft.table import Table

@@ -54,7 +54,7 @@ from weave.model.labels import LABELS_UNKNOWN, MAX_LABELS, Labels
 from weave.model.names import PeerName
 from weave.model.policy_labels import override_labels
 from weave.model.withheld_labels import public_labels
-from weave.net import Datapath
+from weave.net.datapath import Datapath
 from weave.net.naming import container_mac, validate_interface_name
 from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler, defer_reconcilers
 

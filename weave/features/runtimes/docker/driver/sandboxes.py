@@ -34,10 +34,10 @@ from weave.features.runtimes.docker.names import PROVISIONAL, DockerDnsControlle
 from weave.logs import fields
 from weave.model.addresses import mac_bytes
 from weave.model.labels import Labels
-from weave.net import Datapath
 from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.containers.hidden_routes import restore_routes, stash_overlapping_routes
+from weave.net.datapath import Datapath
 from weave.net.host.namespace import namespace, run_in_netns_async
 
 log = logging.getLogger("weave.docker")

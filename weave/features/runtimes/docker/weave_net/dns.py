@@ -12,7 +12,8 @@ import trio
 
 from weave.api.report import FeatureRows
 from weave.clock import sleep_aligned_to_second
-from weave.dns import DnsConfig, DnsServer, RecordStore
+from weave.dns.record_store import RecordStore
+from weave.dns.server import DnsConfig, DnsServer
 from weave.model.addresses import IPInterface, ip_network
 from weave.model.protocols import DNS_PORT
 from weave.net.host.inspection import interface_addresses

@@ -27,7 +27,7 @@ from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 
 log = logging.getLogger("weave.services")
 

@@ -19,7 +19,7 @@ from weave.features.traffic.services.definitions.networks import Member, Service
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPNetwork
 from weave.model.names import PeerName
-from weave.net import Endpoint
+from weave.net.model import Endpoint
 from weave.system.reconciler import Reconciler
 
 ALLOCATION_TIMEOUT_S = 5.0

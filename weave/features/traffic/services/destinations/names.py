@@ -7,8 +7,8 @@ which must not make that container a destination of other containers' rules.
 import re
 from collections.abc import Collection, Iterable
 
-from weave.dns import RecordStore
 from weave.dns.labels import Labels, labels_of
+from weave.dns.record_store import RecordStore
 from weave.model.addresses import IPAddress
 
 _UP_TO_LAST_WILDCARD = re.compile(r"^.*[*?][^.]*")

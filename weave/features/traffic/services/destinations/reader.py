@@ -10,7 +10,7 @@ import trio
 
 from weave.api.destinations import DestinationsReport, ServiceFrontend
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.dns import RecordStore
+from weave.dns.record_store import RecordStore
 from weave.features.traffic.services.destinations.names import resolve_patterns
 from weave.features.traffic.services.publish.controller import PortPublisher
 from weave.features.traffic.services.state import ServiceState
