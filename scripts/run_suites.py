@@ -29,7 +29,7 @@ class Suite:
 
     name: str
     log: Path
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
 
     def read_output(self) -> str:
         """Return what the suite has printed so far."""

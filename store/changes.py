@@ -5,7 +5,6 @@ applied in order and stored atomically.
 """
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,4 +24,4 @@ class Delete:
     key: bytes
 
 
-Change: TypeAlias = Put | Delete
+type Change = Put | Delete

@@ -83,7 +83,7 @@ class MemoryDisk:
 
 @dataclass(slots=True)
 class _CommitWaiter:
-    done: "trio.Event"
+    done: trio.Event
     failure_reason: str | None = None
 
 

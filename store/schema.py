@@ -12,7 +12,7 @@ damage the file.
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from store.advice import DatabaseFile
 
@@ -26,7 +26,7 @@ FIRST_STRICT_SQLITE = (3, 37)
 BUSY_TIMEOUT_MS = 0
 """SQLite's busy timeout: fail immediately if another process has locked the database."""
 
-Row: TypeAlias = tuple[object, ...]
+type Row = tuple[object, ...]
 
 
 class Connection(Protocol):

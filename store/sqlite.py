@@ -18,7 +18,6 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Generic, TypeAlias, TypeVar
 
 import trio
 
@@ -40,10 +39,9 @@ CHECKPOINT_DELAY_S = 5.0
 log. A checkpoint costs further disk syncs, so the commits of this period share one."""
 
 log = logging.getLogger(__name__)
-Answer = TypeVar("Answer")
 
 
-class _ReplyFuture(Generic[Answer]):
+class _ReplyFuture[Answer]:
     """The result of a database request. It is set once, in trio's thread."""
 
     def __init__(self) -> None:
@@ -77,8 +75,8 @@ class _ReadRequest:
     reply: _ReplyFuture[dict[bytes, bytes]] = field(default_factory=_ReplyFuture)
 
 
-_Request: TypeAlias = _CommitRequest | _ReadRequest
-_Callback: TypeAlias = Callable[[], None]
+type _Request = _CommitRequest | _ReadRequest
+type _Callback = Callable[[], None]
 
 
 class _DatabaseThread:
@@ -234,7 +232,7 @@ def _commit_batch(database: Database, commits: Sequence[_CommitRequest]) -> Sequ
     return [error or True for error in errors]
 
 
-def _capture_outcome(function: Callable[[], Answer]) -> Answer | Exception:
+def _capture_outcome[Answer](function: Callable[[], Answer]) -> Answer | Exception:
     """Call a function and return its result or its exception, so that an error cannot end the worker thread."""
     try:
         return function()

@@ -11,7 +11,7 @@ decode each value before they write it.
 from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from dataclasses import MISSING, fields
 from operator import attrgetter
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from weave import wire
 from weave.defaults import MAX_PORT
@@ -19,11 +19,8 @@ from weave.errors import LocalError
 from weave.model.addresses import IPAddress, ip_address, parse_address, parse_ip_interface
 from weave.wire import Plain, WireError
 
-T = TypeVar("T")
-U = TypeVar("U")
 
-
-class Codec(Generic[T]):
+class Codec[T]:
     """The encoder and the decoder of one type. The decoder's second argument names the value in an error message."""
 
     def __init__(self, encode: Callable[[T], Plain], decode: Callable[[object, str], T]) -> None:
@@ -38,7 +35,7 @@ class Codec(Generic[T]):
         """Decode msgpack within the default limits of `wire.unpack`."""
         return self.decode(wire.unpack(data), "the value")
 
-    def convert(self, parse: Callable[[T], U], render: Callable[[U], T]) -> "Codec[U]":
+    def convert[U](self, parse: Callable[[T], U], render: Callable[[U], T]) -> Codec[U]:
         """Return the codec of a derived type. `parse` rejects a value with `LocalError` or `ValueError`."""
 
         def decode(value: object, subject: str) -> U:
@@ -49,7 +46,7 @@ class Codec(Generic[T]):
 
         return Codec(lambda value: self.encode(render(value)), decode)
 
-    def require(self, is_valid: Callable[[T], object], requirement: str) -> "Codec[T]":
+    def require(self, is_valid: Callable[[T], object], requirement: str) -> Codec[T]:
         """Return a codec that also rejects a value with the message "SUBJECT should be REQUIREMENT"."""
 
         def decode(value: object, subject: str) -> T:
@@ -60,7 +57,7 @@ class Codec(Generic[T]):
         return Codec(self.encode, decode)
 
 
-def _unchanged(value: T) -> T:
+def _unchanged[T](value: T) -> T:
     return value
 
 
@@ -93,7 +90,7 @@ def lenient(kind: type, fallback: Plain) -> Codec[Any]:
     return Codec(_unchanged, lambda value, _subject: value if isinstance(value, kind) else fallback)
 
 
-def nullable(codec: Codec[T]) -> Codec[T | None]:
+def nullable[T](codec: Codec[T]) -> Codec[T | None]:
     """Declare a value that may be nil. A missing key counts as nil."""
     return Codec(
         lambda value: None if value is None else codec.encode(value),
@@ -101,7 +98,7 @@ def nullable(codec: Codec[T]) -> Codec[T | None]:
     )
 
 
-def list_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS, *, truncates: bool = False) -> Codec[tuple[T, ...]]:
+def list_of[T](codec: Codec[T], max_len: int = wire.MAX_ITEMS, *, truncates: bool = False) -> Codec[tuple[T, ...]]:
     """Declare a list. With `truncates`, the encoder drops the items over the limit."""
 
     def decode(value: object, subject: str) -> tuple[T, ...]:
@@ -110,12 +107,14 @@ def list_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS, *, truncates: bool =
     return Codec(lambda values: [*map(codec.encode, values[:max_len] if truncates else values)], decode)
 
 
-def set_of(codec: Codec[T], max_len: int = wire.MAX_ITEMS) -> Codec[frozenset[T]]:
+def set_of[T](codec: Codec[T], max_len: int = wire.MAX_ITEMS) -> Codec[frozenset[T]]:
     """Declare a set, which is encoded as a sorted list."""
     return list_of(codec, max_len).convert(frozenset, sorted)  # type: ignore[arg-type]
 
 
-def map_of(codec: Codec[T], *, keys: Codec[str] | None = None, max_len: int = wire.MAX_ITEMS) -> Codec[Mapping[str, T]]:
+def map_of[T](
+    codec: Codec[T], *, keys: Codec[str] | None = None, max_len: int = wire.MAX_ITEMS
+) -> Codec[Mapping[str, T]]:
     """Declare a map from text to values of one type. Without `keys`, any text is a valid key."""
 
     def decode(value: object, subject: str) -> Mapping[str, T]:
@@ -127,7 +126,7 @@ def map_of(codec: Codec[T], *, keys: Codec[str] | None = None, max_len: int = wi
     return Codec(lambda values: {key: codec.encode(value) for key, value in values.items()}, decode)
 
 
-def sort_map(values: Mapping[str, T]) -> Mapping[str, T]:
+def sort_map[T](values: Mapping[str, T]) -> Mapping[str, T]:
     """Return a map in the order of its keys."""
     return dict(sorted(values.items()))
 
@@ -145,7 +144,7 @@ def row(*columns: Codec[Any]) -> Codec[Any]:
     return Codec(encode, decode)
 
 
-def row_of(cls: Callable[..., T], /, **columns: Codec[Any]) -> Codec[T]:
+def row_of[T](cls: Callable[..., T], /, **columns: Codec[Any]) -> Codec[T]:
     """Declare a value with several fields, which is encoded as a list of the fields in this order."""
 
     def decode(value: object, subject: str) -> dict[str, object]:
@@ -166,10 +165,10 @@ class Key(NamedTuple):
     """The key is not written for the field's default, and a missing key means the default."""
 
 
-class Record(Codec[T]):
+class Record[T](Codec[T]):
     """A dataclass that is encoded as a map, with the keys in the order of their declaration."""
 
-    def __init__(self, cls: type[T], /, *, keyless: Collection[str] = (), **keys: "Key | Record[Any]") -> None:
+    def __init__(self, cls: type[T], /, *, keyless: Collection[str] = (), **keys: Key | Record[Any]) -> None:
         """Declare the key of each field. A field that is given a `Record` adds that record's keys to the same map.
 
         `keyless` lists the fields that are not encoded. Decoding resets them, unless `from_map` is given their values.

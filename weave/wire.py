@@ -6,13 +6,12 @@ for everything else, such as floats and extension types.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
 
 import msgpack
 
 from weave.errors import RemoteError
 
-Plain: TypeAlias = "bool | int | str | bytes | Sequence[Plain] | Mapping[str, Plain] | None"
+type Plain = bool | int | str | bytes | Sequence[Plain] | Mapping[str, Plain] | None
 """A value that can be encoded."""
 
 MAX_MESSAGE_BYTES = 1 << 20

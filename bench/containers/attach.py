@@ -7,8 +7,6 @@ and `host-local`, which do the same without a mesh, in the same run. Then fifty 
 after a reboot.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -14,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from bench.framework.harness import CannotMeasure, need_root, scratch
 from bench.testbed import handmade
@@ -26,8 +25,6 @@ from weave.errors import WeaveError
 from weave.lab import kernel, probes
 from weave.lab.lab import temporary_lab
 from weave.lab.names import SWITCH, host_name, namespace, underlay_address
-
-T = TypeVar("T")
 
 MANAGER, CLIENT_HOST, SERVER_HOST = HOSTS = (1, 2, 3)
 NETWORK = "mesh"
@@ -57,7 +54,7 @@ def check_docker_options(args: argparse.Namespace, *programs: str) -> None:
         raise CannotMeasure(f"Docker {args.docker} is not unpacked; run `scripts/programs.sh docker-{args.docker}`")
 
 
-def in_parallel(job: Callable[[T], object], arguments: Iterable[T]) -> None:
+def in_parallel[T](job: Callable[[T], object], arguments: Iterable[T]) -> None:
     """Call `job` with each argument concurrently, as on separate hosts."""
     with ThreadPoolExecutor() as pool:
         list(pool.map(job, arguments))

@@ -6,8 +6,6 @@ comparison: Multus adds some 100 ms to it. Then 50 pods with one `macvlan` start
 and its plugins is measured.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

@@ -85,7 +85,7 @@ class Side:
     """The lab with its client."""
 
     lab: Lab
-    client: "subprocess.Popen[str]"
+    client: subprocess.Popen[str]
     address: str
 
     def connect(self, count: int, *, first: int = 0, rate: int = 0) -> float:
@@ -261,7 +261,7 @@ def _side() -> Iterator[Side]:
 
 
 @contextmanager
-def _ready(inside: str, script: str, *words: str) -> Iterator["subprocess.Popen[str]"]:
+def _ready(inside: str, script: str, *words: str) -> Iterator[subprocess.Popen[str]]:
     process = subprocess.Popen(
         kernel.inside(inside, sys.executable, "-ISc", script, *words),
         cwd=REPOSITORY,

@@ -78,7 +78,7 @@ class Clients:
     taskset: Sequence[str]
 
     @staticmethod
-    def build(directory: Path, cpus: Sequence[int]) -> "Clients":
+    def build(directory: Path, cpus: Sequence[int]) -> Clients:
         """Compile the client, and write the queries for dnsperf."""
         clients = Clients(directory / "dns_load", directory / "queries", _taskset(cpus))
         source = Path(__file__).with_name("dns_load.c")

@@ -41,7 +41,7 @@ class Row:
     """The measured system, if the bench compares several. A published table has one column for each side."""
 
     @staticmethod
-    def of(what: str, samples: Sequence[float], unit: str = "", note: str = "", *, side: str = "") -> "Row":
+    def of(what: str, samples: Sequence[float], unit: str = "", note: str = "", *, side: str = "") -> Row:
         """Return the row of some samples: their median and their range."""
         return Row(what, median(samples), unit, _range(samples), note, side)
 
@@ -87,7 +87,7 @@ class Verdict:
     @staticmethod
     def of(
         label: str, samples: Sequence[float], bound: float | None, sense: str = AT_LEAST, unit: str = "", *, what: str
-    ) -> "Verdict":
+    ) -> Verdict:
         """Return the verdict on the median of some samples, with their range."""
         return Verdict(label, median(samples), bound, sense, unit, what, _range(samples))
 

@@ -20,7 +20,7 @@ class Provenance:
     machine: str
     date: str
 
-    def is_comparable(self, other: "Provenance") -> bool:
+    def is_comparable(self, other: Provenance) -> bool:
         """Return whether both measured the same source on the same kind of machine."""
         return (self.source_hash, self.machine) == (other.source_hash, other.machine)
 

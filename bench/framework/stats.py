@@ -6,16 +6,13 @@ A machine that others use slows down and speeds up by the second. What is compar
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median
-from typing import TypeVar
 
 from weave.lab.progress import progress_display
-
-Sample = TypeVar("Sample")
 
 __all__ = ["interleaved", "median", "paired_ratio", "percentile", "ratios", "ratios_to_median", "turns"]
 
 
-def interleaved(sides: Mapping[str, Callable[[], Sample]], rounds: int) -> dict[str, list[Sample]]:
+def interleaved[Sample](sides: Mapping[str, Callable[[], Sample]], rounds: int) -> dict[str, list[Sample]]:
     """Measure every side once a round, in turns, and return the samples by side."""
     samples: dict[str, list[Sample]] = {name: [] for name in sides}
     with progress_display() as tell:

@@ -72,7 +72,7 @@ def run_once(
     return result
 
 
-def _stop(process: "subprocess.Popen[str]") -> None:
+def _stop(process: subprocess.Popen[str]) -> None:
     """Let a running bench remove its lab, which would otherwise slow down the next bench."""
     if process.poll() is None:
         process.terminate()

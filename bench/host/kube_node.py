@@ -17,7 +17,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import outcome
 import trio
@@ -51,7 +50,6 @@ EMPTY_LISTS = (
 )
 BIND_RUN = 'mount --bind "$0" /run && exec "$@"'
 """Gives the programs a private `/run`, for their sockets and the service account."""
-T = TypeVar("T")
 
 
 def main(argv: Sequence[str]) -> int:
@@ -102,7 +100,7 @@ def measure(args: argparse.Namespace) -> Result:
     )
 
 
-def observe_node(lab_name: str, python: str, observe: Callable[[Node], T]) -> T:
+def observe_node[T](lab_name: str, python: str, observe: Callable[[Node], T]) -> T:
     """Start a node, and call `observe` once pods could start. As on a real node, only `/run` is not on a disk."""
     with temporary_lab(lab_name) as lab, scratch(lab_name) as directory, scratch(lab_name, TMPFS) as run_directory:
         (directory / "run").symlink_to(run_directory)
@@ -118,8 +116,8 @@ def observe_node(lab_name: str, python: str, observe: Callable[[Node], T]) -> T:
             return trio.run(_serve_api_during, listener, tls, partial(_observe_ready, directory, processes, observe))
 
 
-def _observe_ready(
-    directory: Path, processes: Mapping[str, "subprocess.Popen[str]"], observe: Callable[[Node], T]
+def _observe_ready[T](
+    directory: Path, processes: Mapping[str, subprocess.Popen[str]], observe: Callable[[Node], T]
 ) -> T:
     def is_ready() -> bool:
         is_running = all(process.poll() is None for process in processes.values())
@@ -185,7 +183,7 @@ def _program_arguments(directory: Path) -> dict[str, list[str]]:
 @contextmanager
 def _run_program(
     host: str, directory: Path, name: str, argv: Sequence[str], environment: Mapping[str, str]
-) -> Iterator["subprocess.Popen[str]"]:
+) -> Iterator[subprocess.Popen[str]]:
     command = kernel.inside(host, "sh", "-c", BIND_RUN, str(directory / "run"), *argv)
     with (directory / f"{name}.log").open("w") as log:
         process = subprocess.Popen(command, env=environment, stdout=log, stderr=log, text=True)
@@ -195,7 +193,7 @@ def _run_program(
         end_process(process)
 
 
-async def _serve_api_during(listener: socket.socket, tls: ssl.SSLContext, work: Callable[[], T]) -> T:
+async def _serve_api_during[T](listener: socket.socket, tls: ssl.SSLContext, work: Callable[[], T]) -> T:
     """Run the API server until `work`, which runs in a thread, has ended."""
     from tests.unit.kube.cluster import FakeCluster
     from tests.unit.kube.server import Server

@@ -81,7 +81,7 @@ def measure(args: argparse.Namespace) -> Result:
     )
 
 
-def _update_ms(page: "Page", net: "Network") -> float:
+def _update_ms(page: Page, net: Network) -> float:
     """Change all flows; return the CPU time of the page's main thread until the page has drawn the change."""
     before = _task_seconds(page)
     net.flows.reply["Flows"] = [
@@ -92,6 +92,6 @@ def _update_ms(page: "Page", net: "Network") -> float:
     return (_task_seconds(page) - before) * 1000
 
 
-def _task_seconds(page: "Page") -> float:
+def _task_seconds(page: Page) -> float:
     metrics = page.call("Performance.getMetrics")["metrics"]
     return float(next(row["value"] for row in metrics if row["name"] == "TaskDuration"))

@@ -56,7 +56,7 @@ class Idle:
 class Meter:
     """Counts the bytes that some hosts send in one simulated mesh."""
 
-    def __init__(self, network: "Network", site: "Site", keepalive_idle_s: float, *, probing_ends: int) -> None:
+    def __init__(self, network: Network, site: Site, keepalive_idle_s: float, *, probing_ends: int) -> None:
         """`probing_ends` is the number of ends of a connection that send TCP keepalives."""
         self._keepalive_idle_s, self._probing_ends = keepalive_idle_s, probing_ends
         self.messages = self.tcp = 0
@@ -64,7 +64,7 @@ class Meter:
         self._active_at: dict[int, float] = {}
         network.send = partial(self._send, network.send)  # type: ignore[method-assign]
 
-    def _send(self, send: "Callable[[End, Message], None]", end: "End", message: "Message") -> None:
+    def _send(self, send: Callable[[End, Message], None], end: End, message: Message) -> None:
         now, connection, before = self._world.now, min(end.conn, end.peer.conn), end.node.sent_bytes
         send(end, message)
         quiet_s = now - self._active_at.get(connection, now) - TIMER_SLACK_S
@@ -75,7 +75,7 @@ class Meter:
         self.messages += end.node.sent_bytes - before if end.node.ip in self._hosts else 0
 
 
-def sleeve_bytes(sites: Sequence["Site"], relays: frozenset[PeerName]) -> dict[PeerName, float]:
+def sleeve_bytes(sites: Sequence[Site], relays: frozenset[PeerName]) -> dict[PeerName, float]:
     """Run the sleeves of these clusters; return the bytes per second that each idle host sends."""
     from tests.sim.sleeves import Sleeves
     from tests.sim.world import World
@@ -102,7 +102,7 @@ def idle_traffic(clusters: int, hosts: int) -> tuple[Idle, Idle, Idle, float]:
     own = Meter(sites.own, measured, KEEPALIVE_IDLE_S, probing_ends=2)
     inter = Meter(sites.inter, measured, ONE_SIDED_IDLE_S, probing_ends=1)
 
-    def start_and_idle(started: Sequence["Site"]) -> None:
+    def start_and_idle(started: Sequence[Site]) -> None:
         for site in started:
             sites.start(site)
             for host in site.hosts:

@@ -7,8 +7,6 @@ seed; only the events per second are this machine's. Bytes are those of messages
 TCP and IP.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable, Sequence

@@ -189,7 +189,7 @@ firewall:
 """
 
 
-def _spawn(host: str, environment: dict[str, str], *words: str) -> "subprocess.Popen[bytes]":
+def _spawn(host: str, environment: dict[str, str], *words: str) -> subprocess.Popen[bytes]:
     """Start a rival with the precedence that the sleeve gives itself: what is compared is not the scheduler."""
     process = subprocess.Popen(
         kernel.inside(host, *words),
@@ -227,7 +227,7 @@ def _pods(net: str, index: int) -> str:
     return f"{net}.{index + 1}.0/24"
 
 
-def _pair(name: str, hosts: Sequence[str], net: str, mtu: int, processes: "list[subprocess.Popen[bytes]]") -> Rival:
+def _pair(name: str, hosts: Sequence[str], net: str, mtu: int, processes: list[subprocess.Popen[bytes]]) -> Rival:
     """Give each host a pod; return both ends, once they reach each other."""
     pods = [handmade.routed_pod(host, f"{net}.{index + 1}", mtu) for index, host in enumerate(hosts)]
     address = f"{net}.2.{handmade.POD_NUMBER}"
@@ -235,7 +235,7 @@ def _pair(name: str, hosts: Sequence[str], net: str, mtu: int, processes: "list[
     return Rival(name, pods[0], pods[1], address, tuple(process.pid for process in processes))
 
 
-def _end(processes: "list[subprocess.Popen[bytes]]") -> None:
+def _end(processes: list[subprocess.Popen[bytes]]) -> None:
     for process in processes:
         process.terminate()
     for process in processes:

@@ -77,7 +77,7 @@ def _server(namespace: str) -> Iterator[None]:
             process.communicate()
 
 
-def _wait_listening(process: "subprocess.Popen[str]") -> None:
+def _wait_listening(process: subprocess.Popen[str]) -> None:
     assert process.stdout is not None
     for line in process.stdout:
         if "listening" in line:
@@ -85,7 +85,7 @@ def _wait_listening(process: "subprocess.Popen[str]") -> None:
     raise CannotMeasure("the iperf3 server did not start")
 
 
-def _error_of(done: "subprocess.CompletedProcess[str]") -> str:
+def _error_of(done: subprocess.CompletedProcess[str]) -> str:
     try:
         return str(json.loads(done.stdout)["error"])
     except ValueError, KeyError:

@@ -195,7 +195,7 @@ def all_ready(commands: Sequence[Sequence[str]], namespace: str) -> Iterator[lis
         yield [_ready(process, began) for process in spawned]
 
 
-def _ready(process: "subprocess.Popen[str]", began: float) -> Ready:
+def _ready(process: subprocess.Popen[str], began: float) -> Ready:
     """Wait for a process to be ready."""
     lines = _read_until_ready(process)
     took = time.perf_counter() - began
@@ -204,7 +204,7 @@ def _ready(process: "subprocess.Popen[str]", began: float) -> Ready:
     return Ready(process.pid, took, cpu_seconds(process.pid))
 
 
-def _spawn(command: Sequence[str], namespace: str) -> "subprocess.Popen[str]":
+def _spawn(command: Sequence[str], namespace: str) -> subprocess.Popen[str]:
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY), "PYTHONDONTWRITEBYTECODE": ""}
     with (kernel.NETNS_DIR / namespace).open("rb") as where:
         return run_in_netns(
@@ -220,7 +220,7 @@ def _spawn(command: Sequence[str], namespace: str) -> "subprocess.Popen[str]":
         )
 
 
-def _read_until_ready(process: "subprocess.Popen[str]") -> list[str]:
+def _read_until_ready(process: subprocess.Popen[str]) -> list[str]:
     assert process.stderr is not None
     lines = []
     for line in process.stderr:
@@ -231,7 +231,7 @@ def _read_until_ready(process: "subprocess.Popen[str]") -> list[str]:
     return lines
 
 
-def end_process(process: "subprocess.Popen[str]") -> None:
+def end_process(process: subprocess.Popen[str]) -> None:
     """Ask it to end; kill it when it will not."""
     if process.poll() is None:
         process.send_signal(signal.SIGTERM)

@@ -82,7 +82,7 @@ class BootedHost:
         shell = ("/usr/bin/env", "--chdir=/root", "-i", *ENVIRONMENT, "sh", "-ec", script)
         return ["nsenter", f"--target={self._init_pid}", *namespaces, *shell]
 
-    def run(self, script: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
+    def run(self, script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a shell script as root."""
         return subprocess.run(
             self.argv(script), input=stdin, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False

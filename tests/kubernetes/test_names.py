@@ -139,7 +139,7 @@ def test_4_a_rolling_restart_of_the_routers_fails_no_dns_query(named: Workload) 
     assert all(int(words[0]) > 10 and words[0] == words[1] for words in output.values()), output
 
 
-def _asking(workload: Workload, node: str, name: str, servers: tuple[str, ...]) -> "subprocess.Popen[str]":
+def _asking(workload: Workload, node: str, name: str, servers: tuple[str, ...]) -> subprocess.Popen[str]:
     """Have a program ask again and again from the network of the node's pod, until its input is closed."""
     cluster = workload.cluster
     netns = netns_of(cluster, node, workload.addresses[node])

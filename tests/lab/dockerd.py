@@ -215,7 +215,7 @@ class Dockerd:
         archive.write_bytes(rootfs())
         self.run("import", str(archive), IMAGE)
 
-    def call(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def call(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a `docker` command."""
         return subprocess.run(
             [program("docker"), *words],

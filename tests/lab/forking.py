@@ -72,7 +72,7 @@ class ForkedProcess:
 class ForkingLab(Lab):
     """A lab that forks its routers, and the commands that create and remove its containers."""
 
-    def execute(self, place: str, *words: str, timeout: float = 30.0) -> "subprocess.CompletedProcess[str]":
+    def execute(self, place: str, *words: str, timeout: float = 30.0) -> subprocess.CompletedProcess[str]:
         interpreter, arguments = words[:3], words[3:]
         if interpreter != (sys.executable, "-m", "weave") or arguments[0] not in LAB_COMMANDS or not _can_fork():
             return super().execute(place, *words, timeout=timeout)
@@ -121,7 +121,7 @@ def _fork_server(modules: tuple[str, ...]) -> socket.socket:
     return requests
 
 
-def _stop(server: "subprocess.Popen[bytes]", requests: socket.socket) -> None:
+def _stop(server: subprocess.Popen[bytes], requests: socket.socket) -> None:
     requests.close()
     server.kill()
     server.wait()

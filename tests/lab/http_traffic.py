@@ -132,7 +132,7 @@ class Connection:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.stream = self.socket.makefile("rb")
 
-    def send(self, data: bytes) -> "Connection":
+    def send(self, data: bytes) -> Connection:
         self.socket.sendall(data)
         return self
 

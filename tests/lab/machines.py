@@ -63,7 +63,7 @@ class Machines:
             "WEAVE_STATE_DIR": str(self._directory / host / "state"),
         }
 
-    def run(self, host: str, command: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
+    def run(self, host: str, command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a shell command as root on a host."""
         return subprocess.run(
             self.argv(host, command),
@@ -82,7 +82,7 @@ class Machines:
         return done.stdout
 
     @contextmanager
-    def running(self, host: str, command: str) -> Iterator["subprocess.Popen[str]"]:
+    def running(self, host: str, command: str) -> Iterator[subprocess.Popen[str]]:
         """Run a shell command while the block runs, with pipes for its input and its output."""
         with subprocess.Popen(
             self.argv(host, command),

@@ -116,7 +116,7 @@ class Tracer:
         """Return the visits of the last recording."""
         return parse_trace(self.log.read_text())
 
-    def _delimit(self, label: str, monitor: "subprocess.Popen[bytes]") -> None:
+    def _delimit(self, label: str, monitor: subprocess.Popen[bytes]) -> None:
         def is_done() -> bool:
             kernel.run(*self._command("ping", "-c1", DELIMITERS[label]))
             return f'comment "{label}"' in self.log.read_text() or monitor.poll() is not None

@@ -51,7 +51,7 @@ class Controllers:
 
     world: World
     directory: Path
-    processes: dict[str, "subprocess.Popen[bytes]"] = field(default_factory=dict)
+    processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
     revision: int = 0
 
     def start(self, host: str, *options: str, prefix: Sequence[str] = ()) -> None:

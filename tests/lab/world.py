@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -47,7 +47,6 @@ DROP_KERNEL_TUNNELS = """table bridge sleeve_only { chain forward { type filter 
 }; }"""
 
 Report = Mapping[str, Any]
-Seen = TypeVar("Seen")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +64,7 @@ class Box:
         return kernel.run(*kernel.inside(self.netns, *words))
 
     @contextmanager
-    def running(self, *words: str) -> Iterator["subprocess.Popen[str]"]:
+    def running(self, *words: str) -> Iterator[subprocess.Popen[str]]:
         """Run a command inside for the duration of the block."""
         process = subprocess.Popen(
             kernel.inside(self.netns, *words),
@@ -128,7 +127,7 @@ class World:
             lambda: self.lab.report(host), lambda seen: bool(holds(seen)), f"{host}: {otherwise}", deadline_s
         )
 
-    def until(
+    def until[Seen](
         self, poll: Callable[[], Seen], holds: Callable[[Seen], object], otherwise: str, deadline_s: float = SETTLE_S
     ) -> Seen:
         """Poll until the result meets a condition, and return that result. A failure shows the last result."""

@@ -105,7 +105,7 @@ class Podman:
         archive.write_bytes(rootfs())
         self.run("import", "--quiet", str(archive), IMAGE)
 
-    def call(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def call(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a `podman` command."""
         command = [str(self.place / "podman"), *words]
         return subprocess.run(

@@ -5,8 +5,6 @@ remove each other while they are cut off. Containers start and stop on all hosts
 each address that is promised.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ promised an address that another host uses, that no two hosts own an address in 
 forgot nothing that it had acknowledged, not even over a crash.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from ipaddress import ip_network

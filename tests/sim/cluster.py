@@ -1,7 +1,5 @@
 """Many nodes, the faults that befall them, and what must be true of them in the end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from random import Random

@@ -4,8 +4,6 @@ A container lives on while no router runs on its host, as in reality. The ledger
 living container is promised an address that another living one has.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address, ip_interface
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Most hosts leave with `weave reset`. Some crash and are removed with `weave rmpe
 One of the five is an older router during the first tenth of the run, and another one restarts regularly.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.sim.allocator import CHANNEL as ALLOCATION

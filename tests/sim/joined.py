@@ -12,8 +12,6 @@ scenario `large` runs one mesh of that size. The own mesh of a cluster above `FU
 Links, routes, DNS and the cluster controller's I/O are not simulated.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, cast

@@ -8,8 +8,6 @@ networks have the same range and password. Some routers behave as the release 66
 * the hosts of each network find each other again.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 from typing import TYPE_CHECKING
 from unittest.mock import patch

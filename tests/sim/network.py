@@ -6,8 +6,6 @@ that it is lost: real TCP would repeat it, but a core must survive worse. A clog
 second and notifies its sender when its buffer is filling.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING

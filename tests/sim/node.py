@@ -5,8 +5,6 @@ the node (`publish`, `send`, `commit`). A crash loses the core, the application'
 restart raises the incarnation, as the router does, before anything else.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Protocol

@@ -45,7 +45,7 @@ class Request:
     """A request that has reached the receiver."""
 
     at: float
-    host: "Host"
+    host: Host
     receiver: str
     lines: list[str]
 
@@ -53,7 +53,7 @@ class Request:
 class Host(Node):
     """A machine with one database."""
 
-    def __init__(self, site: "Site", number: int, *, is_current: bool) -> None:
+    def __init__(self, site: Site, number: int, *, is_current: bool) -> None:
         super().__init__(
             world=site.world,
             network=site.network,

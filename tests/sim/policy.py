@@ -57,7 +57,7 @@ class Release(IntEnum):
 class Mesh:
     """What the policy components use of `MeshService` and its core, for one router process."""
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         self.core = self
         self.on_peers_changed, self.on_policy_status_changed = Hook[[]](), Hook[[]]()
         self.on_connections_changed = Hook[[]]()
@@ -85,7 +85,7 @@ class Mesh:
 class Router:
     """One router process, with its `weave-npc`."""
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         site, self._host = host.site, host
         self.mesh: Any = Mesh(host)
         npc: Any = self
@@ -146,7 +146,7 @@ class Router:
 class Host(Node):
     """A machine, whose state file and loaded rules outlast its routers."""
 
-    def __init__(self, site: "Site", number: int, release: Release) -> None:
+    def __init__(self, site: Site, number: int, release: Release) -> None:
         super().__init__(
             world=site.world,
             network=site.network,
@@ -189,7 +189,7 @@ class Host(Node):
         assert self.router is not None
         return self.router
 
-    def holds(self, other: "Host") -> bool:
+    def holds(self, other: Host) -> bool:
         return bool(self.running.hold.component.check.explain_unreachable(None, other.endpoint.addresses[0].ip, ""))
 
     def set_feature(self, name: str, value: Plain) -> None:

@@ -53,7 +53,7 @@ class Machine:
 class Router(Scribe):
     """Publishes one container, and runs presence as the router's controller does."""
 
-    def __init__(self, node: Node, site: "Site") -> None:
+    def __init__(self, node: Node, site: Site) -> None:
         super().__init__(node)
         self.history: list[Presence] = []
         self.received_kinds: set[tuple[PeerName, str]] = set()

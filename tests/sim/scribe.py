@@ -4,8 +4,6 @@ A value is the owner's life and a number that only rises, so a listener that eve
 has found a bug. `truth` is what the owner has published and not withdrawn; in durable channels it is on disk first.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import TYPE_CHECKING
 

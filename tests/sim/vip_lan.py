@@ -35,7 +35,7 @@ CLIENT_SEGMENT = 0
 class Host:
     """A machine with its kernel, and the router that may run on it."""
 
-    def __init__(self, lan: "Lan", number: int, *, is_released: bool) -> None:
+    def __init__(self, lan: Lan, number: int, *, is_released: bool) -> None:
         self.lan = lan
         self.name = PeerName(f"02:00:00:00:00:{number:02x}")
         self.nic = Nic(1, "eth0", f"02:00:00:00:01:{number:02x}", ip_address(f"192.0.2.{number}"))
@@ -65,7 +65,7 @@ class Host:
     def answers_for(self, vip: IPAddress) -> bool:
         return vip in self.answered_vips and (self.core is not None or self.lan.now < self.lease_until)
 
-    def reaches_router_of(self, other: "Host") -> bool:
+    def reaches_router_of(self, other: Host) -> bool:
         is_running = self.core is not None and other.core is not None
         return is_running and self.segment == other.segment and self.is_in_mesh and other.is_in_mesh
 
@@ -135,7 +135,7 @@ class Host:
 
     # --- the mesh ------------------------------------------------------------------------------------------------
 
-    def connect(self, peer: "Host") -> None:
+    def connect(self, peer: Host) -> None:
         if not self.has_met_peer:
             self.has_met_peer = True
             self.later(SYNC_S, self._finish_sync)
@@ -144,11 +144,11 @@ class Host:
         self.later(GOSSIP_S, partial(self.pull_gossip, peer))
         self.invalidate()
 
-    def disconnect(self, peer: "Host") -> None:
+    def disconnect(self, peer: Host) -> None:
         self.connected.pop(peer.name, None)
         self.invalidate()
 
-    def pull_gossip(self, peer: "Host") -> None:
+    def pull_gossip(self, peer: Host) -> None:
         if not self.reaches_router_of(peer):
             return
         newer = {
@@ -247,7 +247,7 @@ class Host:
         is_known = self.has_gateway if self.lan.has_gateway else self in self.lan.client_cache.values()
         return self.segment == CLIENT_SEGMENT and is_known
 
-    def _ask_witness(self, vip: IPAddress, witness: "Host") -> None:
+    def _ask_witness(self, vip: IPAddress, witness: Host) -> None:
         if self.reaches_router_of(witness):
             _, claim = witness.entries.get((witness.name, vip), (0, None))
             is_answered = bool((claim and claim.term) or self.lan.responders(witness, vip))

@@ -9,7 +9,6 @@ import itertools
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 import apsw
 
@@ -36,7 +35,7 @@ class Truncate:
     size: int
 
 
-Step: TypeAlias = Write | Truncate
+type Step = Write | Truncate
 
 
 @dataclass(slots=True)
@@ -111,7 +110,7 @@ class Disk(apsw.VFS):
 
     def xOpen(  # type: ignore[override]  # apsw takes any object with these methods, its stubs only its own
         self, name: str | apsw.URIFilename | None, flags: list[int]
-    ) -> "OpenFile":
+    ) -> OpenFile:
         path = name.filename() if isinstance(name, apsw.URIFilename) else str(name)
         if self.is_dead:
             raise PowerCut("power cut")

@@ -6,16 +6,13 @@ that applies names the cause. `python -m tests.system --list` shows the labs in 
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from tests.system.containers import matrix as containers
 from tests.system.matrix import Case
 
-AnyCase = TypeVar("AnyCase", Case, containers.Case)
-
 
 @dataclass(frozen=True, slots=True)
-class KnownFailure(Generic[AnyCase]):
+class KnownFailure[AnyCase: (Case, containers.Case)]:
     """A fault of the product, and the cases in which it shows."""
 
     cause: str

@@ -19,7 +19,7 @@ MAX_PART_MINUTES = 45
 DEADLINE_S = 120
 
 
-def start(directory: Path, parts: dict[str, dict[str, object]], *args: str) -> "subprocess.Popen[str]":
+def start(directory: Path, parts: dict[str, dict[str, object]], *args: str) -> subprocess.Popen[str]:
     """Start the runner with a table of these parts, whose names begin with their section."""
     lines = ['variables = {GREETING = "hello"}']
     for name, fields in parts.items():

@@ -13,7 +13,6 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -35,8 +34,6 @@ PLAIN = "udp port 6784 or udp port 6786"
 UNLOAD_DEADLINE_S = 120.0
 """The kernel frees security associations and namespaces asynchronously, after their deletion."""
 STARTED_AT = time.monotonic()
-
-World = TypeVar("World")
 
 
 def run(*words: str, where: int | None = None, check: bool = True) -> str:
@@ -190,7 +187,7 @@ def without_modules(modules: Sequence[str]) -> Iterator[None]:
     FORBID.unlink()
 
 
-async def attempt(check: Callable[[World], Awaitable[None]], world: World, where: str = "") -> bool:
+async def attempt[World](check: Callable[[World], Awaitable[None]], world: World, where: str = "") -> bool:
     """Run one check and say how it went."""
     failure: BaseException | None = None
     try:

@@ -65,7 +65,7 @@ class Client:
         """Set the path of the router's API socket; None selects the default path."""
         self.socket_path = os.fspath(socket_path or default_socket())
 
-    def report(self) -> "Report":
+    def report(self) -> Report:
         """Fetch the router's full state (`GET /report`)."""
         return cast("Report", self.request_json("GET", "report"))
 

@@ -127,23 +127,23 @@ class Finding:
         """Return whether the finding has a remedy or a command."""
         return bool(self.remedy or self.fix_command)
 
-    def has_code(self, *types: "FindingType") -> bool:
+    def has_code(self, *types: FindingType) -> bool:
         """Return whether the finding is of one of these types."""
         return any(self.code == finding_type.code for finding_type in types)
 
-    def qualified(self, qualifier: Qualifier) -> "Finding":
+    def qualified(self, qualifier: Qualifier) -> Finding:
         """Return this finding with one more qualifier."""
         return replace(self, qualifiers=self.qualifiers | {qualifier})
 
-    def qualified_if(self, applies: bool, qualifier: Qualifier) -> "Finding":
+    def qualified_if(self, applies: bool, qualifier: Qualifier) -> Finding:
         """Return this finding, with one more qualifier if that qualifier applies."""
         return self.qualified(qualifier) if applies else self
 
-    def affecting(self, *container_ids: str) -> "Finding":
+    def affecting(self, *container_ids: str) -> Finding:
         """Return this finding, which is also about these containers. An empty ID is ignored."""
         return replace(self, affected_ids=self.affected_ids.union(filter(None, container_ids)))
 
-    def reported_by(self, host: str) -> "Finding":
+    def reported_by(self, host: str) -> Finding:
         """Return this finding as one of `host`. If it is about another host, the cause and the fix name that host."""
         if self.host in ("", host):
             return self
@@ -152,7 +152,7 @@ class Finding:
         remedy = fix and f"on {self.host}, {fix}"
         return replace(self, host=host, cause=cause, remedy=remedy, fix_command="", is_safe_to_fix=False)
 
-    def with_root_cause(self, root_cause: "Finding") -> "Finding":
+    def with_root_cause(self, root_cause: Finding) -> Finding:
         """Return this symptom, extended with the message, the evidence and any fix of its root cause."""
         fix = root_cause if root_cause.has_fix else self
         return replace(

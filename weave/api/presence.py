@@ -28,18 +28,18 @@ class HostState(StrEnum):
     """The host has left the network, by `weave reset` or `weave rmpeer`."""
 
 
-def state_of(peer: "PeerReport") -> HostState:
+def state_of(peer: PeerReport) -> HostState:
     """Return the state of a host in the report of a router of any version."""
     with suppress(ValueError):
         return HostState(peer.get("State", ""))
     return HostState.UP if peer["Reachable"] else HostState.UNREACHABLE
 
 
-def is_carrying_traffic(peer: "PeerReport") -> bool:
+def is_carrying_traffic(peer: PeerReport) -> bool:
     """Return whether a host's containers are reachable. An older router reports only the control connection."""
     return peer.get("CarriesTraffic", peer["Reachable"])
 
 
-def hosts_carrying_traffic(report: "Report") -> set[str]:
+def hosts_carrying_traffic(report: Report) -> set[str]:
     """Return the peer names of the hosts whose containers are reachable."""
     return {peer["Name"] for peer in report["Router"]["Peers"] if is_carrying_traffic(peer)}

@@ -275,7 +275,7 @@ class LinkReport(TypedDict):
     """Why the link does not use a better mode; may be empty."""
     Codes: NotRequired[list[str]]
     """The conditions (`LinkCondition`) that `Reason` describes."""
-    Quality: "LinkQualityReport | None"
+    Quality: LinkQualityReport | None
     """Measurements of an encrypted link; None for plain VXLAN, and until the link has a path."""
 
 

@@ -77,12 +77,12 @@ class ServicePort:
         """Return whether this is a range of more than one port."""
         return self.port_count > 1
 
-    def first_common_port(self, other: "ServicePort") -> int | None:
+    def first_common_port(self, other: ServicePort) -> int | None:
         """Return the lowest port that two port ranges have in common; None if they are disjoint."""
         first = max(self.port, other.port)
         return first if self.protocol == other.protocol and first <= min(self.last_port, other.last_port) else None
 
-    def single_port_mapping(self, port: int) -> "ServicePort | None":
+    def single_port_mapping(self, port: int) -> ServicePort | None:
         """Return the mapping of `port` to its target port; None if `port` is outside this service port range."""
         if not self.port <= port <= self.last_port:
             return None

@@ -98,7 +98,7 @@ class SiteFindingReport(TypedDict):
     """A finding, with the host names that it affects. Without host names, it affects all sites."""
 
     Sites: list[str]
-    Finding: "FindingReport"
+    Finding: FindingReport
 
 
 class SitesReport(TypedDict):

@@ -46,13 +46,13 @@ def explain_allocation_delay(router: Client, awaited_action: str = "an address")
         explainer.join(REPORT_S)
 
 
-def ipam_not_ready_reason(report: "Report") -> str:
+def ipam_not_ready_reason(report: Report) -> str:
     """Return the reason why IPAM is not ready; empty if IPAM is ready."""
     reasons = (_describe_ipam_wait(ipam) for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None)
     return next(filter(None, reasons), "")
 
 
-def _describe_ipam_wait(ipam: "IpamReport") -> str:
+def _describe_ipam_wait(ipam: IpamReport) -> str:
     paxos = ipam["Paxos"]
     if paxos is None:
         status = "" if ipam_status_code(ipam) in ("ready", "idle") else ipam["Status"]

@@ -136,12 +136,12 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     request = clusters.join_request(hosts, name, ranges, report)
     _require_password_can_be_saved(save_password, root, is_running=report is not None)
 
-    def options_of(request: "ClusterJoinRequest", network: "JoinSettings") -> dict[str, str]:
+    def options_of(request: ClusterJoinRequest, network: JoinSettings) -> dict[str, str]:
         is_explicit = ranges is not None or request.uses_inviter_offered_range
         range_option = {"--ipalloc-range": clusters.format_cluster_ranges(request.local_cluster)} if is_explicit else {}
         return range_option | clusters.cluster_options(request, network)
 
-    def validate(request: "ClusterJoinRequest", network: "JoinSettings") -> None:
+    def validate(request: ClusterJoinRequest, network: JoinSettings) -> None:
         if save_password is None:
             validation.check_systemd_service_options(
                 root, (), _with_local_cluster_options(root, network, options_of(request, network))
@@ -179,14 +179,14 @@ def _ipalloc_range_from_options_file(root: Path) -> str | None:
     return files.network_wide_options(root).get("--ipalloc-range")
 
 
-def _with_local_cluster_options(root: Path, network: "JoinSettings", options: dict[str, str]) -> "JoinSettings":
+def _with_local_cluster_options(root: Path, network: JoinSettings, options: dict[str, str]) -> JoinSettings:
     """Return the network's password, with this cluster's options instead of the inviting cluster's."""
     from weave.install import files
 
     return replace(network, shared_options=files.network_wide_options(root) | options)
 
 
-def _fetch_report_if_running() -> "Report | None":
+def _fetch_report_if_running() -> Report | None:
     try:
         return router_client().report()
     except Unreachable:
@@ -218,7 +218,7 @@ def _require_password_can_be_saved(password_file: Path | None, root: Path, *, is
         check_host(files.installed_package(), ())
 
 
-def _reconfigure_and_restart_service(root: Path, network: "JoinSettings", options: dict[str, str]) -> None:
+def _reconfigure_and_restart_service(root: Path, network: JoinSettings, options: dict[str, str]) -> None:
     from weave.install import clusters, files
 
     own = files.network_wide_options(root)
@@ -238,7 +238,7 @@ def _reconfigure_and_restart_service(root: Path, network: "JoinSettings", option
 
 
 def _save_password_and_print_options(
-    request: "ClusterJoinRequest", network: "JoinSettings", options: dict[str, str], path: Path
+    request: ClusterJoinRequest, network: JoinSettings, options: dict[str, str], path: Path
 ) -> None:
     """Save the network's password at `path`, and print the router options for the joining cluster.
 

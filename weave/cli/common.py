@@ -64,7 +64,7 @@ def with_output_options(function: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def detect_terminal() -> "Terminal | None":
+def detect_terminal() -> Terminal | None:
     """Return the width and colours of the terminal; None if the output is not a terminal."""
     from weave.cli.tables import Terminal
 

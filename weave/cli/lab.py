@@ -44,7 +44,7 @@ def lab(context: click.Context, name: str) -> None:
     context.obj = name
 
 
-def _open_lab_in_userns(*, create: bool = False) -> "Lab":
+def _open_lab_in_userns(*, create: bool = False) -> Lab:
     """Return the lab that the user selected. If the user is not root, first enter the lab's user namespace."""
     from weave.lab import programs, state, userns
     from weave.lab.lab import Lab

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 INTERVAL_S = 2.0
 
 
-def watch_page(heading: str, page: Callable[[], str], console: "Console | None" = None) -> None:
+def watch_page(heading: str, page: Callable[[], str], console: Console | None = None) -> None:
     """Show the text from `page` every `INTERVAL_S`: full-screen on a terminal, otherwise appended to the output.
 
     If the router does not respond, show the error and retry.

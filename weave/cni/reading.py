@@ -6,19 +6,18 @@ last of several spellings applies. Unknown keys are ignored: a configuration als
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from weave.cni.errors import CniError, ErrorCode
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 
-T = TypeVar("T")
 MAX_ITEMS = 1024
 """The default limit for the length of a JSON list."""
 MAX_TEXT_CHARACTERS = 1024
 
 
-def decode_cni_config(data: bytes) -> "JsonFields":
+def decode_cni_config(data: bytes) -> JsonFields:
     """Parse a CNI network configuration as JSON; raise `CniError` unless it is a JSON object."""
     try:
         value = json.loads(data.decode("utf-8"), parse_constant=_refuse_nan_and_infinity)
@@ -58,7 +57,7 @@ class JsonFields:
         """Return whether the key has a value."""
         return self.get(key) is not None
 
-    def without_key(self, key: str) -> "JsonFields":
+    def without_key(self, key: str) -> JsonFields:
         """Return a copy of this object that lacks a key."""
         return JsonFields({name: value for name, value in self.values.items() if name != key}, self._field_path)
 
@@ -89,7 +88,7 @@ class JsonFields:
             raise invalid_config_error(f"{self.key_path(key)} must be an integer from 0 to {maximum}")
         return value
 
-    def get_object(self, key: str) -> "JsonFields":
+    def get_object(self, key: str) -> JsonFields:
         """Return the JSON object under a key; empty if the key is absent."""
         value = self.get(key)
         if value is None:
@@ -105,7 +104,7 @@ class JsonFields:
             texts.append(JsonFields({"": element}, f"{self.key_path(key)}[{number}]").get_string(""))
         return tuple(texts)
 
-    def get_objects(self, key: str, maximum: int = MAX_ITEMS) -> list["JsonFields"]:
+    def get_objects(self, key: str, maximum: int = MAX_ITEMS) -> list[JsonFields]:
         """Return the JSON objects listed under a key; empty if the key is absent. More than `maximum` is an error."""
         objects = []
         for number, element in enumerate(self._read_list(key, maximum)):
@@ -126,7 +125,7 @@ class JsonFields:
         """Parse the value of a JSON key as a subnet; None if the key is absent."""
         return self._parse_value(key, parse_network)
 
-    def _parse_value(self, key: str, parse: Callable[[str], T]) -> T | None:
+    def _parse_value[T](self, key: str, parse: Callable[[str], T]) -> T | None:
         text = self.get_string(key)
         if not text:
             return None

@@ -56,7 +56,7 @@ class DnsSettings:
     search: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
 
-    def with_defaults(self, other: "DnsSettings") -> "DnsSettings":
+    def with_defaults(self, other: DnsSettings) -> DnsSettings:
         """Return these DNS settings, with empty fields filled in from `other`."""
         return DnsSettings(
             self.nameservers or other.nameservers,
@@ -78,7 +78,7 @@ class CniResult:
     routes: tuple[ResultRoute, ...] = ()
     dns: DnsSettings = NO_DNS
 
-    def merged_with(self, later: "CniResult") -> "CniResult":
+    def merged_with(self, later: CniResult) -> CniResult:
         """Merge this result with the result of a later plugin in the chain."""
         moved = tuple(
             address

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
 from weave.config.bgp import BgpPeerConfig, parse_asn, parse_bgp_peer, parse_hold_time
 from weave.config.clusters import parse_cluster, parse_cluster_peers
@@ -59,7 +58,6 @@ NOT_FOR_CONTAINERS = tuple(
     )
 )
 """Special-purpose networks that cannot carry unicast traffic between hosts, and their purpose."""
-T = TypeVar("T")
 PLACEHOLDER_PEER = PeerName("02:00:00:00:00:00")
 """Placeholder: device names do not depend on the peer."""
 _SWITCH = {**dict.fromkeys(("on", "1", "true", "yes"), True), **dict.fromkeys(("off", "0", "false", "no"), False)}
@@ -527,7 +525,7 @@ def _parse_advertise_address(text: str) -> IPAddress:
     return address
 
 
-def _deduplicate_and_check_count(values: Iterable[T], option: str) -> tuple[T, ...]:
+def _deduplicate_and_check_count[T](values: Iterable[T], option: str) -> tuple[T, ...]:
     """Deduplicate an option's IPs or subnets; raise `LocalError` if more than `MAX_ADDRESSES` remain."""
     unique = tuple(dict.fromkeys(values))
     if len(unique) > MAX_ADDRESSES:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum, auto
 from itertools import groupby
 from operator import attrgetter, itemgetter
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
@@ -31,8 +31,6 @@ from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.system.reconciler import running_reconcilers
 from weave.wire import Plain
-
-T = TypeVar("T")
 
 
 class Stage(IntEnum):
@@ -84,7 +82,7 @@ class Component:
     name: str
     stage: Stage | None = None
     """By default, the stage of the enclosing component, or else `Stage.FEATURES`."""
-    parts: "Sequence[Component]" = ()
+    parts: Sequence[Component] = ()
     """The components that this component consists of, in start-up order."""
     api_operations: Sequence[Operation] = ()
     report_rows: Callable[[], FeatureRows] = FeatureRows
@@ -126,7 +124,7 @@ class Component:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Feature(Component, Generic[T]):
+class Feature[T](Component):
     """A component whose controller is a dependency of other features or of the control API."""
 
     controller: T

@@ -9,7 +9,7 @@ A late import is unsafe after an upgrade of the package, because it would mix tw
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import trio
 
@@ -42,10 +42,7 @@ class HasComponents(Protocol):
         """Return the feature's components in start-up order. They have no API operations and no capabilities."""
 
 
-F = TypeVar("F", bound=HasComponents)
-
-
-class OnDemandFeature(Generic[F]):
+class OnDemandFeature[F: HasComponents]:
     """Constructs an imported feature at its first use, and runs its tasks."""
 
     def __init__(
@@ -110,7 +107,7 @@ class OnDemandFeature(Generic[F]):
         await self._is_loaded.wait()
 
 
-class LazyFeature(OnDemandFeature[F]):
+class LazyFeature[F: HasComponents](OnDemandFeature[F]):
     """Imports a large feature at its first use. `load` raises `RouterNotReady` if the import is refused or fails."""
 
     def __init__(

@@ -15,18 +15,15 @@ among values. `weave.controllers.replicated` connects these tables to the mesh a
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import reduce
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from weave.model.names import PeerName
 from weave.schema import Codec, Key, Record, integer
 from weave.wire import MAX_INTEGER
 
-K = TypeVar("K")
-V = TypeVar("V")
-
 
 @dataclass(frozen=True, slots=True)
-class ChannelCodec(Generic[K, V]):
+class ChannelCodec[K, V]:
     """The wire format of a gossip channel. The decoders validate, and raise `WireError` for an invalid entry."""
 
     channel: str
@@ -37,7 +34,7 @@ class ChannelCodec(Generic[K, V]):
 
 
 @dataclass(frozen=True, slots=True)
-class VersionedValue(Generic[V]):
+class VersionedValue[V]:
     """One peer's entry for a key of an `LwwMap`."""
 
     version: int
@@ -50,15 +47,15 @@ def versioned(key: str, codec: Codec[Any], max_version: int = MAX_INTEGER) -> Re
     return Record(VersionedValue, version=Key("v", integer(1, max_version)), value=Key(key, codec, omits_default=True))
 
 
-Write = tuple[PeerName, VersionedValue[V]]
+type Write[V] = tuple[PeerName, VersionedValue[V]]
 
 
-def merge_writes(first: Write[V], second: Write[V]) -> Write[V]:
+def merge_writes[V](first: Write[V], second: Write[V]) -> Write[V]:
     """Return the write that wins under last-writer-wins. The merge is commutative, associative and idempotent."""
     return min(first, second, key=lambda write: (-write[1].version, write[1].value is None, write[0]))
 
 
-class PerPeerMap(Generic[K, V]):
+class PerPeerMap[K, V]:
     """Stores the value that each peer publishes for each key."""
 
     def __init__(self) -> None:
@@ -89,7 +86,7 @@ class PerPeerMap(Generic[K, V]):
         return {key: entries[peer] for key, entries in self._entries.items() if peer in entries}
 
 
-class LwwMap(PerPeerMap[K, VersionedValue[V]]):
+class LwwMap[K, V](PerPeerMap[K, VersionedValue[V]]):
     """A map that any peer may change. Peers with the same entries compute the same values."""
 
     def __init__(self, is_conflict: Callable[[V, V], bool] = lambda _winner, _loser: False) -> None:

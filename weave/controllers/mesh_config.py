@@ -54,7 +54,7 @@ def build_mesh_core(
     state: LocalPeerState,
     uid: int,
     datapath: Datapath,
-    secure: "SecureLinks | None",
+    secure: SecureLinks | None,
     *,
     address_space: AddressSpace | None = None,
     is_inter_cluster: bool = False,

@@ -8,13 +8,13 @@ its peers would reject.
 """
 
 from collections.abc import Callable, Sequence
-from typing import ClassVar, Generic
+from typing import ClassVar
 
 import trio
 
 from store import Store
 from store.changes import Change
-from weave.controllers.lww import ChannelCodec, K, LwwMap, PerPeerMap, V, VersionedValue
+from weave.controllers.lww import ChannelCodec, LwwMap, PerPeerMap, VersionedValue
 from weave.errors import LocalError
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -25,7 +25,7 @@ COMPACT_INTERVAL_S = 30.0
 """How often to call `ReplicatedMap.compact`. A newer entry should reach all peers before the old one is withdrawn."""
 
 
-class GossipTable(Generic[K, V]):
+class GossipTable[K, V]:
     """Publishes this peer's entries in one channel, and keeps `table` up to date with the entries of all peers."""
 
     _IS_DURABLE: ClassVar[bool] = False
@@ -91,7 +91,7 @@ class GossipTable(Generic[K, V]):
         return key, None if raw_value is None else self._codec.decode(key, raw_value)
 
 
-class ReplicatedMap(GossipTable[K, VersionedValue[V]]):
+class ReplicatedMap[K, V](GossipTable[K, VersionedValue[V]]):
     """The writer of a last-writer-wins map that is replicated through a persisted gossip channel.
 
     To read the map, callers use the `LwwMap` that they pass to the constructor.

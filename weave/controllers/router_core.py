@@ -109,7 +109,7 @@ class RouterCore:
         store: Store,
         datapath: Datapath,
         psks: tuple[bytes, ...],
-        secure: "SecureLinks | None",
+        secure: SecureLinks | None,
         prober: VxlanProber,
         admission_policy: AdmissionPolicy | None,
     ) -> None:
@@ -400,7 +400,7 @@ class RouterCore:
             self.endpoint_publisher.local_endpoints(), self.link_manager.endpoints(), self.mesh.core.nicknames()
         )
 
-    def _build_direct_routing(self) -> "DirectRoutingController | None":
+    def _build_direct_routing(self) -> DirectRoutingController | None:
         settings = self.settings
         if not settings.direct_subnets:
             return None

@@ -13,7 +13,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -46,7 +45,6 @@ MAX_QUEUED = 16
 MAX_CONCURRENT = 4
 Body = Mapping[str, object]
 Handler = Callable[[Body], Awaitable[Mapping[str, Plain]]]
-T = TypeVar("T")
 
 
 class PeerMustRestartError(WireError):
@@ -60,7 +58,7 @@ def refuse_until_restart(mesh: MeshService | MultiClusterMeshView, kind: str, pe
         mesh.send(peer, kind, pack({"a": 0, "restart": expect_int(request.get("q"), "a number")}))
 
 
-async def call_all_hosts(
+async def call_all_hosts[T](
     hosts: Mapping[str, PeerName], call: Callable[[PeerName, str], Awaitable[T]], timeout_s: float
 ) -> tuple[dict[str, T], dict[str, str]]:
     """Call all hosts concurrently. Return their responses, and the error for each host that did not respond.

@@ -15,7 +15,6 @@ from enum import StrEnum
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Generic, TypeVar
 from zlib import crc32
 
 from weave.errors import EnvironmentFailure, WeaveError
@@ -27,8 +26,6 @@ log = logging.getLogger("weave.containers")
 CHECKSUM_BYTES = 4
 MAX_FILE_BYTES = 1 << 20
 """The part of a file that is read. A record with the most labels and addresses has 12 KiB, plus its DNS names."""
-
-T = TypeVar("T")
 
 
 class RuntimeDirectory(StrEnum):
@@ -44,7 +41,7 @@ class RuntimeDirectory(StrEnum):
     """Has one subdirectory for each named table. New tables belong here."""
 
 
-class RuntimeTable(Generic[T]):
+class RuntimeTable[T]:
     """A directory with one checksummed file for each key."""
 
     def __init__(

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from store import Store
 from store.changes import Change, Delete, Put
@@ -19,10 +19,8 @@ from weave.logs import fields
 
 log = logging.getLogger("weave.router")
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-KeyFormat = tuple[Callable[[K], bytes], Callable[[bytes], K]]
+type KeyFormat[K] = tuple[Callable[[K], bytes], Callable[[bytes], K]]
 """The encoder and the decoder of a table's keys."""
 TEXT_KEY: KeyFormat[Any] = (str.encode, bytes.decode)
 INTERFACE_KEY: KeyFormat[tuple[str, str]] = (
@@ -42,7 +40,7 @@ class InvalidRow(Enum):
 
 
 @dataclass(frozen=True)
-class StoredTable(Generic[K, V]):
+class StoredTable[K, V]:
     """The name and the format of a table. It has no state: the caller commits the changes, in any transaction."""
 
     name: str
@@ -102,7 +100,7 @@ class StoredTable(Generic[K, V]):
         return changes + [self.put(key, value) for key, value in after.items() if before.get(key) != value]
 
 
-def document_table(name: str, parse: Callable[[JsonFields], V]) -> StoredTable[str, tuple[V, JsonFields]]:
+def document_table[V](name: str, parse: Callable[[JsonFields], V]) -> StoredTable[str, tuple[V, JsonFields]]:
     """Declare a table of Kubernetes objects, each with its JSON document. The agent sends a skipped object again."""
 
     def decode(row: bytes) -> tuple[V, JsonFields]:

@@ -76,7 +76,7 @@ class ListeningSocket:
     unread_requests: frozenset[tuple[str, int]] = frozenset()
     """The client and the unread bytes of each accepted connection to this port that the client has closed."""
 
-    def with_later_sample(self, later: "ListeningSocket | None") -> "ListeningSocket":
+    def with_later_sample(self, later: ListeningSocket | None) -> ListeningSocket:
         """Return this socket with its later queue, or with an empty queue if the server has made progress.
 
         The queue of a busy server may keep its length, but the connections in the queue change.

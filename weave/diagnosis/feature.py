@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 
 def build(
     core: RouterCore, report: Callable[[], Report], flows: FlowController, secondary: SecondaryInterfaceController
-) -> Feature[LazyFeature["DiagnosisService"]]:
+) -> Feature[LazyFeature[DiagnosisService]]:
     """Build the loader of the diagnosis. It never restarts a router, because one check would restart all routers."""
 
     async def current_flows(query: FlowQuery) -> Sequence[FlowReport]:
         return (await flows.report(query))["Flows"]
 
-    def build_service() -> "DiagnosisService":
+    def build_service() -> DiagnosisService:
         from weave.diagnosis.service import DiagnosisService
 
         dns = None if core.name_servers is None else core.name_servers.server

@@ -10,7 +10,7 @@ from enum import Enum
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from types import NoneType, UnionType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, TypeAliasType, get_args, get_origin, get_type_hints
 
 from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
 from weave.errors import LocalError
@@ -67,6 +67,8 @@ def _decode(hint: Any, value: Any) -> Any:
     origin, arguments = get_origin(hint), get_args(hint)
     if hint == IPAddress:
         return ip_address(_decode(str, value))
+    if isinstance(hint, TypeAliasType):
+        return _decode(hint.__value__, value)
     if origin is UnionType and NoneType in arguments:
         return None if value is None else _decode(arguments[0], value)
     if origin is not None:

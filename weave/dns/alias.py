@@ -34,7 +34,7 @@ class CnameQuery:
         """Return whether the client needs the target's records, and not only the alias."""
         return self.query.qtype in _ADDRESSES
 
-    def with_next_target(self, target: bytes) -> "CnameQuery":
+    def with_next_target(self, target: bytes) -> CnameQuery:
         """Return a copy of this alias whose CNAME chain is extended to `target`."""
         return replace(self, target=target, intermediate_names=(*self.intermediate_names, self.target))
 

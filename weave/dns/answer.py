@@ -11,7 +11,6 @@ An answer depends only on the record store, the query and the view, so `Responde
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from weave.dns import rtypes
 from weave.dns.finding import FOREIGN, LookupOutcome, LookupResult
@@ -56,7 +55,7 @@ class ContainerView:
     """The container's ID; empty until its endpoint is published."""
 
 
-View: TypeAlias = ServerView | ContainerView
+type View = ServerView | ContainerView
 
 
 def answer_query(store: RecordStore, query: Query, view: View) -> LookupResult:

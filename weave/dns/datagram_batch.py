@@ -12,7 +12,6 @@ import socket
 from collections.abc import Iterator, Sequence
 from errno import EAGAIN, EINTR
 from struct import Struct
-from typing import TypeAlias
 
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_QUERY_BYTES, UDP_BURST
 from weave.dns.reply_cache import NativeReplyCache
@@ -29,7 +28,7 @@ from weave.system.datagrams import (
     sendmmsg,
 )
 
-Source: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
+type Source = tuple[str, int] | tuple[str, int, int, int]
 
 _QUERY_ROOM = MAX_QUERY_BYTES + 1
 """One byte more than the longest query, so that an oversized query is detected."""

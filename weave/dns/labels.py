@@ -9,13 +9,12 @@ import re
 from collections.abc import Container, Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import TypeAlias
 
 from weave.dns.limits import MAX_LABEL_BYTES, MAX_NAME_BYTES
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, IPNetwork
 
-Labels: TypeAlias = tuple[bytes, ...]
+type Labels = tuple[bytes, ...]
 
 IN_ADDR_ARPA: Labels = (b"in-addr", b"arpa")
 IP6_ARPA: Labels = (b"ip6", b"arpa")

@@ -6,16 +6,15 @@ records, such as the TXT record of an ACME challenge, still come from the upstre
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from weave.dns import rtypes
 from weave.dns.labels import Labels, is_valid_fqdn
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, is_address, parse_address
 
-Target: TypeAlias = IPAddress | str
+type Target = IPAddress | str
 """An address, or the name of a container or a service without the weave domain."""
-ZoneUpstreams: TypeAlias = Mapping[Labels, tuple[IPAddress, ...]]
+type ZoneUpstreams = Mapping[Labels, tuple[IPAddress, ...]]
 """The domains that a resolver of the LAN forwards to weave, each with the servers that have its public records."""
 
 WILDCARD = b"*"

@@ -24,7 +24,7 @@ class QueueCache:
     """Answers NFQUEUE sockets from a reply cache."""
 
     @classmethod
-    def create(cls, replies: NativeReplyCache | None) -> "QueueCache | None":
+    def create(cls, replies: NativeReplyCache | None) -> QueueCache | None:
         """Return None if the C library is missing, or was built from older sources."""
         return cls(replies) if replies is not None and hasattr(replies.library, "serve_burst") else None
 

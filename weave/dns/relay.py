@@ -8,14 +8,13 @@ reply.
 
 import struct
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from weave.dns import rtypes
 from weave.dns.limits import MAX_CACHED_S, MAX_LABEL_BYTES, MAX_NEGATIVE_CACHED_S, MAX_REPLY_RECORDS, MAX_TCP_BYTES
 from weave.dns.message import AA, AD, CD, HEADER_BYTES, OPCODE, QR, RA, RCODE, RD, TC, Query, opt_record
 from weave.errors import RemoteError
 
-QuestionKey: TypeAlias = tuple[bytes, int, bool]
+type QuestionKey = tuple[bytes, int, bool]
 
 _HEADER = struct.Struct("!HHHHHH")
 _RECORD = struct.Struct("!HHIH")

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, TypeAlias
+from typing import Any
 
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.entry import SERVICE, NameEntry, encode_name_entry
@@ -22,7 +22,7 @@ from weave.model.addresses import IPAddress, ip_address, ip_network
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 
-Row: TypeAlias = tuple[Any, ...]
+type Row = tuple[Any, ...]
 """A `RowKind` and its columns. IPs are packed."""
 
 LOCAL, REACHABLE, LAST_RESORT, UNREACHABLE = (PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 5))

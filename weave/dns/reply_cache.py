@@ -12,7 +12,6 @@ from functools import cache
 from itertools import accumulate
 from math import inf
 from pathlib import Path
-from typing import TypeAlias
 
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_CACHED_QUERY_BYTES, UDP_BURST
 from weave.model.addresses import IPNetwork
@@ -22,7 +21,7 @@ KINDS = 64
 NETWORKS = 64
 _IPV4_PREFIX = bytes(10) + b"\xff\xff"
 
-Kind: TypeAlias = tuple[str, str]
+type Kind = tuple[str, str]
 """The requested type and the response code, for the counters."""
 FORWARDED: Kind = ("forwarded", "")
 """The counter key for all cached upstream replies."""
@@ -43,7 +42,7 @@ class NativeReplyCache:
     """The native cache of encoded DNS replies. The whole cache is flushed when it is full."""
 
     @classmethod
-    def create(cls) -> "NativeReplyCache | None":
+    def create(cls) -> NativeReplyCache | None:
         """Create an empty C cache of DNS replies; return None if the C library is missing."""
         library = _load_library()
         return None if library is None else cls(library)

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 import trio
 
@@ -10,7 +9,7 @@ from weave.dns.limits import MAX_TCP_CONNECTIONS, MAX_TCP_PIPELINED, TCP_IDLE_S,
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.system.resources import max_concurrent_operations
 
-Resolve: TypeAlias = Callable[[ForwardedQuery], Awaitable[bytes]]
+type Resolve = Callable[[ForwardedQuery], Awaitable[bytes]]
 
 _LENGTH_BYTES = 2
 _READ_BYTES = 4096
@@ -66,7 +65,7 @@ class TcpListener:
                     await connection.pipelined_query_limiter.acquire()
                     nursery.start_soon(self._forward, reply, connection)
 
-    async def _forward(self, forward: ForwardedQuery, connection: "_Connection") -> None:
+    async def _forward(self, forward: ForwardedQuery, connection: _Connection) -> None:
         try:
             await connection.send(await self._resolve_upstream(forward))
         finally:

@@ -11,15 +11,14 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
 
 import trio
 
 from weave.dns.datagram_batch import DatagramBatch, Source
 from weave.dns.responder import ForwardedQuery, Responder
 
-SendReply: TypeAlias = Callable[[bytes], None]
-OnForward: TypeAlias = Callable[[ForwardedQuery, bytes, SendReply], None]
+type SendReply = Callable[[bytes], None]
+type OnForward = Callable[[ForwardedQuery, bytes, SendReply], None]
 """A non-blocking callback that forwards a query. Takes the upstream query, the client's query and a reply callback."""
 
 

@@ -135,7 +135,7 @@ def _split_arguments(line: str, index: int, name: str) -> list[str]:
     return plain.split()
 
 
-def apply_join_settings(text: str, network: "JoinSettings") -> str:
+def apply_join_settings(text: str, network: JoinSettings) -> str:
     """Return the options file's text, with the password and network-wide options of the network being joined."""
     kept = list(without_options(read_variable(text, OPTIONS), {*SHARED_OPTIONS, "--password", *_PASSWORD_CHOICE}))
     password = [PASSWORD_OPTION] if network.password else []

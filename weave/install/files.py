@@ -62,7 +62,7 @@ def install(
     package: PackageLayout,
     root: Path,
     peers: Sequence[str],
-    network: "JoinSettings | None" = None,
+    network: JoinSettings | None = None,
     *,
     keep_peers: bool = True,
     router_options: Sequence[str] = (),
@@ -106,7 +106,7 @@ def _may_generate_password(root: Path, options: str) -> bool:
     return not is_member or any(argument.startswith(("--password", "--no-password")) for argument in arguments)
 
 
-def _password_to_be_overwritten(root: Path, network: "JoinSettings | None") -> str:
+def _password_to_be_overwritten(root: Path, network: JoinSettings | None) -> str:
     """Return this host's current password if joining a cluster would overwrite it; otherwise an empty string."""
     path = _path_under_root(root, PASSWORD)
     if network is None or not network.password or "--cluster-name" not in network.shared_options or not path.exists():
@@ -164,7 +164,7 @@ def is_password_file_missing(root: Path) -> bool:
 
 
 def router_arguments_after_install(
-    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str]
+    root: Path, peers: Sequence[str], network: JoinSettings | None, options: Sequence[str]
 ) -> list[str]:
     """Return the router's options and new peers after `install`; raise `LocalError` if the file cannot be edited."""
     text = _updated_options_text(root, peers, network, options, keep_peers=True)
@@ -279,7 +279,7 @@ def save_options(root: Path, text: str) -> None:
 
 
 def _updated_options_text(
-    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str], *, keep_peers: bool
+    root: Path, peers: Sequence[str], network: JoinSettings | None, options: Sequence[str], *, keep_peers: bool
 ) -> str:
     text = (
         _read_options_file(root)
@@ -314,7 +314,7 @@ def _write_options_file(path: Path, text: str) -> str:
     return f"changed {ENVIRONMENT}: {changes}" if changes else f"changed {ENVIRONMENT}"
 
 
-def _write_password(path: Path, network: "JoinSettings | None", *, may_create: bool) -> Iterator[str]:
+def _write_password(path: Path, network: JoinSettings | None, *, may_create: bool) -> Iterator[str]:
     if network is not None and network.password:
         _make_dirs_and_replace_file(path, render_password_file(network.password), 0o600)
         yield f"wrote {PASSWORD} with the network's password"

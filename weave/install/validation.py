@@ -24,7 +24,7 @@ _PLACEHOLDER_PASSWORD = {"WEAVE_PASSWORD": "placeholder"}
 
 
 def parse_settings_after_install(
-    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str]
+    root: Path, peers: Sequence[str], network: JoinSettings | None, options: Sequence[str]
 ) -> Settings:
     """Return the router's settings after `files.install` with these arguments; raise `LocalError` if invalid."""
     return _parse_service_arguments(root, files.router_arguments_after_install(root, peers, network, options))
@@ -41,7 +41,7 @@ def _parse_service_arguments(root: Path, arguments: Sequence[str]) -> Settings:
 
 
 def check_systemd_service_options(
-    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str] = ()
+    root: Path, peers: Sequence[str], network: JoinSettings | None, options: Sequence[str] = ()
 ) -> None:
     """Raise `LocalError` if the router would refuse to start after `files.install` with these arguments."""
     validate_service_arguments(root, files.router_arguments_after_install(root, peers, network, options))

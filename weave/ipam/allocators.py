@@ -42,7 +42,7 @@ class Allocators:
         send: Callable[[PeerName, bytes], None],
         is_copied: bool,
         before_request: Callable[[], None],
-    ) -> "Allocators":
+    ) -> Allocators:
         """Build an allocator for each pair of IP range and default subnet."""
         return cls(
             {

@@ -22,7 +22,7 @@ class AddressBlock:
         """Return the first address after the block."""
         return self.start + self.size
 
-    def halves(self) -> tuple["AddressBlock", "AddressBlock"]:
+    def halves(self) -> tuple[AddressBlock, AddressBlock]:
         """Return both halves of a block, which must have at least two addresses."""
         half = self.size // 2
         return AddressBlock(self.start, half), AddressBlock(self.start + half, half)

@@ -62,7 +62,7 @@ class IpamCore(IpamStatus):
         range_: IPNetwork,
         default_subnet: IPNetwork | None,
         init: InitMode,
-        rng: "Random",
+        rng: Random,
         stored: Mapping[str, Mapping[bytes, bytes]],
         is_copied: bool = False,
     ) -> None:

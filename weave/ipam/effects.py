@@ -4,14 +4,13 @@ The caller must execute the effects strictly in order. Effects after a `Persist`
 """
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from store.changes import Change
 from weave.errors import LocalError
 from weave.model.addresses import IPInterface
 from weave.model.names import PeerName
 
-Outcome: TypeAlias = IPInterface | int | LocalError | None
+type Outcome = IPInterface | int | LocalError | None
 """A request's result: an address (allocate, claim), a count (takeover, handover), an error, or None for success."""
 
 
@@ -46,4 +45,4 @@ class RequestCompleted:
     outcome: Outcome
 
 
-Effect: TypeAlias = Persist | Publish | SendTo | RequestCompleted
+type Effect = Persist | Publish | SendTo | RequestCompleted

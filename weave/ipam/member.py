@@ -54,7 +54,7 @@ class RingMember:
         initial: InitialAllocation,
         startup_sync: StartupRingSync,
         outbox: PendingEffects,
-        rng: "Random",
+        rng: Random,
     ) -> None:
         self.ownership = RingOwnership(core.me, core.address_range, initial, core.space, outbox)
         self.space_requester = SpaceRequester(rng)

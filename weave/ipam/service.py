@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TypeAlias
 
 import trio
 
@@ -33,7 +32,7 @@ log = logging.getLogger("weave.ipam")
 FULL_RETRY_S = 2.0
 """The retry interval for a commit while the disk rejects writes."""
 
-Submit: TypeAlias = Callable[[IpamCore, int, float], list[Effect]]
+type Submit = Callable[[IpamCore, int, float], list[Effect]]
 """A callback that submits a request to the core, given the request number and the current time."""
 
 STATUS_INTERVAL_S = 1.0

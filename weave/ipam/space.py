@@ -23,7 +23,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from math import inf
-from typing import TypeAlias
 
 from weave.ipam.blocks import AddressBlock, largest_block
 from weave.ipam.intervals import IntervalSet
@@ -31,7 +30,7 @@ from weave.ipam.ring import RingSegment
 from weave.model.names import PeerName
 
 NO_PEERS: frozenset[PeerName] = frozenset()
-Skip: TypeAlias = Callable[[int], tuple[int, int] | None]
+type Skip = Callable[[int], tuple[int, int] | None]
 """Returns the interval around an address that must not be allocated, or None."""
 
 

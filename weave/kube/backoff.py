@@ -18,7 +18,7 @@ SERVER_ERROR = 500
 class ApiBackoff:
     """The backoff between the requests for one kind of object."""
 
-    def __init__(self, rng: "Random") -> None:
+    def __init__(self, rng: Random) -> None:
         self.server_may_be_starting = True
         """No watch has succeeded since this process started, or since the server failed or closed a watch early."""
         self._rng = rng

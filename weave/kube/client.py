@@ -58,7 +58,7 @@ class LineSplitter:
 
 
 @asynccontextmanager
-async def open_client(config: ApiConfig, user_agent: str) -> AsyncIterator["KubeClient"]:
+async def open_client(config: ApiConfig, user_agent: str) -> AsyncIterator[KubeClient]:
     """Context manager that opens a client for one API server, and closes its connections on exit."""
     async with aclosing(ApiConnectionPool(config)) as pool:
         yield KubeClient(pool, config, user_agent)
@@ -74,7 +74,7 @@ class KubeClient:
         self._user_agent = user_agent
         self._credentials = Credentials(config)
 
-    def with_token(self, token: str) -> "KubeClient":
+    def with_token(self, token: str) -> KubeClient:
         """Return a client that shares these connections but authenticates with another token."""
         return KubeClient(self._pool, replace(self._config, token_file=None, token=token), self._user_agent)
 

@@ -9,16 +9,13 @@ object cannot disappear halfway through the pass. A change during the pass trigg
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Generic, TypeVar
 
 from weave.kube.reflector import Change, InitialListDone, ObjectDeleted, ObjectUpserted
 from weave.kube.resource import Object
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
-class ObjectUpdate(Generic[T]):
+class ObjectUpdate[T]:
     """The change of one object; `old` is None for an addition, and `new` is None for a deletion."""
 
     key: str
@@ -31,7 +28,7 @@ class ObjectUpdate(Generic[T]):
         return [value for value in (self.old, self.new) if value is not None]
 
 
-class Informer(Generic[T]):
+class Informer[T]:
     """Caches the objects of one kind by `namespace/name`."""
 
     def __init__(self, parse: Callable[[Object], T | None], index: Callable[[T], str] | None = None) -> None:

@@ -23,7 +23,7 @@ deletions add up to the last list plus the watch events since.
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from weave.kube import limits
 from weave.kube.backoff import ApiBackoff
@@ -70,7 +70,7 @@ class WaitUntil:
     until: float
 
 
-Action: TypeAlias = ListRequest | WatchRequest | ResourceVersionCheck | WaitUntil
+type Action = ListRequest | WatchRequest | ResourceVersionCheck | WaitUntil
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,13 +105,13 @@ class WatchHealth:
     """RBAC forbids reading the kind."""
 
 
-Change: TypeAlias = ObjectUpserted | ObjectDeleted | InitialListDone | WatchHealth
+type Change = ObjectUpserted | ObjectDeleted | InitialListDone | WatchHealth
 
 
 class Reflector:
     """The list-and-watch state machine for one kind of object."""
 
-    def __init__(self, kind: str, rng: "Random", *, may_be_absent: bool = False) -> None:
+    def __init__(self, kind: str, rng: Random, *, may_be_absent: bool = False) -> None:
         """Create the reflector. With `may_be_absent`, a missing CRD counts as an empty list."""
         self.is_synced = False
         self.relist_count = 0

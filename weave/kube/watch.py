@@ -8,7 +8,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
-from typing import TypeVar, assert_never
+from typing import assert_never
 
 import trio
 
@@ -32,10 +32,9 @@ from weave.system.reconciler import Reconciler
 log = logging.getLogger("weave.kube")
 
 Deliver = Callable[[Sequence[Change]], Awaitable[None]]
-T = TypeVar("T")
 
 
-async def retry_until_done(name: str, action: Callable[[], Awaitable[T]], *, impact: str) -> T:
+async def retry_until_done[T](name: str, action: Callable[[], Awaitable[T]], *, impact: str) -> T:
     """Retry a start-up operation until it succeeds, and return its result."""
     results: list[T] = []
 

@@ -10,11 +10,8 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from weave.errors import EnvironmentFailure
-
-T = TypeVar("T")
 
 COMMAND_TIMEOUT_S = 20.0
 NETNS_DIR = Path("/run/netns")
@@ -142,7 +139,7 @@ def list_interfaces(name: str) -> list[str]:
         return [link.name for link in list_links(netlink)]
 
 
-def _run_in_netns(name: str, job: Callable[[], T]) -> T:
+def _run_in_netns[T](name: str, job: Callable[[], T]) -> T:
     from weave.net.host.namespace import namespace, run_in_netns
 
     with namespace(NETNS_DIR / name) as descriptor:

@@ -66,7 +66,7 @@ POLL_S = 0.02
 ETC_NETNS = Path("/etc/netns")
 """Commands in the namespace NAME see the files in /etc/netns/NAME/ in place of /etc (ip-netns(8))."""
 
-_children: dict[int, "subprocess.Popen[bytes]"] = {}
+_children: dict[int, subprocess.Popen[bytes]] = {}
 """The routers that this process started. This process has to reap them when they exit."""
 
 
@@ -237,7 +237,7 @@ class Lab:
             "PATH": f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}",
         }
 
-    def execute(self, place: str, *words: str, timeout: float = 30.0) -> "subprocess.CompletedProcess[str]":
+    def execute(self, place: str, *words: str, timeout: float = 30.0) -> subprocess.CompletedProcess[str]:
         """Run a command on a host or in a container, and return the result."""
         command, environment = self.command(place, words)
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=timeout, check=False)

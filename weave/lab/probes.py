@@ -5,12 +5,9 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.lab.lab import Lab
-
-Result = TypeVar("Result")
 
 MIN_POLL_INTERVAL_S = 0.05
 MAX_POLL_INTERVAL_S = 0.4
@@ -84,7 +81,7 @@ while True:
 """
 
 
-def wait_for(
+def wait_for[Result](
     poll: Callable[[], Result], accept: Callable[[Result], bool], failure_message: str, deadline_s: float
 ) -> Result:
     """Call `poll` until `accept` approves a result, and return that result.
@@ -136,7 +133,7 @@ def run(lab: Lab, location: str, *words: str, timeout: float = 30.0) -> str:
 
 
 @contextmanager
-def run_in_background(lab: Lab, location: str, *words: str) -> Iterator["subprocess.Popen[str]"]:
+def run_in_background(lab: Lab, location: str, *words: str) -> Iterator[subprocess.Popen[str]]:
     """Run a command in a container for the duration of the `with` block."""
     command, environment = lab.command(location, words)
     process = subprocess.Popen(

@@ -38,7 +38,7 @@ _SYSCTLS = (
 )
 """Each sysctl that can forbid user namespaces, with the forbidding value and an allowing value."""
 _libc = ctypes.CDLL(None, use_errno=True)
-_created: list["subprocess.Popen[str]"] = []
+_created: list[subprocess.Popen[str]] = []
 """Keeps the standard input of temporary namespaces open for as long as this process runs."""
 
 

@@ -91,7 +91,7 @@ class MeshCore(MeshStatus):
         signer: Signer,
         verifier: SignatureVerifier,
         config: MeshConfig,
-        rng: "Random",
+        rng: Random,
         now: float,
         route_cache: RouteCache | None = None,
         restored: rows.Tables | None = None,

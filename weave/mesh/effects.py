@@ -1,7 +1,6 @@
 """The effects (I/O actions) that the mesh state machine returns. The I/O layer executes them in order."""
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from store.changes import Change
 from weave.mesh.gossip.entries import ChannelChange
@@ -108,11 +107,11 @@ class NetworkJoined:
     rings: frozenset[RingRef]
 
 
-LocalEvent: TypeAlias = (
+type LocalEvent = (
     UnknownSelfOriginatedEntries | IncarnationBumped | CloneStateChanged | ResumedFromSuspend | NetworkJoined
 )
 """An effect that reports a change in the local peer's state."""
-Effect: TypeAlias = (
+type Effect = (
     SendOnConnection
     | CloseConnection
     | Dial

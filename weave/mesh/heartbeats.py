@@ -32,9 +32,7 @@ _MICROSECONDS = 1_000_000
 class HeartbeatScheduler:
     """The heartbeats of all connections of this peer."""
 
-    def __init__(
-        self, connections: Connections, gossip: Gossip, sender: GossipSender, rng: "Random", now: float
-    ) -> None:
+    def __init__(self, connections: Connections, gossip: Gossip, sender: GossipSender, rng: Random, now: float) -> None:
         self.next_round_at = now + rng.uniform(0, limits.HEARTBEAT_INTERVAL_S)
         """When the next round starts."""
         self._next_full_round_at = now

@@ -73,7 +73,7 @@ class PublicIdentity:
         return self.signing_key + self.static_key + self.static_key_signature
 
     @classmethod
-    def decode(cls, raw: bytes) -> "PublicIdentity":
+    def decode(cls, raw: bytes) -> PublicIdentity:
         """Decode and verify an encoded identity; raise `IdentityError` if it is invalid."""
         if len(raw) != PUBLIC_IDENTITY_BYTES:
             raise IdentityError(f"invalid identity: length {len(raw)}, expected {PUBLIC_IDENTITY_BYTES} bytes")
@@ -120,7 +120,7 @@ class Identity:
         self.public = PublicIdentity(signing_key.public_key().public_bytes_raw(), static_keys.public, binding)
 
     @classmethod
-    def from_seed(cls, seed: bytes) -> "Identity":
+    def from_seed(cls, seed: bytes) -> Identity:
         """Derive the key pairs deterministically from a 32-byte secret seed."""
         if len(seed) != SEED_BYTES:
             raise LocalError(f"invalid identity seed: length {len(seed)}, expected {SEED_BYTES} bytes")

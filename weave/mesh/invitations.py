@@ -152,7 +152,7 @@ class JoinSettings:
         )
 
     @classmethod
-    def decode(cls, data: bytes) -> "JoinSettings":
+    def decode(cls, data: bytes) -> JoinSettings:
         """Decode the join settings from the inviting router; raise `WireError` if invalid. Ignore unknown fields."""
         received = expect_map(unpack(data, max_bytes=MAX_SETTINGS_BYTES, max_items=MAX_ITEMS), "join settings")
         password = expect_str(received.get("password"), "password", max_len=MAX_PASSWORD_BYTES)

@@ -8,7 +8,6 @@ delta is left out and counted, so that the valid ones are still merged.
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from weave import wire
 from weave.mesh import limits
@@ -122,7 +121,7 @@ class UnknownMessage:
     type: int
 
 
-Message: TypeAlias = (
+type Message = (
     Heartbeat | Digest | OwnerSummaryList | EntryRequest | GossipDelta | Unicast | Disconnect | UnknownMessage
 )
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from weave.mesh.channels import ALL_DURABLE, ALL_UNCONDITIONAL
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
@@ -12,9 +11,9 @@ from weave.wire import Plain
 PROTOCOL_VERSION = 3
 """The version of the mesh protocol. Weave Net used 1 and 2."""
 
-RetentionRule: TypeAlias = Callable[[Iterable[tuple[PeerName, bytes, bytes]]], set[PeerName]]
+type RetentionRule = Callable[[Iterable[tuple[PeerName, bytes, bytes]]], set[PeerName]]
 """Given the (owner, key, value) entries of a durable channel, returns the peers that must not be garbage-collected."""
-Decoder: TypeAlias = Callable[[bytes, bytes], object]
+type Decoder = Callable[[bytes, bytes], object]
 """Decodes the key and value of an entry as its receivers do; raises `RemoteError` if they would reject the entry."""
 
 

@@ -40,13 +40,13 @@ class Cluster:
     def __str__(self) -> str:
         return " ".join([self.name, *map(str, self.ranges)])
 
-    def has_compatible_ranges(self, former: "Cluster") -> bool:
+    def has_compatible_ranges(self, former: Cluster) -> bool:
         """Return whether `former` can have become this cluster without `weave reset`: no range has been replaced."""
         ranges = set(self.ranges)
         former_ranges = set(former.ranges)
         return bool(ranges) == bool(former_ranges) and (ranges >= former_ranges or ranges <= former_ranges)
 
-    def restrict_to_families(self, network_ranges: Iterable[IPNetwork]) -> "Cluster":
+    def restrict_to_families(self, network_ranges: Iterable[IPNetwork]) -> Cluster:
         """Return a copy of this cluster without the IP ranges whose address family is not in `network_ranges`."""
         versions = {network.version for network in network_ranges}
         return Cluster(self.name, tuple(range_ for range_ in self.ranges if range_.version in versions))

@@ -129,7 +129,7 @@ class Datapath:
         *,
         netns: int | None = None,
         grants: Mapping[tuple[str, str], AssignedAddresses] = MappingProxyType({}),
-    ) -> AsyncIterator["Datapath"]:
+    ) -> AsyncIterator[Datapath]:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones.
 
         `grants` maps (container, interface) to the MAC and IPs that weave assigned; a container may have added other
@@ -558,7 +558,7 @@ class Datapath:
         await self._overlay.wipe()
         await self._host_firewall.wipe()
 
-    def create_direct_links(self, networks: Sequence[IPNetwork]) -> "DirectLinks":
+    def create_direct_links(self, networks: Sequence[IPNetwork]) -> DirectLinks:
         """Create the service for direct links, which bypass VXLAN on a LAN for containers in `networks`."""
         from weave.net.direct.service import DirectLinks
 

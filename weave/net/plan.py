@@ -7,13 +7,10 @@ order. If nothing differs, there are no steps.
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
-from typing import TypeVar
 
 from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.net.model import AttachRequest, ForwardingEntries, Mac, Packed, Route
 
-K = TypeVar("K", Mac, Packed)
-V = TypeVar("V", Mac, Packed)
 MULTICAST = IPv4Network("224.0.0.0/4")
 
 

@@ -11,7 +11,6 @@ test after every load. For a table in another network namespace, call `delete_st
 import errno
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import trio
 
@@ -36,8 +35,6 @@ RETRY_WINDOW_S = 60.0
 
 IsStale = Callable[[NatEntry], bool]
 """Returns whether an entry disagrees with the table. It runs in a worker thread, so it must use only immutable data."""
-Rule = TypeVar("Rule", bound=Hashable)
-"""What identifies a NAT rule to the owner of its table, such as a published port or an egress IP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,8 +82,11 @@ def delete_stale_on_host(test: StaleEntryFilter) -> None:
         delete_stale(netlink, test)
 
 
-class ConntrackCleaner(Generic[Rule]):
-    """Scans the host's conntrack entries in the background after a NAT table has changed, and retries on failure."""
+class ConntrackCleaner[Rule: Hashable]:
+    """Scans the host's conntrack entries in the background after a NAT table has changed, and retries on failure.
+
+    A `Rule` identifies a NAT rule to the owner of its table, such as a published port or an egress IP.
+    """
 
     def __init__(self, name: str, stale_test: Callable[[frozenset[Rule]], StaleEntryFilter | None]) -> None:
         """Set up the cleaner of one table.

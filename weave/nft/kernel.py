@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import trio
 
@@ -47,25 +47,24 @@ BATCH_S = 0.05
 LARGE_TRANSACTION_BYTES = 1 << 14
 """The notifications of a larger transaction may overflow the listening socket."""
 
-T = TypeVar("T")
 Watcher = Callable[[Sequence[KernelReply] | None], None]
 """Receives the notifications of foreign changes, or None if notifications were lost."""
 
-_shared: trio.lowlevel.RunVar["Nftables | None"] = trio.lowlevel.RunVar("nftables", default=None)
+_shared: trio.lowlevel.RunVar[Nftables | None] = trio.lowlevel.RunVar("nftables", default=None)
 
 
 class RunInNetns(Protocol):
     """Calls a function in a network namespace."""
 
-    def __call__(self, function: Callable[[], T], /) -> T:
+    def __call__[T](self, function: Callable[[], T], /) -> T:
         """Call `function` inside the network namespace that this callback enters, and return the function's result."""
 
 
-def _call_in_current_netns(function: Callable[[], T], /) -> T:
+def _call_in_current_netns[T](function: Callable[[], T], /) -> T:
     return function()
 
 
-def host_nftables() -> "Nftables":
+def host_nftables() -> Nftables:
     """Return the `Nftables` client for this process's network namespace. All tasks of the event loop share it."""
     if (nftables := _shared.get()) is None:
         _shared.set(nftables := Nftables())

@@ -104,7 +104,7 @@ class ManagedTable:
         """Return the `Table` last loaded into the kernel; None if the table does not exist or its state is unknown."""
         return self._loaded_tables.get(name)
 
-    def restore_after(self, other: "ManagedTable") -> None:
+    def restore_after(self, other: ManagedTable) -> None:
         """After `nft flush ruleset`, restore `other` before these tables, so that no packet bypasses its drop rules."""
         self._restore_first_callbacks.append(other.apply)
 

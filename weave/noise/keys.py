@@ -24,7 +24,7 @@ class KeyPair:
         self.public = key.public_key().public_bytes_raw()
 
     @classmethod
-    def from_private(cls, private: bytes) -> "KeyPair":
+    def from_private(cls, private: bytes) -> KeyPair:
         """Return the key pair of a private key of 32 bytes."""
         assert len(private) == DH_BYTES, "an X25519 private key has 32 bytes"
         return cls(X25519PrivateKey.from_private_bytes(private))

@@ -67,7 +67,7 @@ class SymmetricState:
         first, second = self._hkdf(b"", 2)
         return first, second
 
-    def copy(self) -> "SymmetricState":
+    def copy(self) -> SymmetricState:
         """Return a copy of the state, for trying a candidate pre-shared key."""
         twin = SymmetricState.__new__(SymmetricState)
         twin._protocol = self._protocol

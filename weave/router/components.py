@@ -74,7 +74,7 @@ class RouterComponents:
     def __init__(
         self,
         core: RouterCore,
-        gate: "RevocationAdmissionPolicy | None",
+        gate: RevocationAdmissionPolicy | None,
         restart: Callable[[str], None],
         restart_after_upgrade: Callable[[], Awaitable[None]],
     ) -> None:
@@ -126,7 +126,7 @@ class RouterComponents:
         core.mesh.hello_features_hook.subscribe(self._encode_public_join_settings)
 
     @property
-    def diagnosis(self) -> "DiagnosisService":
+    def diagnosis(self) -> DiagnosisService:
         """Return the service behind `weave check` and `weave trace`, which is loaded on first use."""
         return self._diagnosis.load()
 

@@ -94,7 +94,7 @@ async def _run_router(settings: Settings, check_options: Callable[[], object]) -
     return router.needs_restart
 
 
-def _stop_on_signal(router: "Router", number: signal.Signals) -> None:
+def _stop_on_signal(router: Router, number: signal.Signals) -> None:
     log.info("stopping", extra=logs.fields(signal=number.name))
     faulthandler.dump_traceback_later(SHUTDOWN_DEADLINE_S, exit=True)
     router.stop(may_restart=number == signal.SIGTERM)

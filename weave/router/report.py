@@ -234,7 +234,7 @@ def _peer_rows(mesh: MeshService, presence: Presence) -> list[PeerReport]:
 def link_reports(
     links: Iterable[LinkDecision],
     statuses: Mapping[str, PeerStatus],
-    tunnels: Mapping[PeerName, "TunnelQuality"],
+    tunnels: Mapping[PeerName, TunnelQuality],
     mtu: int,
     segment_mtu: SegmentMtu,
     starting: Collection[PeerName] = (),
@@ -262,7 +262,7 @@ def link_reports(
 def _link_row(
     link: LinkDecision,
     status: PeerStatus | None,
-    tunnel: "TunnelQuality | None",
+    tunnel: TunnelQuality | None,
     nicknames: Mapping[str, str],
     mtu: int,
     *,
@@ -317,7 +317,7 @@ def describe_path_quality(quality: PathQuality) -> str:
     return f"{quality.loss_ratio:.0%} of round trips are lost{rtt}"
 
 
-def _link_quality_report(status: "PeerStatus | TunnelQuality") -> LinkQualityReport:
+def _link_quality_report(status: PeerStatus | TunnelQuality) -> LinkQualityReport:
     return {
         "RTTms": None if status.rtt_s is None else round(status.rtt_s * 1000, 3),
         "LossPercent": round(status.loss * 100, 2),

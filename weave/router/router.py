@@ -224,9 +224,7 @@ class Router:
                 await wipe(self._settings, config, datapath, containers)
         remove_state_files(self._settings)
 
-    def _datapath_config(
-        self, local_peer: PeerName, capabilities: "KernelCapabilities | None" = None
-    ) -> DatapathConfig:
+    def _datapath_config(self, local_peer: PeerName, capabilities: KernelCapabilities | None = None) -> DatapathConfig:
         return DatapathConfig(
             peer=local_peer,
             bridge=self._settings.bridge,
@@ -246,7 +244,7 @@ class Router:
             sealing=0 if capabilities is None else capabilities.max_encryption_overhead_bytes,
         )
 
-    def _probe_capabilities(self) -> "KernelCapabilities | None":
+    def _probe_capabilities(self) -> KernelCapabilities | None:
         """Probe the kernel's encryption support; return None if no password is set or VXLAN is disabled."""
         if not self._settings.passwords or self._settings.no_vxlan:
             return None
@@ -318,8 +316,8 @@ def _open_secure_links(
     state: LocalPeerState,
     psks: tuple[bytes, ...],
     datapath: Datapath,
-    capabilities: "KernelCapabilities",
-) -> AbstractAsyncContextManager["SecureLinks"]:
+    capabilities: KernelCapabilities,
+) -> AbstractAsyncContextManager[SecureLinks]:
     """Return the context manager that sets up the encrypted kernel tunnels and yields their `SecureLinks`."""
     from weave.net.crypt.service import CryptConfig, SecureLinks
 

@@ -1,19 +1,15 @@
 """Run jobs concurrently, and wait for conditions."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 import outcome
 import trio
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 POLL_INTERVAL_S = 0.1
 """Short enough that the user of a command does not notice the delay."""
 
 
-async def gather(job: Callable[[A], Awaitable[T]], arguments: Sequence[A]) -> list[T]:
+async def gather[A, T](job: Callable[[A], Awaitable[T]], arguments: Sequence[A]) -> list[T]:
     """Run the job concurrently for each argument, and return the results in the order of the arguments.
 
     An error cancels the other jobs.
@@ -29,7 +25,7 @@ async def gather(job: Callable[[A], Awaitable[T]], arguments: Sequence[A]) -> li
     return [results[number] for number in range(len(arguments))]
 
 
-async def run_concurrently(*jobs: Callable[[], Awaitable[T]]) -> list[T]:
+async def run_concurrently[T](*jobs: Callable[[], Awaitable[T]]) -> list[T]:
     """Run all jobs to their end, even if one fails; then raise the earliest error, or return the results in order.
 
     The last job may be CPU-bound, so it starts after the other jobs have started their I/O.

@@ -5,19 +5,17 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 import outcome
 
 from weave.errors import EnvironmentFailure
 from weave.system.resources import EXHAUSTION_ERRNOS, OutOfResources
 
-T = TypeVar("T")
 CLONE_NEWNET = 0x40000000
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def run_on_new_thread(job: Callable[[], T]) -> T:
+def run_on_new_thread[T](job: Callable[[], T]) -> T:
     """Run a blocking job on a thread that ends after the job, and wait for the result."""
     results: list[outcome.Value[T] | outcome.Error] = []
     thread = threading.Thread(target=lambda: results.append(outcome.capture(job)), name="namespace job", daemon=True)
@@ -39,7 +37,7 @@ def raise_on_thread_limit() -> Iterator[None]:
         ) from exc
 
 
-def setns_and_run(descriptor: int | None, job: Callable[[], T]) -> T:
+def setns_and_run[T](descriptor: int | None, job: Callable[[], T]) -> T:
     """Move the calling thread to a network namespace (None: the current namespace), and run a job."""
     if descriptor is not None and _libc.setns(descriptor, CLONE_NEWNET):
         raise errno_to_failure("enter a network namespace")

@@ -6,15 +6,13 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import trio
 
 from weave.errors import WeaveError
 from weave.logs import add_syslog_priority, is_journal
 from weave.system.output import flush_stdout
-
-E = TypeVar("E", bound=BaseException)
 
 INTERRUPTED = 128 + signal.SIGINT
 """The conventional exit status after SIGINT."""
@@ -42,7 +40,7 @@ def format_fatal(text: str) -> str:
     return add_syslog_priority(text, logging.ERROR) if is_journal(sys.stderr) else text
 
 
-def first_error(group: BaseExceptionGroup[E]) -> E:
+def first_error[E: BaseException](group: BaseExceptionGroup[E]) -> E:
     """Return the first error in an exception group, to report to the operator."""
     first = group.exceptions[0]
     return first_error(first) if isinstance(first, BaseExceptionGroup) else first

@@ -1,15 +1,13 @@
 """Cache a value that is slow to build, such as the status report, which `weave check` needs dozens of times."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 import trio
 
 MAX_AGE_S = 0.5
-T = TypeVar("T")
 
 
-class CachedResult(Generic[T]):
+class CachedResult[T]:
     """Reuses the result of a function for `MAX_AGE_S`."""
 
     def __init__(self, build: Callable[[], T]) -> None:

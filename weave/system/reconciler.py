@@ -32,10 +32,10 @@ BURST_DEBOUNCE_S = 2.0
 """The debounce with which the containers of a Compose project share one pass. It is not for a pass that protects a
 container, or that its first connection needs."""
 
-_running: trio.lowlevel.RunVar[tuple["Reconciler", ...]] = trio.lowlevel.RunVar("reconcilers", default=())
+_running: trio.lowlevel.RunVar[tuple[Reconciler, ...]] = trio.lowlevel.RunVar("reconcilers", default=())
 
 
-def running_reconcilers() -> tuple["Reconciler", ...]:
+def running_reconcilers() -> tuple[Reconciler, ...]:
     """Return the reconcilers whose `run` is active in this event loop, in the order in which they started."""
     return _running.get()
 

@@ -35,11 +35,11 @@ class Output:
     def value(self) -> Any:
         return json.loads(self.stdout)
 
-    def check_success(self) -> "Output":
+    def check_success(self) -> Output:
         assert self.status == 0, f"ended with {self.status}: {self.stdout or self.stderr}"
         return self
 
-    def check_failure(self, code: int | None = None) -> "Output":
+    def check_failure(self, code: int | None = None) -> Output:
         """Check that it failed as the specification says: an error object on standard output."""
         assert self.status != 0, f"should have failed, but printed {self.stdout!r}"
         error = self.value

@@ -40,7 +40,7 @@ GRID_PORTS = [[protocol, port] for protocol in ("TCP", "UDP", "SCTP") for port i
 class Talker:
     """A process that answers one line with one line."""
 
-    process: "subprocess.Popen[str]"
+    process: subprocess.Popen[str]
 
     def ask(self, value: object) -> None:
         assert self.process.stdin is not None
@@ -162,7 +162,7 @@ def kernel_engine(*, grid: bool = True, houses: bool = True) -> Iterator[KernelE
             engine.stop()
 
 
-def _start(netns: str, *words: str) -> "subprocess.Popen[str]":
+def _start(netns: str, *words: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         kernel.inside(netns, *words), cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )

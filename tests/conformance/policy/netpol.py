@@ -48,7 +48,7 @@ class Scenario:
         ports: Sequence[int] = (80,),
         protocol: str = "TCP",
         but: Sequence[Exception_] = (),
-    ) -> "Scenario":
+    ) -> Scenario:
         """Apply, delete, and expect every connection over these ports to be allowed, but for the exceptions."""
         self.world = {
             **self.world,

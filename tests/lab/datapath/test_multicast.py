@@ -34,7 +34,7 @@ def net() -> Iterator[World]:
 
 
 @contextmanager
-def member(net: World, place: str, group: str) -> Iterator["Popen[str]"]:
+def member(net: World, place: str, group: str) -> Iterator[Popen[str]]:
     """Have a member of a group while the block runs."""
     with probes.run_in_background(net.lab, place, sys.executable, "-ISc", MEMBER, group) as process:
         assert process.stdout is not None
@@ -56,7 +56,7 @@ def served(net: World, mac: str, *hosts: int) -> None:
     )
 
 
-def next_message(process: "Popen[str]") -> str:
+def next_message(process: Popen[str]) -> str:
     assert process.stdout is not None
     return process.stdout.readline().strip()
 

@@ -34,7 +34,7 @@ def net() -> Iterator[World]:
 
 
 @contextmanager
-def standalone_sleeve(net: World, host: str) -> Iterator["subprocess.Popen[bytes]"]:
+def standalone_sleeve(net: World, host: str) -> Iterator[subprocess.Popen[bytes]]:
     """Have `weave-sleeve` on a host while the block runs."""
     socket = net.lab.socket(host)
     words = kernel.inside(

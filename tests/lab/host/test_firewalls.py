@@ -103,7 +103,7 @@ class Firewalld:
         for process in reversed(self._processes):
             self._end(process)
 
-    def _end(self, process: "subprocess.Popen[bytes]") -> None:
+    def _end(self, process: subprocess.Popen[bytes]) -> None:
         process.terminate()
         process.wait(STARTED_S)
 

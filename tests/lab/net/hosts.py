@@ -56,7 +56,7 @@ class Place:
         return await trio.to_thread.run_sync(lambda: self.run(*words, check=check))
 
     @contextmanager
-    def running(self, *words: str) -> Iterator["subprocess.Popen[str]"]:
+    def running(self, *words: str) -> Iterator[subprocess.Popen[str]]:
         """Run a process there for the duration of the block."""
         with subprocess.Popen(
             self.command(*words), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
@@ -78,7 +78,7 @@ class Place:
         return " 1 received" in answer
 
 
-async def output_with(process: "subprocess.Popen[str]", word: str) -> None:
+async def output_with(process: subprocess.Popen[str], word: str) -> None:
     """Wait until a program has printed a line with this word."""
     assert process.stdout is not None
     for _ in range(100):

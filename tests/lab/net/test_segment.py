@@ -53,7 +53,7 @@ async def segment(
 class Capture:
     """What tcpdump sees on a host's underlay."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
 
     def lines(self) -> list[str]:

@@ -90,7 +90,7 @@ class Site:
     def is_blocked(self, client: str, url: str, *options: str) -> bool:
         return self.status(client, url, *options, timeout_s=1) == "000"
 
-    def wget(self, container: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    def wget(self, container: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Send a request that resolves its name through Docker's resolver."""
         return self.docker.call("exec", container, "busybox", "timeout", "20", "wget", "-qO-", *arguments)
 

@@ -39,7 +39,7 @@ POLICIES = [
 
 
 @contextmanager
-def process(net: World, place: str, *argv: str) -> Iterator["subprocess.Popen[str]"]:
+def process(net: World, place: str, *argv: str) -> Iterator[subprocess.Popen[str]]:
     command = kernel.inside(namespace(net.lab.name, place), *argv)
     with subprocess.Popen(command, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as started:
         try:
@@ -48,7 +48,7 @@ def process(net: World, place: str, *argv: str) -> Iterator["subprocess.Popen[st
             started.kill()
 
 
-def request(client: "subprocess.Popen[str]", line: str) -> str:
+def request(client: subprocess.Popen[str], line: str) -> str:
     print(line, file=client.stdin, flush=True)
     return client.stdout.readline().strip()
 
@@ -83,7 +83,7 @@ def test_open_connections_keep_their_verdict(tmp_path: Path, order: tuple[str, s
             stack.enter_context(process(net, place, *argv))
             net.until(lambda: list_sockets(place, "-Hltn"), bool, f"{place} does not listen")
 
-        def connect(place: str, *argv: str) -> "subprocess.Popen[str]":
+        def connect(place: str, *argv: str) -> subprocess.Popen[str]:
             client = stack.enter_context(process(net, place, *PYTHON, *argv))
             assert client.stdout.readline() == "connected\n"
             return client

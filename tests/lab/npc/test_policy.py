@@ -55,7 +55,7 @@ def open_network(running: Controllers, addresses: dict[str, str]) -> Iterator[Co
 @contextlib.contextmanager
 def program(
     running: Controllers, place: str, script: str, *words: str, first_line: bool = True
-) -> Iterator["subprocess.Popen[str]"]:
+) -> Iterator[subprocess.Popen[str]]:
     with run_in_background(running.world.lab, place, *PYTHON, script, *words) as process:
         if first_line:
             assert process.stdout is not None
@@ -63,7 +63,7 @@ def program(
         yield process
 
 
-def has_heard(process: "subprocess.Popen[str]") -> bool:
+def has_heard(process: subprocess.Popen[str]) -> bool:
     return bool(select.select([process.stdout], [], [], 0)[0])
 
 

@@ -232,7 +232,7 @@ def test_a_policy_that_denies_no_existing_connection_is_kept(serving: Controller
 
 
 @contextmanager
-def applying(running: Controllers, place: Path, change: object, watch: str = "5m") -> Iterator["subprocess.Popen[str]"]:
+def applying(running: Controllers, place: Path, change: object, watch: str = "5m") -> Iterator[subprocess.Popen[str]]:
     """Have `weave policy apply` run, from the moment when the policy is applied."""
     file = place / "change.yaml"
     file.write_text(json.dumps(change))
@@ -258,7 +258,7 @@ def files(running: Controllers) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in running.directory.iterdir()}
 
 
-def on_host(running: Controllers, *words: object) -> "subprocess.CompletedProcess[str]":
+def on_host(running: Controllers, *words: object) -> subprocess.CompletedProcess[str]:
     return running.world.lab.execute(
         "h1", "weave", "policy", "--npc-socket", str(running.socket("h1")), *map(str, words)
     )

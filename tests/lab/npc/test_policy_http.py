@@ -518,7 +518,7 @@ def test_the_proxy_runs_in_its_own_container_and_its_successor_takes_over(runnin
 
 
 @contextmanager
-def waiting(running: Controllers, host: str) -> "Iterator[subprocess.Popen[bytes]]":
+def waiting(running: Controllers, host: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run the main process of the container http-proxy during the block."""
     with subprocess.Popen(
         kernel.inside(

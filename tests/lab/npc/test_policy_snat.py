@@ -35,7 +35,7 @@ class Site:
     running: Controllers
     db: list[str]
 
-    def connect(self, place: str, address: str, ttl: int = 64) -> "subprocess.Popen[bytes]":
+    def connect(self, place: str, address: str, ttl: int = 64) -> subprocess.Popen[bytes]:
         argv = kernel.inside(namespace(self.running.world.lab.name, place), *PYTHON, CONNECT, address, str(ttl))
         return subprocess.Popen(argv, stderr=subprocess.DEVNULL)
 

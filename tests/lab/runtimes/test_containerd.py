@@ -34,7 +34,7 @@ START_S = 30.0
 class Containerd:
     """A running containerd, and commands that see what it sees."""
 
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
 
     def run(self, *words: str, environment: dict[str, str] | None = None) -> str:
         done = subprocess.run(

@@ -49,7 +49,7 @@ class Podman:
         assert done.returncode == 0, f"podman {' '.join(words)}: {done.stderr}"
         return done.stdout.strip()
 
-    def attempt(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def attempt(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a command of podman."""
         return subprocess.run(
             [*self.command, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=60

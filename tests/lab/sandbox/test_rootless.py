@@ -19,7 +19,7 @@ UNPRIVILEGED = ("setpriv", "--bounding-set=-sys_admin,-net_admin", "--inh-caps=-
 START_PROXY = read_script("router/start_http_proxy")
 
 
-def weave(*words: str, prefix: tuple[str, ...] = ()) -> "subprocess.CompletedProcess[str]":
+def weave(*words: str, prefix: tuple[str, ...] = ()) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [*prefix, *UNPRIVILEGED, sys.executable, "-m", "weave", *words],
         capture_output=True,

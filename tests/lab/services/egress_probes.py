@@ -22,7 +22,7 @@ CALL = read_script("tcp/read_quickly")
 class Probe:
     """The machine outside."""
 
-    def __init__(self, net: World, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, net: World, process: subprocess.Popen[str]) -> None:
         self._net = net
         self._process = process
 

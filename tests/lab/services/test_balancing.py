@@ -140,7 +140,7 @@ def test_no_connection_fails_while_backends_are_added_and_removed(
         assert len(output.split()) == 1, f"a connection to another container broke: {errors[-300:]}"
 
 
-def answered(client: "subprocess.Popen[str]") -> dict[str, int]:
+def answered(client: subprocess.Popen[str]) -> dict[str, int]:
     """Return the number of connections per backend, from a client that has been asked to stop."""
     output, errors = client.communicate(timeout=30)
     assert client.returncode == 0, f"a connection failed: {errors[-300:]}"

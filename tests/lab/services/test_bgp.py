@@ -93,7 +93,7 @@ class Rack:
         return kernel.run(*kernel.inside(self.router, *words))
 
     @contextmanager
-    def bird(self, text: str) -> Iterator["subprocess.Popen[bytes]"]:
+    def bird(self, text: str) -> Iterator[subprocess.Popen[bytes]]:
         """Run bird with this configuration."""
         config = self.directory / "bird.conf"
         config.write_text(text)
@@ -101,7 +101,7 @@ class Rack:
             yield process
 
     @contextmanager
-    def daemon(self, *words: str) -> Iterator["subprocess.Popen[bytes]"]:
+    def daemon(self, *words: str) -> Iterator[subprocess.Popen[bytes]]:
         """Run a process on the BGP router for the duration of the block."""
         with (self.directory / f"{Path(words[0]).name}.log").open("wb") as log:
             process = subprocess.Popen(

@@ -33,7 +33,7 @@ ECHO_CLIENT = read_script("tcp/echo_on_all_connections")
 
 
 @contextmanager
-def staying(net: World, container: str) -> Iterator["subprocess.Popen[str]"]:
+def staying(net: World, container: str) -> Iterator[subprocess.Popen[str]]:
     """Keep a connection from a container to the external machine open during the block."""
     command, environment = net.lab.command(container, [sys.executable, "-ISc", STAY, str(OUTSIDE), str(PORT)])
     process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

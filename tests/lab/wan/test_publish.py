@@ -64,7 +64,7 @@ class Mail:
     def output(self, place: str, command: str) -> str:
         return self.wan.run(*self.place(place, command)).stdout.strip()
 
-    def running(self, place: str, command: str) -> AbstractContextManager["subprocess.Popen[str]"]:
+    def running(self, place: str, command: str) -> AbstractContextManager[subprocess.Popen[str]]:
         return self.wan.running(*self.place(place, command))
 
     @contextmanager

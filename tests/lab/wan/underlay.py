@@ -17,15 +17,12 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from glob import glob
 from pathlib import Path
-from typing import TypeVar
 
 from tests.lab.machines import CONVERGE_S, Machines
 from tests.scripts import read_script
 from weave.errors import EnvironmentFailure
 from weave.lab import kernel, probes
 from weave.lab.names import namespace, underlay_mac
-
-T = TypeVar("T")
 
 VPS_PUBLIC_IP = "198.51.100.1"
 VPS_PRIVATE_IP = "172.31.0.10"
@@ -121,7 +118,7 @@ class WanUnderlay(Machines):
         kernel.run("ip", "-n", self.netns(site), "-4", "address", "flush", "dev", "eth0")
         kernel.add_address(self.netns(site), "eth0", f"{address}/24")
 
-    def until(self, poll: Callable[[], T], holds: Callable[[T], object], otherwise: str) -> T:
+    def until[T](self, poll: Callable[[], T], holds: Callable[[T], object], otherwise: str) -> T:
         """Poll until the result meets a condition, and return that result. A failure shows the last result."""
         try:
             return probes.wait_for(poll, lambda result: bool(holds(result)), otherwise, CONVERGE_S)

@@ -197,7 +197,7 @@ class State:
     has_runtime_rules: bool = True
     """A flush also removes the runtime's own NAT and filter rules, which return only when the runtime restarts."""
 
-    def after(self, event: Event) -> "State":
+    def after(self, event: Event) -> State:
         """Return the state after an event."""
         match event:
             case Event.FLUSH | Event.RESTART_RUNTIME | Event.REBOOT:

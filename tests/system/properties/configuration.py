@@ -165,7 +165,7 @@ class Configuration:
         candidates = (host for host in (owners.preferred, owners.standby) if host in self.hosts)
         return next((host for host in candidates if not self.hosts[host].is_drained), None)
 
-    def without(self, host: str) -> "Configuration":
+    def without(self, host: str) -> Configuration:
         """Return the configuration that remains while a host is off."""
         return replace(
             self,

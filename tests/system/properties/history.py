@@ -7,7 +7,7 @@ code performs one step of a history and configures fresh hosts.
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.system.properties.configuration import (
     ALIASES,
@@ -30,9 +30,6 @@ from tests.system.properties.configuration import (
     container_name,
 )
 from tests.system.underlay import LAN
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 STEPS = 30
 HOST_ADDRESS_INTERVAL = 4
@@ -284,7 +281,7 @@ class _Generator:
         del rows[key]
         return self._step(f"remove {table}[{key}]", table, rows)
 
-    def _step(self, description: str, table: str, rows: Mapping[Key, Value]) -> Step:
+    def _step[Key, Value](self, description: str, table: str, rows: Mapping[Key, Value]) -> Step:
         changes: dict[str, Any] = {table: rows}
         return Step(description, replace(self._current, **changes), via=self._random.choice(self._current.west))
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from dnslib import QTYPE, RR, A, DNSRecord
 
@@ -31,8 +31,6 @@ from tests.system.properties.configuration import (
 )
 from tests.system.properties.expectation import Kind, Observation, Probe
 from weave.net.host.namespace import namespace, run_in_netns
-
-Result = TypeVar("Result")
 
 SILENCE_S = 0.6
 """A probe without an answer by this time counts as denied, unless the caller awaits its answer."""
@@ -95,7 +93,7 @@ class Traffic:
         """Run all probes at once. The probes in `awaited` get more time."""
         return self._run(self._probe_all(list(probes), awaited))
 
-    def _run(self, job: Coroutine[Any, Any, Result]) -> Result:
+    def _run[Result](self, job: Coroutine[Any, Any, Result]) -> Result:
         return asyncio.run_coroutine_threadsafe(job, self._loop).result()
 
     async def _probe_all(self, probes: list[Probe], awaited: Collection[Probe]) -> Observation:

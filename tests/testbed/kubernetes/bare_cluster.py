@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from tests.programs import MACHINE_PATH
 from tests.testbed.kubernetes import components
@@ -25,14 +24,15 @@ STOP_DEADLINE_S = 60.0
 CGROUPS = Path("/sys/fs/cgroup")
 NODE_INIT = Path(__file__).with_name("node-init.sh")
 NODE_NAMESPACES = ("--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--propagation=private")
-Value = TypeVar("Value")
 
 
 class KubernetesError(Exception):
     """A command failed in the cluster, or a condition was not met in time."""
 
 
-def wait_for(poll: Callable[[], Value], holds: Callable[[Value], object], otherwise: str, deadline_s: float) -> Value:
+def wait_for[Value](
+    poll: Callable[[], Value], holds: Callable[[Value], object], otherwise: str, deadline_s: float
+) -> Value:
     """Poll until a condition is true and return the last value; errors while polling are tolerated."""
     ends = time.monotonic() + deadline_s
     last: object = None

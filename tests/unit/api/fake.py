@@ -2,6 +2,7 @@
 
 import inspect
 import json
+from annotationlib import Format
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -225,7 +226,7 @@ class FakeSites:
         self.settings: dict[tuple[str, str], Sequence[str]] = {}
         self.the_report: SitesReport = deepcopy(NO_SITES)
 
-    async def start(self) -> "FakeSites":
+    async def start(self) -> FakeSites:
         return self
 
     async def report(self) -> SitesReport:
@@ -388,7 +389,7 @@ class FakePolicyChanges:
         self.ended = trio.Event()
         self.last: PolicyChangeReport = {"State": "watched", "Reason": ""}
 
-    async def start(self) -> "FakePolicyChanges":
+    async def start(self) -> FakePolicyChanges:
         return self
 
     async def begin_change(self, change: PolicyChange) -> str:
@@ -526,7 +527,7 @@ class FakeControl:
     load_balancers: FakeLoadBalancers = field(default_factory=FakeLoadBalancers)
 
     @property
-    def components(self) -> "FakeControl":
+    def components(self) -> FakeControl:
         """Return this object, which is also each of its components."""
         return self
 
@@ -551,7 +552,9 @@ class FakeControl:
         operations = [*network_routes.api_operations(self.networks.network_reports, self.remove_docker_networks)]
         operations += name_routes.api_operations(self.own_names)
         for name, build in FEATURE_ROUTES.items():
-            operations += build(*fakes.get(name, [None] * len(inspect.signature(build).parameters)))
+            operations += build(
+                *fakes.get(name, [None] * len(inspect.signature(build, annotation_format=Format.STRING).parameters))
+            )
         return operations
 
     core = address_manager = ipam = containers = exposure = cni = name_registrar = kube_service_dns = diagnosis = (

@@ -90,7 +90,7 @@ class Place(NamedTuple):
     host: Host
     remote: Host
     readings: dict[str, Any]
-    container: "Place | None" = None
+    container: Place | None = None
     """The container of a host; None for the place of a container."""
 
 
@@ -490,7 +490,7 @@ class _Router:
 
     joined_cluster_peers = ()
 
-    def __init__(self, place: Place, routers: Mapping[str, "_Router"]) -> None:
+    def __init__(self, place: Place, routers: Mapping[str, _Router]) -> None:
         self.place, self._routers, self.core = place, routers, self
         _current.set(place)
         self._report = _build_report()

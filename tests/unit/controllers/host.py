@@ -64,7 +64,7 @@ class FakeMesh:
         return self.peer_views
 
     @property
-    def core(self) -> "FakeMesh":
+    def core(self) -> FakeMesh:
         return self
 
     def nicknames(self) -> dict[PeerName, str]:

@@ -12,7 +12,7 @@ class Wire:
     def __init__(self) -> None:
         self.ends: dict[PeerName, RpcChannel] = {}
 
-    def from_(self, sender: PeerName) -> "Sender":
+    def from_(self, sender: PeerName) -> Sender:
         return Sender(self, sender)
 
 

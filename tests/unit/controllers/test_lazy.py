@@ -59,7 +59,7 @@ class Host:
             raise EnvironmentFailure("the package is incomplete")
         self.events.append("restart")
 
-    async def start(self, nursery: trio.Nursery) -> "Host":
+    async def start(self, nursery: trio.Nursery) -> Host:
         await restore_component_states([self.lazy.component])
         await start_component_tasks(nursery, [self.lazy.component])
         return self

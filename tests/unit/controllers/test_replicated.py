@@ -52,7 +52,7 @@ class Host:
         self.mesh.on_commit_to_store.subscribe(self.published.extend)
         self.map = ReplicatedMap(self.mesh, self.me, self.store, CODEC, self.values, self.notified.append)
 
-    async def restarted(self) -> "Host":
+    async def restarted(self) -> Host:
         identity, host = Identity.from_seed(SEED), Host(self.store)
         core = MeshCore(
             local_peer=LocalPeer(

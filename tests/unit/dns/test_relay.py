@@ -191,7 +191,7 @@ def test_additional_records_are_dropped_without_a_word() -> None:
         pytest.param(lambda data: b"", id="nothing"),
     ],
 )
-def test_what_is_no_reply_to_our_question_is_ignored(spoil: "object") -> None:
+def test_what_is_no_reply_to_our_question_is_ignored(spoil: object) -> None:
     query = make_query("example.com.")
     data = answered(query, "example.com. 60 A 192.0.2.1")
     assert callable(spoil)

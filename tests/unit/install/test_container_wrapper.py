@@ -40,7 +40,7 @@ class Host:
             re.sub(r"(?<![\w/])(?=/(etc|run|usr|var)/)", str(self.root), WRAPPER.read_text())
         )
 
-    def weave(self, *args: str, runtime: str = "podman", **variables: str) -> "subprocess.CompletedProcess[str]":
+    def weave(self, *args: str, runtime: str = "podman", **variables: str) -> subprocess.CompletedProcess[str]:
         environment = {"PATH": f"{self.bin}:/usr/bin:/bin", "RUNTIME": str(self.bin / runtime), **variables}
         return subprocess.run(
             ["sh", self.bin / "weave", *args], env=environment, capture_output=True, text=True, check=False

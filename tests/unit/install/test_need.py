@@ -21,7 +21,7 @@ esac
 """
 
 
-def need(script: str, *words: str, **variables: str) -> "subprocess.CompletedProcess[str]":
+def need(script: str, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         ["bash", "-c", script, "need.sh", *words],
         env={**os.environ, **variables},

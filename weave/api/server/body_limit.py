@@ -52,7 +52,7 @@ class RequestLimitMiddleware:
         finally:
             self.active_request_count -= 1
 
-    def _check_limits(self, upload: "_RequestBodyReader") -> Response | None:
+    def _check_limits(self, upload: _RequestBodyReader) -> Response | None:
         if upload.size_with_chunk_overhead > MAX_COST or len(upload.body) > upload.limit:
             return error_response(413, "too-large", f"body too large: a request may carry up to {upload.limit} bytes")
         if not upload.is_complete:

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
-from typing import Generic, TypeVarTuple
 
 from weave.api.samples import Metric
 from weave.api.server.replies import ApiReply
@@ -46,8 +45,7 @@ class ArgumentSpec:
 
 Value = str | int | bool | tuple[str, ...]
 Handler = Callable[["ApiCall"], Awaitable["ApiReply"]]
-Dependencies = TypeVarTuple("Dependencies")
-UnboundHandler = Callable[[*Dependencies, "ApiCall"], Awaitable["ApiReply"]]
+type UnboundHandler[*Dependencies] = Callable[[*Dependencies, ApiCall], Awaitable[ApiReply]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +134,7 @@ class ApiCall:
         return parse_network(f"{self.path_parameters['address']}/{self.path_parameters['length']}")
 
 
-class OperationTable(Generic[*Dependencies]):
+class OperationTable[*Dependencies]:
     """The operations whose handlers take the same dependencies, followed by the `ApiCall`."""
 
     def __init__(self, openapi_tag: str, *, timeout_s: float = DEFAULT_DEADLINE_S) -> None:

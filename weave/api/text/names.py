@@ -30,7 +30,7 @@ class NameDiagnosis:
     messages: tuple[str, ...]
 
 
-def diagnose_name(report: "Report", query: str, addresses: Sequence[str] = ()) -> NameDiagnosis:
+def diagnose_name(report: Report, query: str, addresses: Sequence[str] = ()) -> NameDiagnosis:
     """Explain the router's DNS answer for a name, or for the reverse lookup of an address.
 
     `addresses` is the router's lookup result for the name. The status report is not enough: it omits Kubernetes
@@ -72,7 +72,7 @@ def diagnose_name(report: "Report", query: str, addresses: Sequence[str] = ()) -
     return _diagnose_weave_name(report, dns, name)
 
 
-def explain_unknown_name(report: "Report", dns: "DnsReport", query: str) -> str:
+def explain_unknown_name(report: Report, dns: DnsReport, query: str) -> str:
     """Return why a dotted name is not an endpoint that `weave trace` and `weave check` can inspect."""
     if is_in_cluster_domain(dns, to_fqdn(dns, query)):
         return f"{query} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead"
@@ -84,7 +84,7 @@ def explain_unknown_name(report: "Report", dns: "DnsReport", query: str) -> str:
     return f"no address is known for {query.rstrip('.')}. {' '.join(diagnose_name(report, query).messages[:2])}"
 
 
-def joined_cluster_for_dns_name(report: "Report", query: str) -> str:
+def joined_cluster_for_dns_name(report: Report, query: str) -> str:
     """Return the other cluster that qualifies a name, such as `east` for `db.east.weave.local`; empty if none does.
 
     The weave domain is optional. A name that is registered in the local cluster belongs to no other cluster.
@@ -100,18 +100,18 @@ def joined_cluster_for_dns_name(report: "Report", query: str) -> str:
     )
 
 
-def to_fqdn(dns: "DnsReport", query: str) -> str:
+def to_fqdn(dns: DnsReport, query: str) -> str:
     """Return a name as an FQDN with a trailing dot. Append the weave domain to a single-label name."""
     name = query.strip().lower().rstrip(".") + "."
     return name if "." in name[:-1] else name + dns["Domain"]
 
 
-def is_in_cluster_domain(dns: "DnsReport", name: str) -> bool:
+def is_in_cluster_domain(dns: DnsReport, name: str) -> bool:
     """Return whether an FQDN is in the Kubernetes cluster domain that this router serves."""
     return bool(dns["ClusterDomain"]) and f".{name}".endswith(f".{dns['ClusterDomain']}")
 
 
-def _diagnose_reverse_lookup(dns: "DnsReport", address: str) -> NameDiagnosis:
+def _diagnose_reverse_lookup(dns: DnsReport, address: str) -> NameDiagnosis:
     names = sorted(
         {entry["Hostname"] for entry in dns["Entries"] if entry["Address"] == address and entry["Reachable"]}
     )
@@ -121,7 +121,7 @@ def _diagnose_reverse_lookup(dns: "DnsReport", address: str) -> NameDiagnosis:
     return NameDiagnosis(bool(names), (message, *_describe_dns_servers(dns)))
 
 
-def _diagnose_kube_service_name(dns: "DnsReport", name: str, addresses: Sequence[str]) -> NameDiagnosis:
+def _diagnose_kube_service_name(dns: DnsReport, name: str, addresses: Sequence[str]) -> NameDiagnosis:
     if addresses:
         return NameDiagnosis(True, (_describe_resolved_name(name, addresses), *_describe_dns_servers(dns)))
     if not dns["Services"]:
@@ -142,7 +142,7 @@ def _diagnose_kube_service_name(dns: "DnsReport", name: str, addresses: Sequence
     )
 
 
-def _diagnose_weave_name(report: "Report", dns: "DnsReport", name: str) -> NameDiagnosis:
+def _diagnose_weave_name(report: Report, dns: DnsReport, name: str) -> NameDiagnosis:
     entries = [entry for entry in dns["Entries"] if entry["Hostname"] == name]
     live = sorted({entry["Address"] for entry in entries if entry["Reachable"]})
     sentences = [
@@ -157,7 +157,7 @@ def _describe_resolved_name(name: str, addresses: Sequence[str]) -> str:
     return f"{name} has the {'address' if len(addresses) == 1 else 'addresses'} {_join_with_conjunction(addresses)}."
 
 
-def _describe_unreachable_records(report: "Report", entries: Sequence["DnsRecordReport"]) -> Iterator[str]:
+def _describe_unreachable_records(report: Report, entries: Sequence[DnsRecordReport]) -> Iterator[str]:
     nicknames = {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
     for entry in entries:
         if not entry["Reachable"]:
@@ -168,7 +168,7 @@ def _describe_unreachable_records(report: "Report", entries: Sequence["DnsRecord
             )
 
 
-def _describe_unregistered_name(dns: "DnsReport", name: str) -> Iterator[str]:
+def _describe_unregistered_name(dns: DnsReport, name: str) -> Iterator[str]:
     yield f"{name.rstrip('.')} is not registered."
     known = sorted({entry["Hostname"] for entry in dns["Entries"]})[:MAX_COMPARED]
     first = name.partition(".")[0]
@@ -183,7 +183,7 @@ def _describe_unregistered_name(dns: "DnsReport", name: str) -> Iterator[str]:
     )
 
 
-def _describe_dns_servers(dns: "DnsReport") -> Iterator[str]:
+def _describe_dns_servers(dns: DnsReport) -> Iterator[str]:
     """Yield a note that lists weave's DNS server addresses. Other DNS servers may answer differently."""
     own = dns["Address"].rpartition(":")[0].strip("[]")
     servers = list(dict.fromkeys(server for server in (own, *dns["SharedAddresses"]) if server))

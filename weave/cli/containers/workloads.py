@@ -23,7 +23,7 @@ def is_project_qualified_name(argument: str) -> bool:
     )
 
 
-def find_workload_endpoints(argument: str) -> "list[EndpointReport]":
+def find_workload_endpoints(argument: str) -> list[EndpointReport]:
     """Return the interfaces of the containers that PROJECT/NAME refers to; empty for any other argument."""
     from weave.api.workloads import find_endpoints_by_name
 
@@ -56,7 +56,7 @@ def workload_to_selector(argument: str) -> str:
     raise LocalError(f"no labels select only {argument}; label its containers, and use --of label:KEY=VALUE")
 
 
-def _candidate_selectors(report: "Report", member: "EndpointReport") -> Iterator[tuple[str, set[str]]]:
+def _candidate_selectors(report: Report, member: EndpointReport) -> Iterator[tuple[str, set[str]]]:
     """Yield the selectors for the project and workload of `member`, each with the containers that it selects.
 
     A DNS name or a single label is no candidate, because it would also select a later container of another workload.

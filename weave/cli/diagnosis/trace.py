@@ -61,7 +61,7 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
 
 def request_path_diagnosis(
     operation: str, source: str, destination: str, port: str | None = None, **options: str
-) -> "TraceReport":
+) -> TraceReport:
     """Ask the router to trace or check the path from `source` to `destination`.
 
     If the router does not know a container name, look up the container's ID locally and retry with that ID.
@@ -86,7 +86,7 @@ def resolve_endpoint_addresses(source: str, destination: str) -> tuple[str, str]
     return result["From"]["Address"], result["To"]["Address"]
 
 
-def _call_trace_api(operation: str, source: str, destination: str, port: str | None, **options: str) -> "TraceReport":
+def _call_trace_api(operation: str, source: str, destination: str, port: str | None, **options: str) -> TraceReport:
     query = {"from": source, "to": destination, **options, **({"port": port} if port else {})}
     return cast("TraceReport", router_client().request_json("GET", operation, query=query))
 
@@ -97,7 +97,7 @@ def _name_to_container_id(arg: str) -> str:
 
 
 def _policy_verdict_finding(
-    result: "TraceReport", port: str, protocol: "tuple[Protocol | None, int]", npc_socket: str
+    result: TraceReport, port: str, protocol: tuple[Protocol | None, int], npc_socket: str
 ) -> Finding:
     """Return the verdict of network policy, or a warning if the policy controller does not respond."""
     from weave.npc.explain.connection import explain_denial

@@ -60,19 +60,19 @@ def drain(undo: bool, wait: bool, timeout: int | None, as_json: bool) -> None:
         )
 
 
-def _print_drain_result(report: "DrainReport") -> None:
+def _print_drain_result(report: DrainReport) -> None:
     for vip in report["Outside"]:
         click.echo(f"{vip['Address']} moved to {vip['Holder']}" if vip["Holder"] else f"{vip['Address']} has no owner")
     if report.get("Connections"):
         click.echo(_describe_open_connections(report))
 
 
-def _describe_open_connections(report: "DrainReport") -> str:
+def _describe_open_connections(report: DrainReport) -> str:
     counts = ", ".join(f"{row['Count']} ({row['For']})" for row in report["Connections"])
     return f"open connections still depend on this host: {counts}"
 
 
-def _wait_for_connections_to_close(report: "DrainReport", timeout_s: int) -> None:
+def _wait_for_connections_to_close(report: DrainReport, timeout_s: int) -> None:
     """Update the connections in `report` until there are none, or until the timeout."""
     if "Connections" not in report:
         raise LocalError("this host is drained, but its router is too old for --wait; restart the router to upgrade it")

@@ -118,7 +118,7 @@ def _refuse_ipam_range_change(options: Sequence[str], root: Path) -> None:
         clusters.require_ranges(clusters.parse_ranges(ranges), Client().report())
 
 
-def check_host(package: "PackageLayout", options: Sequence[str]) -> None:
+def check_host(package: PackageLayout, options: Sequence[str]) -> None:
     """Raise `EnvironmentFailure` if the service could not start on this host, with these additional router options."""
     from weave.install import files, kernel, kernel_features
 
@@ -206,7 +206,7 @@ def _would_close_open_network(options: Sequence[str]) -> bool:
     return not router["Encryption"] and sum(peer["Reachable"] for peer in router["Peers"]) > 1
 
 
-def _weave_executable(package: "PackageLayout", root: Path) -> str:
+def _weave_executable(package: PackageLayout, root: Path) -> str:
     """Return the command that runs weave: `weave` if it is on the PATH, otherwise the program's full path."""
     is_linked = shutil.which("weave") if root == Path("/") else os.path.lexists(root / "usr/local/bin/weave")
     return "weave" if is_linked else f"{package.programs_dir}/weave"
@@ -252,7 +252,7 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
         raise click.UsageError(f"a joining host takes {min(shared)} from {host}; omit that option")
     validation.parse_settings_after_install(root, all_peers, None, options)
 
-    def check(network: "JoinSettings") -> None:
+    def check(network: JoinSettings) -> None:
         validation.check_systemd_service_options(root, [*all_peers, *network.peer_addresses], network, options)
 
     if root == Path("/"):

@@ -62,7 +62,7 @@ class _RouterOptionsCommand(click.Command):
                 with formatter.section(f"Router, {group.title}"):
                     formatter.write_dl(rows)
 
-    def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Offer the options of this command and of `weave router` as shell completions."""
         from click.shell_completion import CompletionItem
 
@@ -225,7 +225,7 @@ def _spawn_router(
     return process, start
 
 
-def _wait_until_ready(process: "subprocess.Popen[bytes]", api: Client, log: Path, start: int) -> None:
+def _wait_until_ready(process: subprocess.Popen[bytes], api: Client, log: Path, start: int) -> None:
     deadline = time.monotonic() + READY_DEADLINE_S
     while time.monotonic() < deadline:
         if process.poll() is not None:

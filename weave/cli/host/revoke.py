@@ -76,23 +76,23 @@ def _rotate_password(keep: Sequence[str], *, dry_run: bool, yes: bool, as_json: 
         click.echo(_PASSWORD_REPLACED)
 
 
-def _request_revocation(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
+def _request_revocation(body: Mapping[str, list[str] | str | bool]) -> RevocationReport:
     return cast(
         "RevocationReport", router_client().request_json("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S)
     )
 
 
-def _request_rotation(body: Mapping[str, list[str] | bool]) -> "RevocationReport":
+def _request_rotation(body: Mapping[str, list[str] | bool]) -> RevocationReport:
     report = router_client().request_json("POST", "password", "rotate", body=body, timeout_s=REVOKE_TIMEOUT_S)
     return cast("RevocationReport", report)
 
 
-def _kept(plan: "RevocationReport") -> list[str]:
+def _kept(plan: RevocationReport) -> list[str]:
     """Return the hosts that the operator has seen in the plan, so that no host that joins later gets the password."""
     return _batch_peer_names([*plan["Remaining"], *plan.get("Unreachable", ())])
 
 
-def _print_result(report: "RevocationReport", operation: str, *, as_json: bool) -> None:
+def _print_result(report: RevocationReport, operation: str, *, as_json: bool) -> None:
     """Print the effect on each host; raise `EnvironmentFailure` if a host has not confirmed the new password."""
     from weave.api.revocation import render_revocation
 
@@ -109,7 +109,7 @@ def _print_result(report: "RevocationReport", operation: str, *, as_json: bool) 
         )
 
 
-def _batch_peer_names(hosts: Sequence["RevocationHostReport"]) -> list[str]:
+def _batch_peer_names(hosts: Sequence[RevocationHostReport]) -> list[str]:
     """Join the hosts' peer names into comma-separated batches, because the API limits the length of a list."""
     return [
         ",".join(host["Name"] for host in hosts[start : start + NAMES_PER_ITEM])
@@ -117,7 +117,7 @@ def _batch_peer_names(hosts: Sequence["RevocationHostReport"]) -> list[str]:
     ]
 
 
-def _confirm_plan(plan: "RevocationReport", refusal: str) -> None:
+def _confirm_plan(plan: RevocationReport, refusal: str) -> None:
     """Show which hosts would get the new password, and ask the operator to confirm that list."""
     from weave.api.revocation import render_revocation
 

@@ -175,12 +175,12 @@ def _plan_change(
     policy_dir: Path | None,
     kubeconfig: Path | None,
     data: Mapping[Path, bytes],
-    changes: "Mapping[Path, FileContents]",
-    before: "ClusterSnapshot",
+    changes: Mapping[Path, FileContents],
+    before: ClusterSnapshot,
     watch_s: int,
     *,
     replace: bool,
-) -> "tuple[PolicyChange, SetChange | None]":
+) -> tuple[PolicyChange, SetChange | None]:
     """Return the request that writes the policies: to Kubernetes, to the network's set, or to this host's files."""
     from weave.api.policy_change import PolicyChange
     from weave.cli.policy.destinations import (
@@ -218,8 +218,8 @@ def _plan_change(
 
 
 def _preview_change(
-    before: "ClusterSnapshot", desired: "ClusterSnapshot", set_change: SetChange | None, *, replace: bool
-) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
+    before: ClusterSnapshot, desired: ClusterSnapshot, set_change: SetChange | None, *, replace: bool
+) -> tuple[ClusterSnapshot, ClusterSnapshot]:
     """Return the pods and policies before and after the change. Warn about each policy that selects nothing."""
     from weave.npc.explain.unmatched import list_policies_without_subjects
     from weave.npc.policy.matrix import replace_policies
@@ -232,7 +232,7 @@ def _preview_change(
     return current, after if set_change is None else remove_file_policies(after, set_change.replaced_files)
 
 
-def _print_applied(watch: str, request: "PolicyChange", opened: Sequence[dict[str, str]]) -> None:
+def _print_applied(watch: str, request: PolicyChange, opened: Sequence[dict[str, str]]) -> None:
     from weave.npc.explain.change_effects import format_newly_allowed_traffic
 
     click.echo(f"applied; watching for {watch}, ctrl-c rolls back")
@@ -245,12 +245,12 @@ def _print_applied(watch: str, request: "PolicyChange", opened: Sequence[dict[st
 
 
 def _watch_for_denied_flows(
-    change: "PendingPolicyChange",
-    before: "ClusterSnapshot",
+    change: PendingPolicyChange,
+    before: ClusterSnapshot,
     is_enforced: Callable[[], bool],
-    history: "CollectedFlowHistory",
+    history: CollectedFlowHistory,
     watch_s: int,
-) -> "Sequence[FlowReport]":
+) -> Sequence[FlowReport]:
     """Poll for previously used connections that the new policies deny; return the first such flows found.
 
     Return no flows if the router rolls the policies back first, or if no flow is denied until the policies have been
@@ -275,7 +275,7 @@ def _watch_for_denied_flows(
     return ()
 
 
-def _have_hosts_answered(hosts: "EnforcementQuery", *, as_json: bool) -> bool:
+def _have_hosts_answered(hosts: EnforcementQuery, *, as_json: bool) -> bool:
     """Return whether all hosts have answered, and print their states; raise `LocalError` if this host has failed."""
     if hosts.report is None:
         return False
@@ -287,7 +287,7 @@ def _have_hosts_answered(hosts: "EnforcementQuery", *, as_json: bool) -> bool:
     return True
 
 
-def _is_policy_change_loaded(before: "ClusterSnapshot", desired: "ClusterSnapshot") -> bool:
+def _is_policy_change_loaded(before: ClusterSnapshot, desired: ClusterSnapshot) -> bool:
     """Return whether the policy controller has loaded the `desired` policies.
 
     A policy also counts as loaded if it merely differs from its version in `before`, because the Kubernetes API server
@@ -306,7 +306,7 @@ def _is_policy_change_loaded(before: "ClusterSnapshot", desired: "ClusterSnapsho
     )
 
 
-def _fetch_denied_flows(since_s: float) -> "list[FlowReport]":
+def _fetch_denied_flows(since_s: float) -> list[FlowReport]:
     """Return the connections that were denied in the last `since_s` seconds; empty while the router restarts."""
     query = {"denied": "true", "since": str(int(since_s) + 1)}
     try:
@@ -317,11 +317,11 @@ def _fetch_denied_flows(since_s: float) -> "list[FlowReport]":
 
 
 def _print_policy_change_result(
-    report: "PolicyChangeReport",
-    denied_flows: "Sequence[FlowReport]",
+    report: PolicyChangeReport,
+    denied_flows: Sequence[FlowReport],
     removed: Sequence[str],
     opened: Sequence[Mapping[str, str]],
-    enforcement: "EnforcementReport | None",
+    enforcement: EnforcementReport | None,
     age_s: float,
     watch: str,
     *,

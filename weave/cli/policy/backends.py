@@ -113,14 +113,14 @@ def resolve_to_selector_or_ip(argument: str) -> str:
     return service["Of"].removeprefix("label:")
 
 
-def _find_service(services: "Sequence[ServiceReport]", argument: str) -> "ServiceReport | None":
+def _find_service(services: Sequence[ServiceReport], argument: str) -> ServiceReport | None:
     from weave.api.services import find_service
     from weave.config.options import DEFAULT_DNS_DOMAIN
 
     return find_service(services, argument, DEFAULT_DNS_DOMAIN)
 
 
-def _fetch_services() -> "list[ServiceReport]":
+def _fetch_services() -> list[ServiceReport]:
     """Return all services; empty if no router runs, or if the router is too old to have services."""
     try:
         return cast("list[ServiceReport]", router_client().request_json("GET", "service"))

@@ -79,7 +79,7 @@ def trace(
     destination: str,
     port: str | None,
     request: tuple[str, ...],
-    cluster: "ClusterSnapshot",
+    cluster: ClusterSnapshot,
     kernel: bool,
     namespace: str,
     as_json: bool,
@@ -140,7 +140,7 @@ def _refuse_secondary_network_ips(source: str, destination: str) -> None:
         )
 
 
-def _parse_port_and_l7_request(arguments: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConnection | None]":
+def _parse_port_and_l7_request(arguments: tuple[str, ...]) -> tuple[str | None, HttpRequest | TlsConnection | None]:
     """Parse the port and the HTTP request or TLS server name from the arguments after FROM and TO."""
     from weave.npc.policy.requests import HttpRequest, TlsConnection
 
@@ -158,8 +158,8 @@ def _parse_port_and_l7_request(arguments: tuple[str, ...]) -> "tuple[str | None,
 
 
 def _resolve_connection_arguments(
-    policies: "PolicyIndex", source: str, destination: str, port: str | None, namespace: str, *, may_query_router: bool
-) -> "Sequence[PodConnection]":
+    policies: PolicyIndex, source: str, destination: str, port: str | None, namespace: str, *, may_query_router: bool
+) -> Sequence[PodConnection]:
     """Return the connections that the arguments FROM, TO and PORT describe.
 
     With `may_query_router`, the router resolves names that are not in the policy manifests.
@@ -186,7 +186,7 @@ def _resolve_connection_arguments(
     ] or [resolved for connection in connections for resolved in _resolve_for_internet_entry(policies, connection)]
 
 
-def _resolve_for_internet_entry(policies: "PolicyIndex", connection: "PodConnection") -> "list[PodConnection]":
+def _resolve_for_internet_entry(policies: PolicyIndex, connection: PodConnection) -> list[PodConnection]:
     """Add the IPs of the destination's name if the source has `@internet`, whose verdict depends on the IP."""
     from weave.npc.policy.label_policies import has_internet_entry
 
@@ -201,7 +201,7 @@ def _resolve_for_internet_entry(policies: "PolicyIndex", connection: "PodConnect
     return [dataclasses.replace(connection, destination=server) for server in servers] or [connection]
 
 
-def _resolve_source_and_destination(policies: "PolicyIndex", source: str, destination: str) -> tuple[str, str]:
+def _resolve_source_and_destination(policies: PolicyIndex, source: str, destination: str) -> tuple[str, str]:
     """Ask the router to resolve a source and a destination to pods or IPs. Unresolved names stay unchanged."""
     from weave.api.client import Refused, Unreachable
     from weave.cli.diagnosis.trace import resolve_endpoint_addresses
@@ -217,7 +217,7 @@ def _resolve_source_and_destination(policies: "PolicyIndex", source: str, destin
     return _address_to_pod_name(policies, sender), _address_to_pod_name(policies, receiver)
 
 
-def _resolve_to_pod_or_ip(policies: "PolicyIndex", argument: str, other: str) -> str:
+def _resolve_to_pod_or_ip(policies: PolicyIndex, argument: str, other: str) -> str:
     """Ask the router to resolve one endpoint of a connection. `other` is the argument for the other endpoint."""
     from weave.api.client import Refused, Unreachable
     from weave.cli.diagnosis.trace import resolve_endpoint_addresses
@@ -227,7 +227,7 @@ def _resolve_to_pod_or_ip(policies: "PolicyIndex", argument: str, other: str) ->
     return resolve_remote_cluster_ip(argument, prefers_ipv6=":" in other)
 
 
-def _address_to_pod_name(policies: "PolicyIndex", address: str) -> str:
+def _address_to_pod_name(policies: PolicyIndex, address: str) -> str:
     pod = policies.endpoint_at(ip_address(address)).pod
     return address if pod is None else f"{pod.namespace}/{pod.name}"
 
@@ -236,7 +236,7 @@ def _address_to_pod_name(policies: "PolicyIndex", address: str) -> str:
 @click.argument("port", metavar="[PROTOCOL/PORT]", required=False)
 @with_output_options
 @with_cluster_snapshot
-def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: object) -> None:
+def table(port: str | None, cluster: ClusterSnapshot, as_json: bool, **_: object) -> None:
     """Show which pods may connect to each other. With a port, show the result as a matrix."""
     from weave.npc.explain import allowed_requests, reachability
     from weave.npc.explain.endpoints import parse_port
@@ -282,7 +282,7 @@ def diff(
     files: Sequence[Path],
     replace: bool,
     origin: str | None,
-    cluster: "ClusterSnapshot",
+    cluster: ClusterSnapshot,
     kernel: bool,
     namespace: str,
     as_json: bool,
@@ -351,7 +351,7 @@ def status(as_json: bool) -> None:
 # The verdict of the loaded ruleset
 
 
-def _query_kernel_verdict(connection: "PodConnection") -> dict[str, object] | None:
+def _query_kernel_verdict(connection: PodConnection) -> dict[str, object] | None:
     """Return the verdict of this host's nftables ruleset for a connection; None if an endpoint has no address."""
     source = connection.source.address
     destination = connection.destination.address

@@ -39,7 +39,7 @@ def query_npc(path: str, *arguments: str, **query: str) -> dict[str, object]:
     return response
 
 
-def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
+def fetch_cluster_snapshot(path: str) -> ClusterSnapshot:
     """Return the pods, namespaces and policies that the running controller has loaded."""
     from weave.api.destinations import ServiceFrontend
     from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
@@ -81,7 +81,7 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     )
 
 
-def _parse_local_networks(state: Mapping[str, object]) -> "LocalNetworks | None":
+def _parse_local_networks(state: Mapping[str, object]) -> LocalNetworks | None:
     from weave.npc.policy.model import LocalNetworks
 
     networks = state.get("local_networks")  # earlier releases omit it
@@ -90,7 +90,7 @@ def _parse_local_networks(state: Mapping[str, object]) -> "LocalNetworks | None"
     return LocalNetworks(networks["node"], tuple(map(ip_network, networks["prefixes"])))
 
 
-def restore_containers(cluster: "ClusterSnapshot", containers: dict[str, Any]) -> "ClusterSnapshot":
+def restore_containers(cluster: ClusterSnapshot, containers: dict[str, Any]) -> ClusterSnapshot:
     """Add what a Pod manifest cannot describe: each container's ID, its second namespace and its label policy."""
     from weave.model.bridge_services import bridge_services_from_json
     from weave.npc.policy.label_policies import LabelPolicyBuilder
@@ -109,7 +109,7 @@ def restore_containers(cluster: "ClusterSnapshot", containers: dict[str, Any]) -
     return LabelPolicyBuilder().add_policies(replace(cluster, pods=pods))
 
 
-def _prefer_weave_ips(cluster: "ClusterSnapshot", foreign_ips: list[str]) -> "ClusterSnapshot":
+def _prefer_weave_ips(cluster: ClusterSnapshot, foreign_ips: list[str]) -> ClusterSnapshot:
     """Move the IPs of foreign interfaces to the end of each pod's IPs, which the manifest parser has sorted."""
     foreign = set(map(ip_address, foreign_ips))
     pods = {

@@ -24,7 +24,7 @@ NO_KUBECONFIG = (
 
 
 def plan_policy_dir_writes(
-    directory: Path, data: Mapping[Path, bytes], changes: "Mapping[Path, FileContents]"
+    directory: Path, data: Mapping[Path, bytes], changes: Mapping[Path, FileContents]
 ) -> dict[str, bytes]:
     """Choose the file in the policy directory to which each manifest is copied; return `{absolute path: content}`."""
     from weave.npc.policy.objects import DEFAULT_NAMESPACE
@@ -62,7 +62,7 @@ def plan_policy_dir_writes(
     return by_path
 
 
-def serialise_kubernetes_policies(changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
+def serialise_kubernetes_policies(changes: Mapping[Path, FileContents]) -> dict[str, bytes]:
     """Serialise the policies as Kubernetes objects, keyed by their Kubernetes API paths."""
     from weave.kube.resource import CILIUM_POLICIES, CLUSTER_NETWORK_POLICIES, NETWORK_POLICIES
 
@@ -120,7 +120,7 @@ def _parse_kubeconfigs(data: bytes) -> Iterator[object]:
         raise LocalError(f"cannot read standard input: {exc}") from exc
 
 
-def _serialise_credentials(config: "ApiConfig") -> dict[str, str]:
+def _serialise_credentials(config: ApiConfig) -> dict[str, str]:
     """Serialise the Kubernetes credentials for the router.
 
     The result contains the bearer token itself, because the router may be unable to read the token file.

@@ -22,12 +22,12 @@ recursively. Each query takes a busy host a tenth of a second."""
 class CollectedFlowHistory:
     """The recorded connections (flows), collected from all hosts that responded."""
 
-    flows: "Sequence[FlowReport]"
-    container_by_ip: "Mapping[IPAddress, str]"
+    flows: Sequence[FlowReport]
+    container_by_ip: Mapping[IPAddress, str]
     """Maps each address to the container that currently has it."""
-    missing_flow_warnings: "Sequence[str]"
+    missing_flow_warnings: Sequence[str]
     """One sentence for each part of the flows that is missing, with the reason."""
-    watched_s: "Mapping[str, int]"
+    watched_s: Mapping[str, int]
     """By container ID: for how long its workload has been recorded."""
 
 
@@ -48,7 +48,7 @@ def read_flow_history(since: str) -> CollectedFlowHistory:
     return CollectedFlowHistory(flows_report["Flows"], owners, gaps, flows_report.get("Watched", {}))
 
 
-def _fetch_flows_by_client_subnet(first: "FlowsReport", since_s: int, owners: "Collection[IPAddress]") -> "FlowsReport":
+def _fetch_flows_by_client_subnet(first: FlowsReport, since_s: int, owners: Collection[IPAddress]) -> FlowsReport:
     """Fetch the flows that the truncated response `first` omits, by querying ever smaller subnets of client IPs.
 
     Return `first` with all fetched flows, and the number of flows that are still missing.
@@ -70,7 +70,7 @@ def _fetch_flows_by_client_subnet(first: "FlowsReport", since_s: int, owners: "C
     return {**first, "Flows": list(by_key.values()), "LeftOut": max(0, total - len(by_key)), "Watched": watched_s}
 
 
-def _flow_dedup_key(flow: "FlowReport") -> tuple[object, ...]:
+def _flow_dedup_key(flow: FlowReport) -> tuple[object, ...]:
     return (
         *flow["From"].values(),
         *flow["To"].values(),
@@ -83,7 +83,7 @@ def _flow_dedup_key(flow: "FlowReport") -> tuple[object, ...]:
     )
 
 
-def _halves_of_common_supernet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
+def _halves_of_common_supernet(addresses: Set[IPAddress]) -> Iterator[IPNetwork]:
     """Yield the two halves of the smallest subnet that contains all these addresses (one address family)."""
     first = min(addresses, key=int)
     last = max(addresses, key=int)
@@ -92,6 +92,6 @@ def _halves_of_common_supernet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwo
         yield from ip_network(f"{first}/{length}", strict=False).subnets()
 
 
-def _query_flows(since_s: int, clients: "IPNetwork | None" = None) -> "FlowsReport":
+def _query_flows(since_s: int, clients: IPNetwork | None = None) -> FlowsReport:
     query = {"since": str(since_s), **({} if clients is None else {"from": str(clients)})}
     return cast("FlowsReport", router_client().request_json("GET", "flows", query=query))

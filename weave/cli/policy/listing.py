@@ -50,7 +50,7 @@ class ListedPolicy:
     definition: object
     """The manifest, or the labels of a container."""
     path: str = ""
-    lost_edits: "Sequence[PolicyEditReport]" = ()
+    lost_edits: Sequence[PolicyEditReport] = ()
 
     @property
     def prefix(self) -> str:

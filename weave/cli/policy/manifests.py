@@ -19,7 +19,7 @@ MAX_MANIFEST_BYTES = 64 << 20
 STANDARD_INPUT = Path("-")
 
 
-def load_snapshot_from_directory(directory: Path, namespace: str) -> "ClusterSnapshot":
+def load_snapshot_from_directory(directory: Path, namespace: str) -> ClusterSnapshot:
     """Load the pods and policies from a directory of manifests.
 
     The running containers are added as pods, unless a manifest gives a pod IP or defines a pod that is not a running
@@ -39,7 +39,7 @@ def load_snapshot_from_directory(directory: Path, namespace: str) -> "ClusterSna
     return cluster
 
 
-def _has_cluster_label_selector(cluster: "ClusterSnapshot") -> bool:
+def _has_cluster_label_selector(cluster: ClusterSnapshot) -> bool:
     """Return whether a policy selects pods by their cluster (the label `io.cilium.k8s.policy.cluster`).
 
     The selectors that weave derives from Cilium's `fromRequires` field do not count.
@@ -52,7 +52,7 @@ def _has_cluster_label_selector(cluster: "ClusterSnapshot") -> bool:
     )
 
 
-def warn_of_unmatched_selectors(cluster: "ClusterSnapshot") -> None:
+def warn_of_unmatched_selectors(cluster: ClusterSnapshot) -> None:
     """Warn on standard error about each node, service or CIDR selector that matches nothing, in all policy rules."""
     from weave.npc.explain.unmatched import unmatchable_peer_warnings
 
@@ -60,14 +60,14 @@ def warn_of_unmatched_selectors(cluster: "ClusterSnapshot") -> None:
         warn(f"{name}: {message}")
 
 
-def load_snapshot_from_files(paths: Sequence[Path], namespace: str) -> "ClusterSnapshot":
+def load_snapshot_from_files(paths: Sequence[Path], namespace: str) -> ClusterSnapshot:
     """Load the cluster state from manifest files and directories; print warnings on standard error."""
     return manifests_to_snapshot(
         {path: parse_manifest_file(path, data, namespace) for path, data in read_manifest_bytes(paths).items()}
     )
 
 
-def manifests_to_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
+def manifests_to_snapshot(files: Mapping[Path, FileContents]) -> ClusterSnapshot:
     """Build the cluster state from parsed manifests; print warnings on standard error."""
     from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
     from weave.npc.source.dependencies import find_blocking_faults, find_duplicates
@@ -92,8 +92,8 @@ def manifests_to_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnaps
 
 
 def _merge_policy_change(
-    cluster: "ClusterSnapshot", change: "ClusterSnapshot", origin: "PolicyOrigin", *, replace: bool
-) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
+    cluster: ClusterSnapshot, change: ClusterSnapshot, origin: PolicyOrigin, *, replace: bool
+) -> tuple[ClusterSnapshot, ClusterSnapshot]:
     """Return the pods and policies before and after a policy change.
 
     Both results include the pods and namespaces that the manifests in `change` define.
@@ -130,7 +130,7 @@ def _merge_policy_change(
     )
 
 
-def _default_origin(cluster: "ClusterSnapshot") -> "PolicyOrigin":
+def _default_origin(cluster: ClusterSnapshot) -> PolicyOrigin:
     from weave.npc.policy.model import PolicyOrigin
     from weave.npc.policy.origins import select_origins
 
@@ -139,12 +139,8 @@ def _default_origin(cluster: "ClusterSnapshot") -> "PolicyOrigin":
 
 
 def preview_change_from_snapshot(
-    cluster: "ClusterSnapshot",
-    change: "ClusterSnapshot",
-    *,
-    replace: bool = False,
-    origin: "PolicyOrigin | None" = None,
-) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
+    cluster: ClusterSnapshot, change: ClusterSnapshot, *, replace: bool = False, origin: PolicyOrigin | None = None
+) -> tuple[ClusterSnapshot, ClusterSnapshot]:
     """Return the pods and policies before and after a change to the policies of one origin.
 
     Without `origin`, the change is to the network's set if that has policies, and otherwise to the host's files.
@@ -159,14 +155,14 @@ def preview_change_from_snapshot(
 
 
 def preview_change_from_files(
-    cluster: "ClusterSnapshot",
+    cluster: ClusterSnapshot,
     files: Sequence[Path],
     remove: Sequence[str],
     namespace: str,
     *,
     replace: bool,
-    origin: "PolicyOrigin | None" = None,
-) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
+    origin: PolicyOrigin | None = None,
+) -> tuple[ClusterSnapshot, ClusterSnapshot]:
     """Return the pods and policies before and after applying `files` and deleting the policies in `remove`.
 
     Only the policies change: both results have the same pods.
@@ -204,7 +200,7 @@ def _list_manifest_files(paths: Iterable[Path]) -> Iterable[Path]:
             yield path
 
 
-def require_complete_input(paths: Sequence[Path], files: "Mapping[Path, FileContents]") -> None:
+def require_complete_input(paths: Sequence[Path], files: Mapping[Path, FileContents]) -> None:
     """Raise `LocalError` if policies may be missing from the input, which `--replace` would take for deleted."""
     from weave.npc.source.tree import list_directory
 
@@ -234,7 +230,7 @@ def _read_manifest(path: Path) -> bytes:
     return data
 
 
-def parse_manifest_file(path: Path, data: bytes, namespace: str) -> "FileContents":
+def parse_manifest_file(path: Path, data: bytes, namespace: str) -> FileContents:
     """Parse the Kubernetes objects in a manifest file.
 
     Raise `LocalError` if a part of the file cannot be parsed and might be a policy.
@@ -248,7 +244,7 @@ def parse_manifest_file(path: Path, data: bytes, namespace: str) -> "FileContent
         raise LocalError(f"cannot read {path}: {exc}") from exc
 
 
-def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
+def _add_containers_as_pods(cluster: ClusterSnapshot) -> ClusterSnapshot:
     """Add the running containers, as pods, to the pods and policies in `cluster`; return the result.
 
     The result also includes the endpoints of joined clusters. If no container is running, or if `cluster` has a pod
@@ -268,7 +264,7 @@ def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     return place_containers(cluster, response)
 
 
-def place_containers(cluster: "ClusterSnapshot", response: object) -> "ClusterSnapshot":
+def place_containers(cluster: ClusterSnapshot, response: object) -> ClusterSnapshot:
     """Return the cluster with the containers and hosts in the router's response to `GET /endpoints`."""
     import dataclasses
 

@@ -78,7 +78,7 @@ def warn_of_wiped_hosts() -> None:
             warn(f"no policy is enforced on {hosts} since `weave-npc --wipe`; run `weave-npc --resume` there")
 
 
-def fetch_running_snapshot(npc_socket: str) -> "ClusterSnapshot":
+def fetch_running_snapshot(npc_socket: str) -> ClusterSnapshot:
     """Return the pods and policies in force: from `weave-npc`, or from the router on a host that needs none."""
     from weave.npc.policy.manifests import build_snapshot
     from weave.npc.policy.model import ClusterSnapshot
@@ -109,7 +109,7 @@ def find_policy_directory(npc_status: Mapping[str, object]) -> Path | None:
     return Path(DEFAULT_POLICY_DIR) if router_client().socket_path == DEFAULT_SOCKET else None
 
 
-def read_policy_files(directory: Path | None) -> "Iterator[tuple[Path, FileContents]]":
+def read_policy_files(directory: Path | None) -> Iterator[tuple[Path, FileContents]]:
     """Yield the files of a policy directory that can be parsed. `weave policy status` reports the others."""
     from weave.npc.policy.objects import DEFAULT_NAMESPACE
     from weave.npc.source.tree import list_directory
@@ -127,7 +127,7 @@ class SetChange:
 
     objects: Mapping[str, str | None]
     """The new objects of the set, by name; None removes an object or a local policy."""
-    replaced_files: "Mapping[Path, FileContents]"
+    replaced_files: Mapping[Path, FileContents]
     """The files of this host that define nothing but these objects. They would keep restricting the traffic."""
 
 
@@ -142,10 +142,10 @@ def refuse_oversized_files(files: Iterable[bytes], *, is_preview: bool = False) 
 
 
 def plan_set_change(
-    changes: "Mapping[Path, FileContents]",
+    changes: Mapping[Path, FileContents],
     current: PolicySetReport,
     directory: Path | None,
-    cluster: "ClusterSnapshot",
+    cluster: ClusterSnapshot,
     *,
     replaces_all: bool = False,
 ) -> SetChange | None:
@@ -189,7 +189,7 @@ def plan_set_change(
     return SetChange(texts | dict.fromkeys(removed), replaced)
 
 
-def remove_file_policies(cluster: "ClusterSnapshot", files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
+def remove_file_policies(cluster: ClusterSnapshot, files: Mapping[Path, FileContents]) -> ClusterSnapshot:
     """Return the cluster without the policies that these files of this host define."""
     from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
     from weave.npc.policy.model import PolicyOrigin
@@ -199,7 +199,7 @@ def remove_file_policies(cluster: "ClusterSnapshot", files: "Mapping[Path, FileC
     return remove_translated_policies(cluster, names, PolicyOrigin.HOST)
 
 
-def _list_file_policies_on_same_pods(cluster: "ClusterSnapshot", changes: "Mapping[Path, FileContents]") -> list[str]:
+def _list_file_policies_on_same_pods(cluster: ClusterSnapshot, changes: Mapping[Path, FileContents]) -> list[str]:
     """Return the policies of this host's files that select a pod in the same direction as the new policies do."""
     from weave.npc.policy.matching import PolicyIndex
     from weave.npc.policy.matrix import replace_policies
@@ -218,13 +218,13 @@ def _list_file_policies_on_same_pods(cluster: "ClusterSnapshot", changes: "Mappi
     )
 
 
-def _build_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
+def _build_snapshot(files: Mapping[Path, FileContents]) -> ClusterSnapshot:
     from weave.npc.policy.manifests import build_snapshot
 
     return build_snapshot([parsed.value for contents in files.values() for parsed in contents.objects.values()])
 
 
-def _refuse_name_collisions(changes: "Mapping[Path, FileContents]", others: Mapping[str, str]) -> None:
+def _refuse_name_collisions(changes: Mapping[Path, FileContents], others: Mapping[str, str]) -> None:
     """Raise `LocalError` if objects of different kinds are translated to policies with the same name."""
     from weave.npc.source.dependencies import find_duplicates
     from weave.npc.source.files import FileContents, ParsedManifest

@@ -51,7 +51,7 @@ def with_cluster_snapshot(function: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def _fetch_snapshot() -> "ClusterSnapshot":
+def _fetch_snapshot() -> ClusterSnapshot:
     try:
         return fetch_running_snapshot(npc_socket_path())
     except NotRunning as exc:

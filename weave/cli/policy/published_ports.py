@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 
 def resolve_published_port(
-    policies: "PolicyIndex", source: str, destination: str, port: str | None
-) -> "Sequence[PodConnection]":
+    policies: PolicyIndex, source: str, destination: str, port: str | None
+) -> Sequence[PodConnection]:
     """Return the connections to a port that this host publishes for a container; none for any other destination."""
     from weave.cli.diagnosis.trace import DEFAULT_PORT, request_path_diagnosis
     from weave.npc.explain.endpoints import parse_port

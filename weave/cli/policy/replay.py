@@ -41,7 +41,7 @@ def dry_run_policy_change(
     replace: bool,
     origin: str | None,
     since: str,
-    cluster: "ClusterSnapshot",
+    cluster: ClusterSnapshot,
     namespace: str,
     as_json: bool,
     **_: object,
@@ -118,7 +118,7 @@ def suggest(
     deny: Sequence[str],
     as_labels: bool,
     since: str,
-    cluster: "ClusterSnapshot",
+    cluster: ClusterSnapshot,
     namespace: str,
     as_json: bool,
     **_: object,
@@ -173,7 +173,7 @@ def suggest(
         click.echo(suggestion_yaml(suggestion, since))
 
 
-def _name_flows(flows: "Sequence[FlowReport]") -> list[str]:
+def _name_flows(flows: Sequence[FlowReport]) -> list[str]:
     from weave.api.text.formatting import format_port
 
     names = (

@@ -119,7 +119,7 @@ def _explain_dns_name(name: str, *, as_json: bool) -> None:
         raise LocalError(f"{name} does not resolve")
 
 
-def _response_to_text(response: "HttpResponse") -> str:
+def _response_to_text(response: HttpResponse) -> str:
     """Return the text of a `weave status` page from an API response; raise the error if the response contains one."""
     error = refusal_in(response)
     if error is not None:
@@ -230,7 +230,7 @@ def ps(containers: Sequence[str], all_hosts: bool, as_json: bool) -> None:
 
 
 def _find_container_interfaces(
-    rows: Sequence[Mapping[str, object]], argument: str, state: "Report"
+    rows: Sequence[Mapping[str, object]], argument: str, state: Report
 ) -> list[Mapping[str, object]]:
     """Return the local interfaces of the containers that an ID, a name of the web UI or a runtime's name refers to."""
     from weave.api.workloads import find_endpoints_by_name
@@ -258,7 +258,7 @@ def _format_secondary_interface(row: Mapping[str, object]) -> str:
     return f"{row['network']}@{row['interface']}" if "network" in row else ""
 
 
-def _bridge_interface_row(report: "Report") -> dict[str, Any]:
+def _bridge_interface_row(report: Report) -> dict[str, Any]:
     bridge = report["Bridge"]
     return {
         "container": EXPOSE,

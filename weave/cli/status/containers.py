@@ -29,7 +29,7 @@ class ContainerRow(TypedDict):
     """Whether the container's host is reachable."""
 
 
-def build_container_rows(report: "Report", arguments: Sequence[str]) -> list[ContainerRow]:
+def build_container_rows(report: Report, arguments: Sequence[str]) -> list[ContainerRow]:
     """Return the containers of all hosts, or those that `arguments` name; raise `LocalError` for an unknown name."""
     selected: set[tuple[str, str]] = set()
     for argument in arguments:
@@ -70,7 +70,7 @@ def render_all_containers(rows: Sequence[ContainerRow], screen: Terminal) -> lis
 
 
 def render_containers(
-    rows: Sequence[Mapping[str, Any]], report: "Report", networks: Sequence["NetworkReport"], screen: Terminal
+    rows: Sequence[Mapping[str, Any]], report: Report, networks: Sequence[NetworkReport], screen: Terminal
 ) -> list[str]:
     """Return the lines of the `weave ps` table. `networks` are the Docker and Podman networks of all hosts."""
     names = _local_dns_names(report)
@@ -92,7 +92,7 @@ def render_containers(
     return lines
 
 
-def _local_dns_names(report: "Report") -> dict[str, set[str]]:
+def _local_dns_names(report: Report) -> dict[str, set[str]]:
     """Return the DNS names of each local container, without the weave domain."""
     dns = report["DNS"]
     names = dict[str, set[str]]()
@@ -109,7 +109,7 @@ def _name_sort_key(name: str) -> tuple[int, str]:
     return len(name), name
 
 
-def _network_name(row: Mapping[str, Any], docker_networks: Sequence["NetworkReport"]) -> str:
+def _network_name(row: Mapping[str, Any], docker_networks: Sequence[NetworkReport]) -> str:
     """Return the network name of an interface. Docker and Podman networks are matched by subnet."""
     name = str(row.get("network") or row.get("runtime_network") or "")
     if not name.startswith("docker:"):

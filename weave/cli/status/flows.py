@@ -98,7 +98,7 @@ def flows(
     click.echo(format_ports_for_output(render(flows_report)), nl=False)
 
 
-def _fetch_flows(query: dict[str, str], *, hides_weave_dns: bool) -> "FlowsReport":
+def _fetch_flows(query: dict[str, str], *, hides_weave_dns: bool) -> FlowsReport:
     """Fetch the flows that match a query. The router does not know workloads, so this function filters by them."""
     from weave.api.workloads import is_query_to_weave_dns
 
@@ -127,14 +127,14 @@ def _workload_addresses(name: str) -> set[str]:
     return {address for endpoint in endpoints for address in endpoint_ips(endpoint)}
 
 
-def _render_by_container(flows_report: "FlowsReport") -> str:
+def _render_by_container(flows_report: FlowsReport) -> str:
     from weave.api.text.flows import render_flows
     from weave.api.workloads import name_flow_containers
 
     return render_flows(name_flow_containers(flows_report))
 
 
-def _render_by_workload(flows_report: "FlowsReport") -> str:
+def _render_by_workload(flows_report: FlowsReport) -> str:
     """Render flows with one row for each pair of workloads, port and verdict."""
     from weave.api.text.flows import render_flows
     from weave.api.workloads import group_flows_by_workload, workloads_by_address
@@ -146,7 +146,7 @@ def _render_by_workload(flows_report: "FlowsReport") -> str:
     return f"{render_flows(grouped)}Grouped by workload. To list all {count} flows, add --containers.\n"
 
 
-def _require_known_endpoints(arguments: "Sequence[str]") -> None:
+def _require_known_endpoints(arguments: Sequence[str]) -> None:
     """Raise `LocalError` if a filter matches no known endpoint, because the filter is probably mistyped."""
     from weave.api.text.completion import endpoint_names, is_known_endpoint
 

@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -35,8 +34,6 @@ from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
 from weave.nft.table import SetUpdateMethod, Table, TableSchema, table_deletion_script, table_replacement_script
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +59,7 @@ class ContainerNamespace:
             raise LocalError(f"the container's interface {link.name} is down")
         return link
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run a blocking job in the namespace."""
         return await run_in_netns_async(self.descriptor, lambda _: job())
 

@@ -6,15 +6,12 @@ check sees the current state, and a host without sites polls no runtime. Runtime
 
 from collections.abc import Awaitable, Collection, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from weave.api.findings import Finding
 from weave.hooks import Hook, QueryHook
 from weave.model.bridge_services import BridgeServices
 from weave.model.labels import Labels
 from weave.model.runtime_containers import ContainerDetails, PublishedPort, RuntimeContainer
-
-T = TypeVar("T")
 
 
 class RuntimeInventory:
@@ -74,5 +71,5 @@ class RuntimeInventory:
         self.on_bridge_services_changed()
 
 
-async def _collect(sources: QueryHook[[], Awaitable[Sequence[T]]]) -> list[T]:
+async def _collect[T](sources: QueryHook[[], Awaitable[Sequence[T]]]) -> list[T]:
     return [container for source in sources if (pending := source()) is not None for container in await pending]

@@ -78,8 +78,8 @@ class LinkManager:
         capabilities: LocalLinkCapabilities,
         multicast: MulticastController,
         prober: VxlanProber,
-        secure: "SecureLinks | None" = None,
-        direct: "DirectRoutingController | None" = None,
+        secure: SecureLinks | None = None,
+        direct: DirectRoutingController | None = None,
         *,
         on_links_updated: Callable[[], None],
     ) -> None:

@@ -7,7 +7,7 @@ the tunnels. `link_manager` programs the result.
 import logging
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from weave.net.crypt.service import SecureLinks
 
 log = logging.getLogger("weave.links")
-T = TypeVar("T")
 
 STARTING_S = 6.0
 """A new link without an answer is reported as starting for this time: the sleeve handshakes and measures first."""
@@ -72,7 +71,7 @@ class LinkModeSelector:
         sleeve: SleeveClient,
         capabilities: LocalLinkCapabilities,
         prober: VxlanProber,
-        secure: "SecureLinks | None",
+        secure: SecureLinks | None,
         verified_addresses: VerifiedAddressStore,
     ) -> None:
         self._settings = settings
@@ -274,7 +273,7 @@ class LinkModeSelector:
         tunnels = self._encrypted_tunnels.links()
         return [upgrade_to_tunnel(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
 
-    def _tunnel_peer_config(self, peer: PeerUnderlay, link: LinkDecision) -> "TunnelPeer | None":
+    def _tunnel_peer_config(self, peer: PeerUnderlay, link: LinkDecision) -> TunnelPeer | None:
         """Return a peer's parameters for an encrypted tunnel; None if its public key or the route to it is unknown."""
         from weave.net.crypt.peer import TunnelPeer
 
@@ -346,7 +345,7 @@ class LinkModeSelector:
         self.sleeve_peer_configs[peer.name] = PeerConfig(peer.name, Key(static_key_of(identity)), addresses)
 
 
-def _parse_skipping_invalid(texts: Sequence[str], parse: Callable[[str], T]) -> tuple[T, ...]:
+def _parse_skipping_invalid[T](texts: Sequence[str], parse: Callable[[str], T]) -> tuple[T, ...]:
     """Parse the addresses or subnets that a peer advertises, and skip invalid values."""
     parsed = []
     for text in texts:

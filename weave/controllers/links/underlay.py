@@ -197,7 +197,7 @@ def _is_translated_address(observed: IPAddress | None, local_addresses: Sequence
     return observed is not None and bool(local_addresses) and observed not in local_addresses
 
 
-def upgrade_to_tunnel(decision: LinkDecision, secure: "SecureLink") -> LinkDecision:
+def upgrade_to_tunnel(decision: LinkDecision, secure: SecureLink) -> LinkDecision:
     """Switch a link to its encrypted kernel tunnel, if available; add the tunnel status to the link's explanation."""
     reason = "; ".join(filter(None, (decision.reason, secure.describe())))
     if secure.has_wireguard_failed:

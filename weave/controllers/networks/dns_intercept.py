@@ -14,7 +14,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -47,7 +46,6 @@ from weave.system.sockets import set_buffer_size
 
 log = logging.getLogger("weave.networks")
 
-T = TypeVar("T")
 
 COPIED_BYTES = 2048
 """The copy range of the queue and the log, which exceeds the size of any DNS query and of unfragmented replies."""
@@ -113,7 +111,7 @@ class InterceptedNamespace:
             os.close(self._descriptor)
             self._descriptor = None
 
-    async def _run_in_netns(self, job: Callable[[], T]) -> T | None:
+    async def _run_in_netns[T](self, job: Callable[[], T]) -> T | None:
         if self._descriptor is None:
             return None
         descriptor = os.dup(self._descriptor)  # `close` may be called in the meantime

@@ -8,7 +8,7 @@ to a process with its own `identity`. So the messages may change in any version:
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from struct import Struct
-from typing import Any, TypeAlias
+from typing import Any
 
 from weave import wire
 from weave.dns.answer import ContainerView
@@ -83,7 +83,7 @@ class Status:
     has_more_resolved_ips: bool = False
 
 
-Message: TypeAlias = RecordUpdate | OpenQueue | SetView | CloseQueue | StatusRequest | Status
+type Message = RecordUpdate | OpenQueue | SetView | CloseQueue | StatusRequest | Status
 
 
 def _set_of(codec: Codec[Any]) -> Codec[Any]:

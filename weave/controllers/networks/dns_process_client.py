@@ -70,7 +70,7 @@ class DnsProcessClient:
         self._reader = MessageReader()
 
     @classmethod
-    def connect(cls, path: Path) -> "DnsProcessClient | None":
+    def connect(cls, path: Path) -> DnsProcessClient | None:
         """Connect to the process that an earlier router has started; return None if no process listens."""
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         if connection.connect_ex(str(path)):
@@ -79,7 +79,7 @@ class DnsProcessClient:
         return cls(trio.socket.from_stdlib_socket(connection))
 
     @classmethod
-    async def start(cls, path: Path, identity: str) -> "DnsProcessClient":
+    async def start(cls, path: Path, identity: str) -> DnsProcessClient:
         """Start a process; raise `EnvironmentFailure` on failure."""
         try:
             local, remote = socket.socketpair()

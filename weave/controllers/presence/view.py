@@ -45,7 +45,7 @@ class Presence:
     """Whether this router has started recently, so that unknown hosts may be restarting rather than gone."""
 
     @classmethod
-    def of_connected(cls, local_peer: PeerName, peers: Iterable[PeerName] = ()) -> "Presence":
+    def of_connected(cls, local_peer: PeerName, peers: Iterable[PeerName] = ()) -> Presence:
         """Return the snapshot in which this host and `peers` are up and connected, and no other host is known."""
         hosts = frozenset({local_peer, *peers})
         states = dict.fromkeys(sorted(hosts), HostState.UP)
@@ -59,7 +59,7 @@ class Presence:
         """Return the known hosts that are in a state."""
         return frozenset(peer for peer, host_state in self.states.items() if host_state is state)
 
-    def without(self, peers: Hosts) -> "Presence":
+    def without(self, peers: Hosts) -> Presence:
         """Return this snapshot without some hosts."""
         return replace(
             self,

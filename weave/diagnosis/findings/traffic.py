@@ -61,7 +61,7 @@ class CounterSample:
     taken_at: float
 
     @classmethod
-    def of(cls, counts: Counter[str], now: float) -> "CounterSample":
+    def of(cls, counts: Counter[str], now: float) -> CounterSample:
         """Return a sample with only those of the kernel's several hundred counters that are evaluated."""
         names = (name for counter in CONTAINER_DROP_COUNTERS for name in (*counter.drops, *counter.traffic))
         return cls(Counter({name: counts[name] for name in names}), now)
@@ -75,7 +75,7 @@ class CounterHistory:
     """The sample from which drops are counted; None for the creation of the namespace."""
     next_baseline: CounterSample | None = None
 
-    def with_sample(self, sample: CounterSample) -> "CounterHistory":
+    def with_sample(self, sample: CounterSample) -> CounterHistory:
         """Return the history after a check has taken a sample."""
         if self.next_baseline is None or sample.taken_at - self.next_baseline.taken_at >= BASELINE_AGE_S:
             return CounterHistory(self.next_baseline, sample)

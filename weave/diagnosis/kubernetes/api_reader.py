@@ -6,7 +6,6 @@ The router reads them only during a check, and keeps no copy. The account may li
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 import trio
 
@@ -20,7 +19,6 @@ from weave.kube.limits import PAGE_OBJECTS
 from weave.kube.reflector import ListRequest
 from weave.kube.resource import SERVICES, ApiResource, Object, as_list, as_mapping, as_text, metadata, service_key_of
 
-T = TypeVar("T")
 DEADLINE_S = 5.0
 """The timeout for all requests. It leaves time for the probes."""
 MAX_PAGES = 20
@@ -55,7 +53,7 @@ async def read_services(
     return [replace(service, endpoints=endpoints.get(service.key, [])) for service in services]
 
 
-async def _list_objects(
+async def _list_objects[T](
     client: KubeClient, resource: ApiResource, selection: Mapping[str, str], parse: Callable[[Object], T]
 ) -> list[T]:
     parsed: list[T] = []

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -41,7 +41,6 @@ from weave.model.foreign_interfaces import ForeignInterface
 from weave.net.datapath import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 
-T = TypeVar("T")
 MAX_CONTAINERS = 100
 """The maximum number of containers that are checked per host. Each container takes about a millisecond."""
 
@@ -178,7 +177,7 @@ class KernelStateReader:
             read_tc_and_xfrm_state, [] if underlay_ip is None else [underlay_ip], ports, addresses
         )
 
-    async def run_in_endpoint_netns(self, endpoint: TraceEndpoint, job: Callable[[], T]) -> T:
+    async def run_in_endpoint_netns[T](self, endpoint: TraceEndpoint, job: Callable[[], T]) -> T:
         """Run a job in the network namespace of an endpoint."""
         if endpoint.is_host:
             return await trio.to_thread.run_sync(job)

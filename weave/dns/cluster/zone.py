@@ -17,7 +17,6 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import TypeAlias, TypeVar
 
 from weave.dns import rtypes
 from weave.dns.cluster.services import ClusterService, NamedPort, ServiceEndpoint
@@ -34,8 +33,7 @@ _TYPE_OF = {4: rtypes.A, 6: rtypes.AAAA}
 _IPV4_LABEL = re.compile(rb"\d+-\d+-\d+-\d+")
 _IPV6_LABEL = re.compile(rb"[0-9a-f]*(-[0-9a-f]*){2,7}")
 
-T = TypeVar("T")
-Record: TypeAlias = tuple[Labels, int, bytes]
+type Record = tuple[Labels, int, bytes]
 """A resource record: owner name, type and RDATA."""
 
 
@@ -129,7 +127,7 @@ class ClusterZone:
             _decrement(self._subtree_record_counts, name[depth:])
 
 
-def _decrement(counter: Counter[T], key: T) -> None:
+def _decrement[T](counter: Counter[T], key: T) -> None:
     counter[key] -= 1
     if not counter[key]:
         del counter[key]

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 class JoinedClusters:
     """The router's view of the other clusters."""
 
-    controller: "ClusterController | None"
+    controller: ClusterController | None
     """None without `--cluster-name`."""
     endpoint_change_counter: GenerationCounter
     """Counts the changes of the endpoints of other clusters."""
@@ -124,7 +124,7 @@ def _build_dns_history_components(core: RouterCore) -> list[Component]:
     return [replace(history.component, stage=Stage.BEFORE_MESH)]
 
 
-def _build_cluster_routes(core: RouterCore) -> "InterClusterRouteReconciler":
+def _build_cluster_routes(core: RouterCore) -> InterClusterRouteReconciler:
     from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 
     return InterClusterRouteReconciler(core.list_overlay_interfaces, core.settings.ipalloc_default_subnet)
@@ -145,11 +145,11 @@ def _peers_without_working_link(core: RouterCore) -> set[PeerName]:
 
 def _build_clusters_controller(
     core: RouterCore,
-    routes: "InterClusterRouteReconciler",
+    routes: InterClusterRouteReconciler,
     watch: GenerationCounter,
     services: ServiceController,
     pods: PodNetworkSelectionStore,
-) -> "ClusterController":
+) -> ClusterController:
     from weave.features.clusters.controller import ClusterController, ClusterDependencies
     from weave.features.clusters.exchange import GossipImportSinks
 

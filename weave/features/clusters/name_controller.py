@@ -63,7 +63,7 @@ class ClusterNameController:
         mesh: MeshService,
         store: Store,
         host_addresses: Callable[[], Mapping[IPAddress, str]],
-        clusters: "ClusterState | None",
+        clusters: ClusterState | None,
         restart: Callable[[], None],
     ) -> None:
         """`settings` are those of the running router. `host_addresses` maps this host's IPs to their devices.

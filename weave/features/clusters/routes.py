@@ -25,7 +25,7 @@ _name_api = OperationTable[ClusterNameController]("clusters")
 _api = OperationTable["ClusterController | None", Invite]("clusters")
 
 
-def _require_controller(controller: "ClusterController | None") -> "ClusterController":
+def _require_controller(controller: ClusterController | None) -> ClusterController:
     if controller is None:
         raise FeatureDisabled(UNNAMED)
     return controller
@@ -61,7 +61,7 @@ async def _remove_cluster_name(names: ClusterNameController, _call: ApiCall) -> 
 
 
 @_api.route("GET", "/clusters", "List the clusters", "the clusters, as text or as JSON")
-async def _list_clusters(controller: "ClusterController | None", _: Invite, _call: ApiCall) -> ApiReply:
+async def _list_clusters(controller: ClusterController | None, _: Invite, _call: ApiCall) -> ApiReply:
     clusters = _require_controller(controller).reports_with_sole_relays()
     return ApiReply(render_clusters(clusters), clusters)
 
@@ -72,9 +72,7 @@ async def _list_clusters(controller: "ClusterController | None", _: Invite, _cal
     "Create a one-time invitation for another cluster",
     "a secret token, and the address of this host",
 )
-async def _invite_cluster(
-    controller: "ClusterController | None", create_invitation: Invite, _call: ApiCall
-) -> ApiReply:
+async def _invite_cluster(controller: ClusterController | None, create_invitation: Invite, _call: ApiCall) -> ApiReply:
     _require_controller(controller).check_local_cluster_not_departed()
     invitation = create_invitation()
     return ApiReply(invitation.token, asdict(invitation))
@@ -87,7 +85,7 @@ async def _invite_cluster(
     "the clusters that are unreachable, and so have not been notified yet",
     ArgumentSpec("name", ArgumentType.TEXT, "The cluster to remove; by default the local cluster.", "east"),
 )
-async def _remove_cluster(controller: "ClusterController | None", _: Invite, call: ApiCall) -> ApiReply:
+async def _remove_cluster(controller: ClusterController | None, _: Invite, call: ApiCall) -> ApiReply:
     unreachable = await _require_controller(controller).remove_cluster(call.text_argument("name"))
     return ApiReply("\n".join(unreachable), {"unreachable": unreachable})
 
@@ -99,7 +97,7 @@ async def _remove_cluster(controller: "ClusterController | None", _: Invite, cal
     "nothing",
     ArgumentSpec("cluster", ArgumentType.TEXT, "The name and the ranges, separated by spaces.", "hub"),
 )
-async def _readmit_cluster(controller: "ClusterController | None", _: Invite, call: ApiCall) -> ApiReply:
+async def _readmit_cluster(controller: ClusterController | None, _: Invite, call: ApiCall) -> ApiReply:
     from weave.features.clusters.gossip import decode_cluster
 
     try:
@@ -111,7 +109,7 @@ async def _readmit_cluster(controller: "ClusterController | None", _: Invite, ca
 
 
 def api_operations(
-    controller: "ClusterController | None", names: ClusterNameController, create_invitation: Invite
+    controller: ClusterController | None, names: ClusterNameController, create_invitation: Invite
 ) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (*_name_api.bind(names), *_api.bind(controller, create_invitation))

@@ -70,7 +70,7 @@ class CountedFlow:
     has_external_client: bool
     """The client is outside the network, and its bytes are not counted."""
     last_seen_at: float = 0.0
-    minute_buckets: "array[int]" = field(default_factory=lambda: array("Q"))
+    minute_buckets: array[int] = field(default_factory=lambda: array("Q"))
     """The counts per minute, oldest first."""
     dns_names: tuple[str, ...] = ()
     """The names that the client has resolved to the server, the latest first."""

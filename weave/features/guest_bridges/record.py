@@ -27,7 +27,7 @@ class BridgeRecord:
     """weave has caused br_netfilter to filter these bridges."""
 
 
-def update_record(record: BridgeRecord, host: "HostBridges", docker_bridges: Collection[str]) -> BridgeRecord:
+def update_record(record: BridgeRecord, host: HostBridges, docker_bridges: Collection[str]) -> BridgeRecord:
     """Return the record after a reading of the host. `docker_bridges` are the bridges that Docker's rules name."""
     now_filtered = {entry for entry in record.unfiltered if entry[1] in host.filtered_versions}
     is_weave_the_cause = record.is_weave_the_cause or (bool(now_filtered) and host.weave_needs_filtering)

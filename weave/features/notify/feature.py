@@ -31,7 +31,7 @@ def build(
     """Build the loader of the controller. `check` returns a check's report, and the findings of each host."""
     backlog: dict[tuple[PeerName, bytes], ChannelChange] = {}
 
-    def build_controller() -> "NotifyController":
+    def build_controller() -> NotifyController:
         from weave.features.notify.controller import NetworkView, NotifyController
         from weave.features.notify.survey import Observations, select_watched_hosts
 

@@ -16,7 +16,7 @@ Loader = LazyFeature["NotifyController"]
 _api = OperationTable[Loader, bool]("notify")
 
 
-def _require_loaded(notify: Loader) -> "NotifyController":
+def _require_loaded(notify: Loader) -> NotifyController:
     if notify.loaded is None:
         raise NotFound(NO_RECEIVER)
     return notify.loaded

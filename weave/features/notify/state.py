@@ -1,7 +1,6 @@
 """The replicated state of notifications, read by kind, and the writes that keep it consistent. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import TypeVar
 
 from weave.api.presence import HostState
 from weave.controllers.lww import LwwMap
@@ -23,7 +22,6 @@ from weave.features.notify.gossip import (
 from weave.model.names import PeerName
 
 RATE_WINDOW_S = 3600
-V = TypeVar("V", bound=Value)
 
 
 class NotifyState(LwwMap[EntryKey, Value]):
@@ -90,6 +88,6 @@ class NotifyState(LwwMap[EntryKey, Value]):
             if desired.get(peer) != recorded.get(peer):
                 yield (ABSENCE, peer), desired.get(peer)
 
-    def _values_of(self, kind: type[V]) -> dict[str, V]:
+    def _values_of[V: Value](self, kind: type[V]) -> dict[str, V]:
         values = self.live_values()
         return {key[1]: value for key in sorted(values) if isinstance(value := values[key], kind)}

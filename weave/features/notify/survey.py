@@ -77,7 +77,7 @@ class Survey:
     """The hosts whose stopped containers are all known."""
     removed: set[PeerName] = field(default_factory=set)
 
-    def keep_forgotten_hosts(self, previous: "Survey") -> None:
+    def keep_forgotten_hosts(self, previous: Survey) -> None:
         """Keep the fault of a host that the mesh has forgotten. A pause or the rate limit may delay its message."""
         for subject, fault in previous.faults.items():
             if (

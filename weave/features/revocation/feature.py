@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from weave.features.revocation.gate import RevocationAdmissionPolicy
 
 
-def build_gate(settings: Settings, me: PeerName, psks: tuple[bytes, ...]) -> "RevocationAdmissionPolicy | None":
+def build_gate(settings: Settings, me: PeerName, psks: tuple[bytes, ...]) -> RevocationAdmissionPolicy | None:
     """Return the keys of a network whose password `weave revoke` can replace; None without a password."""
     if not settings.passwords:
         return None
@@ -25,8 +25,8 @@ def build_gate(settings: Settings, me: PeerName, psks: tuple[bytes, ...]) -> "Re
 
 
 def build(
-    core: RouterCore, gate: "RevocationAdmissionPolicy | None", clusters: JoinedClusters
-) -> Feature["RevocationController | None"]:
+    core: RouterCore, gate: RevocationAdmissionPolicy | None, clusters: JoinedClusters
+) -> Feature[RevocationController | None]:
     """Build the revocation controller, if the mesh has a `gate` from `build_gate`."""
     controller = None
     parts = []

@@ -79,7 +79,7 @@ class RevocationRecord:
         return _RECORD.pack(self)
 
     @classmethod
-    def decode(cls, data: bytes) -> "RevocationRecord":
+    def decode(cls, data: bytes) -> RevocationRecord:
         """Decode a revocation record; raise `WireError` if it is invalid."""
         record = _RECORD.from_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES))
         secret = record.secret

@@ -54,7 +54,7 @@ def _cluster_hosts(clusters: JoinedClusterOperations | None, name: str) -> list[
     return clusters.hosts_of(name)
 
 
-def _resolve_peers(controller: "RevocationController", call: ApiCall, name: str) -> set[PeerName]:
+def _resolve_peers(controller: RevocationController, call: ApiCall, name: str) -> set[PeerName]:
     return {controller.resolve_peer(selector) for text in call.list_argument(name) for selector in text.split(",")}
 
 
@@ -70,7 +70,7 @@ def _resolve_peers(controller: "RevocationController", call: ApiCall, name: str)
     timeout_s=WAIT_DEADLINE_S,
 )
 async def _revoke(
-    controller: "RevocationController | None", clusters: JoinedClusterOperations | None, call: ApiCall
+    controller: RevocationController | None, clusters: JoinedClusterOperations | None, call: ApiCall
 ) -> ApiReply:
     if controller is None:
         raise Conflict(
@@ -97,7 +97,7 @@ async def _revoke(
     timeout_s=WAIT_DEADLINE_S,
 )
 async def _rotate_password(
-    controller: "RevocationController | None", clusters: JoinedClusterOperations | None, call: ApiCall
+    controller: RevocationController | None, clusters: JoinedClusterOperations | None, call: ApiCall
 ) -> ApiReply:
     if controller is None:
         raise NotFound(_NO_PASSWORD, router_option="--password-file")
@@ -105,7 +105,7 @@ async def _rotate_password(
 
 
 async def _replace_password(
-    controller: "RevocationController",
+    controller: RevocationController,
     clusters: JoinedClusterOperations | None,
     call: ApiCall,
     peers: set[PeerName],
@@ -130,7 +130,7 @@ async def _replace_password(
 
 
 @_password_api.route("GET", "/password", "Read the password in use", "the password, which is a secret")
-async def _read_password(controller: "RevocationController | None", _call: ApiCall) -> ApiReply:
+async def _read_password(controller: RevocationController | None, _call: ApiCall) -> ApiReply:
     if controller is None:
         raise NotFound(_NO_PASSWORD, router_option="--password-file")
     return ApiReply(controller.accepted_passwords[0], {"password": controller.accepted_passwords[0]})
@@ -143,7 +143,7 @@ async def _read_password(controller: "RevocationController | None", _call: ApiCa
     "whether a revocation has retired the password",
     ArgumentSpec("password", ArgumentType.TEXT, "The password to check.", "secret"),
 )
-async def _check_password(controller: "RevocationController | None", call: ApiCall) -> ApiReply:
+async def _check_password(controller: RevocationController | None, call: ApiCall) -> ApiReply:
     password = call.text_argument("password")
     if not password:
         raise LocalError("specify the password to check")
@@ -174,7 +174,7 @@ async def _revoke_invitations(invitations: InvitationStore, call: ApiCall) -> Ap
 
 
 def api_operations(
-    controller: "RevocationController | None", invitations: InvitationStore, clusters: JoinedClusterOperations | None
+    controller: RevocationController | None, invitations: InvitationStore, clusters: JoinedClusterOperations | None
 ) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without a password."""
     return (*_api.bind(controller, clusters), *_password_api.bind(controller), *_invitation_api.bind(invitations))

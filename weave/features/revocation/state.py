@@ -163,7 +163,7 @@ class Keyring:
         """Return whether a revocation record retires a password that this router uses."""
         return not set(self.psks).isdisjoint(record.retired_psks)
 
-    def with_revocation_record(self, record: RevocationRecord, *, keeps_accepted: bool = False) -> "Keyring":
+    def with_revocation_record(self, record: RevocationRecord, *, keeps_accepted: bool = False) -> Keyring:
         """Return a keyring with this revocation record in place of the current record.
 
         If the record retires one of this router's passwords, all of this router's passwords are retired, because a
@@ -179,7 +179,7 @@ class Keyring:
             return adopted
         return adopted.expire_passwords(set(self.psks[1:]) - {record.secret.psk})
 
-    def expire_passwords(self, psks: Collection[bytes]) -> "Keyring":
+    def expire_passwords(self, psks: Collection[bytes]) -> Keyring:
         """Return a keyring that no longer accepts the configured passwords with these keys."""
         return replace(
             self,

@@ -12,7 +12,7 @@ ring keep their addresses, but stop allocating until an operator resolves the co
 from collections.abc import Iterable
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
@@ -39,8 +39,6 @@ from weave.model.names import PeerName
 if TYPE_CHECKING:
     from random import Random
 
-V = TypeVar("V")
-
 
 class RingBootstrap:
     """Tracks the rings that peers publish, and finds or creates a ring for this peer."""
@@ -51,7 +49,7 @@ class RingBootstrap:
         address_range: AllocationRange,
         mode: InitMode,
         vote: Vote | None,
-        rng: "Random",
+        rng: Random,
         outbox: PendingEffects,
     ) -> None:
         self.paxos = Paxos(local_peer, mode.expected if isinstance(mode, ConsensusMode) else 0, vote, rng)
@@ -283,7 +281,7 @@ class RingBootstrap:
         _set_or_remove(self._mismatched_ranges, peer, network if is_other else None)
 
 
-def _set_or_remove(table: dict[PeerName, V], peer: PeerName, value: V | None) -> None:
+def _set_or_remove[V](table: dict[PeerName, V], peer: PeerName, value: V | None) -> None:
     if value is None:
         table.pop(peer, None)
     else:

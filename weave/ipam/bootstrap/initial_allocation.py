@@ -25,7 +25,7 @@ class InitialAllocation:
     peers: tuple[PeerName, ...]
 
     @classmethod
-    def divide_among(cls, network: IPNetwork, peers: Sequence[PeerName]) -> "InitialAllocation":
+    def divide_among(cls, network: IPNetwork, peers: Sequence[PeerName]) -> InitialAllocation:
         """Create the initial division of the IPAM range among these peers. The order of `peers` does not matter."""
         return cls(network, tuple(sorted(set(peers))))
 

@@ -1,7 +1,6 @@
 """The modes for creating the initial allocation of the range (`--ipalloc-init`)."""
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from weave.model.names import PeerName
 
@@ -33,4 +32,4 @@ class RejoinMode(ObserverMode):
     """What the earlier router left on this host; empty with `--rejoin`."""
 
 
-InitMode: TypeAlias = ConsensusMode | SeedMode | ObserverMode
+type InitMode = ConsensusMode | SeedMode | ObserverMode

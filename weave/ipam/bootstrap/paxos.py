@@ -56,7 +56,7 @@ class Vote:
 class Paxos:
     """A Paxos proposer and acceptor. A non-voting peer passes 0 as the `expected` voter count, and only learns."""
 
-    def __init__(self, local_peer: PeerName, expected: int, stored: Vote | None, rng: "Random") -> None:
+    def __init__(self, local_peer: PeerName, expected: int, stored: Vote | None, rng: Random) -> None:
         self.vote = replace(stored or Vote(expected), expected_voter_count=expected, is_awaiting_ring=False)
         """The local state, which must be durable before it is published."""
         self.is_voter = expected > 0

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 class StartupRingSync:
     """Tracks whether the local view of the ring is up to date."""
 
-    def __init__(self, rng: "Random") -> None:
+    def __init__(self, rng: Random) -> None:
         self.is_done = False
         self._rng = rng
         self._timeout_at = inf

@@ -15,7 +15,6 @@ Each address family has its own allocator, which ignores the keys of the other f
 
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from weave import wire
 from weave.errors import RemoteError
@@ -78,10 +77,8 @@ class RingTiebreakEntry:
     yields_to_competing_ring: bool
 
 
-BootstrapEntry: TypeAlias = (
-    InitialAllocationEntry | VoteEntry | ObserverRingRequestEntry | FreeSpaceEntry | RingTiebreakEntry
-)
-AnyEntry: TypeAlias = RangeEntry | BootstrapEntry
+type BootstrapEntry = InitialAllocationEntry | VoteEntry | ObserverRingRequestEntry | FreeSpaceEntry | RingTiebreakEntry
+type AnyEntry = RangeEntry | BootstrapEntry
 JOINING = wire.pack([])
 
 

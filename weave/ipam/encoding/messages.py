@@ -7,7 +7,6 @@ repeated or late. Messages of another address family, another ring or a later ve
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TypeAlias
 
 from weave import wire
 from weave.errors import RemoteError
@@ -91,9 +90,7 @@ class RangeHandoverMessage:
     ranges: tuple[OwnedRange, ...]
 
 
-Message: TypeAlias = (
-    SpaceRequest | SpaceGrant | SpaceDenial | PeerRangesRequest | PeerRangesResponse | RangeHandoverMessage
-)
+type Message = SpaceRequest | SpaceGrant | SpaceDenial | PeerRangesRequest | PeerRangesResponse | RangeHandoverMessage
 _REQUEST, _GRANT, _DENY, _VIEW_REQUEST, _VIEW, _HANDOVER = range(1, 7)
 _CARRIERS: tuple[tuple[int, Callable[[int, tuple[OwnedRange, ...]], Message]], ...] = (
     (_GRANT, SpaceGrant),

@@ -45,7 +45,7 @@ class _HandoverState:
 class RangeHandover:
     """Transfers this peer's address ranges to a successor, and passes the result to the callback `end`."""
 
-    def __init__(self, local_peer: PeerName, ownership: RingOwnership, rng: "Random", send: Send, on_done: End) -> None:
+    def __init__(self, local_peer: PeerName, ownership: RingOwnership, rng: Random, send: Send, on_done: End) -> None:
         self.is_leaving = False
         self._local_peer = local_peer
         self._ownership = ownership

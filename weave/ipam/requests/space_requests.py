@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from weave.ipam import limits
 from weave.ipam.encoding.messages import MAX_NONCE, SpaceRequest
@@ -22,8 +22,8 @@ from weave.model.names import PeerName
 if TYPE_CHECKING:
     from random import Random
 
-Bounds: TypeAlias = tuple[int, int]
-Weights: TypeAlias = dict[PeerName, float]
+type Bounds = tuple[int, int]
+type Weights = dict[PeerName, float]
 """The owners to query, with their weights."""
 
 
@@ -68,7 +68,7 @@ class SpaceSearchStep:
 class SpaceRequester:
     """Requests free address space from other peers, with one search per address interval."""
 
-    def __init__(self, rng: "Random") -> None:
+    def __init__(self, rng: Random) -> None:
         self._rng = rng
         self._searches: dict[Bounds, SpaceSearch] = {}
         self._intervals_to_reclaim: frozenset[Bounds] = frozenset()

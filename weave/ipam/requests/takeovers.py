@@ -10,7 +10,7 @@ space is quarantined, so that gossip settles the ownership before an address is 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from weave.errors import LocalError
 from weave.ipam import limits
@@ -30,8 +30,8 @@ from weave.model.names import PeerName
 if TYPE_CHECKING:
     from random import Random
 
-Send: TypeAlias = Callable[[PeerName, Message], None]
-End: TypeAlias = Callable[[int, Outcome], None]
+type Send = Callable[[PeerName, Message], None]
+type End = Callable[[int, Outcome], None]
 
 
 @dataclass(slots=True)
@@ -50,7 +50,7 @@ class Takeover:
 class RangeTakeoverManager:
     """Takes over the ranges of dead peers, and passes the result of each takeover to the callback `end`."""
 
-    def __init__(self, local_peer: PeerName, ownership: RingOwnership, rng: "Random", send: Send, on_done: End) -> None:
+    def __init__(self, local_peer: PeerName, ownership: RingOwnership, rng: Random, send: Send, on_done: End) -> None:
         self._local_peer = local_peer
         self._ownership = ownership
         self._rng = rng

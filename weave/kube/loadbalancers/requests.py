@@ -73,7 +73,7 @@ class IpRequest:
     error: str = ""
     """The reason why the request is invalid; empty if it is valid."""
 
-    def may_share_with(self, other: "IpRequest") -> bool:
+    def may_share_with(self, other: IpRequest) -> bool:
         """Return whether this service allows sharing its IP with the namespace of another service."""
         return not self.ip_sharing_namespaces.isdisjoint((ANY_NAMESPACE, other.service_key.partition("/")[0]))
 

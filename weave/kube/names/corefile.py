@@ -17,7 +17,6 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from weave.api.exports import CLUSTERSET_DOMAIN
 from weave.kube.names.caddyfile import BadCorefile, Directive, ServerBlock, imported_files, parse_server_blocks
@@ -31,7 +30,7 @@ _MARKED = re.compile(r"^# BEGIN weave\b[^\n]*\n.*?^# END weave\b[^\n]*(?:\n|\Z)"
 _BEGIN_LINE = re.compile(r"^# BEGIN weave: the agent[^\n]*\n", re.MULTILINE)
 _CUSTOM_SERVERS = re.compile(r"(?:^|/)custom/\*\.server$")
 _DEFAULT_PORT = "53"
-_Site: TypeAlias = tuple[str, str]
+type _Site = tuple[str, str]
 """A zone and the port on which it is served."""
 _NOT_FOR_REVERSE = frozenset(("pods", "fallthrough", "transfer", "upstream", "resyncperiod", "multicluster"))
 """The `kubernetes` plugin options that are not copied to reverse zones: they are irrelevant, or weave sets them."""

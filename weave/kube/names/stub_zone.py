@@ -77,7 +77,7 @@ class StubZoneEditor:
             "another program keeps changing the ConfigMap; remove the stub zone manually"
         )
 
-    def with_client(self, client: KubeClient) -> "StubZoneEditor":
+    def with_client(self, client: KubeClient) -> StubZoneEditor:
         """Return an editor for the same stub zone that uses another client's credentials."""
         return StubZoneEditor(client, self.stub_zone)
 

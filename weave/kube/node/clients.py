@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 import trio
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 STATUS_DEADLINE_S = 5.0
 OPERATION_DEADLINE_S = 60.0
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +42,7 @@ class _UnixSocketClient:
     def __init__(self, socket: Path) -> None:
         self._client = Client(socket)
 
-    async def _request(self, method: str, *path: str) -> "HttpResponse":
+    async def _request(self, method: str, *path: str) -> HttpResponse:
         return await _run_in_thread(partial(self._client.request, method, *path, timeout_s=STATUS_DEADLINE_S))
 
 
@@ -58,7 +57,7 @@ class RouterClient(_UnixSocketClient):
             return False
         return response.status == 200
 
-    async def status_report(self) -> "Report":
+    async def status_report(self) -> Report:
         """Return the router's status report."""
         return await _run_in_thread(self._client.report)
 
@@ -117,7 +116,7 @@ class RouterClient(_UnixSocketClient):
         response = as_mapping(await self._request_json("POST", "exports", message))
         return response.get("complete") is True, {key: str(why) for key, why in as_mapping(response["refused"]).items()}
 
-    async def service_imports(self) -> "ServiceImportListReport":
+    async def service_imports(self) -> ServiceImportListReport:
         """Return the services that the router imports from all clusters."""
         return cast("ServiceImportListReport", await self._request_json("GET", "imports"))
 
@@ -173,5 +172,5 @@ class PolicyControllerClient(_UnixSocketClient):
         return as_mapping(as_mapping(status).get("kernel")).get("stands") is True
 
 
-async def _run_in_thread(request: Callable[[], T]) -> T:
+async def _run_in_thread[T](request: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(request, abandon_on_cancel=True)

@@ -31,7 +31,7 @@ class FurtherAddressPlanner:
         """Return whether the last plan found an unconnected node that has further addresses."""
         return bool(self._unconnected_since)
 
-    def plan(self, peers: Sequence[PeerNode], router: "RouterReport | None", now: float) -> list[str]:
+    def plan(self, peers: Sequence[PeerNode], router: RouterReport | None, now: float) -> list[str]:
         """Return the further addresses to dial. `router` is needed only if a node has any."""
         unconnected_since, self._unconnected_since = self._unconnected_since, {}
         self.nodes_needing_password = []
@@ -54,6 +54,6 @@ class FurtherAddressPlanner:
         return targets
 
 
-def _remote_ips_by_nickname(router: "RouterReport") -> dict[str | None, IPAddress | None]:
+def _remote_ips_by_nickname(router: RouterReport) -> dict[str | None, IPAddress | None]:
     established = (row for row in router["Connections"] if row["State"] == "established")
     return {row["NickName"]: parse_host_ip(row["Address"]) for row in established}

@@ -7,7 +7,6 @@ returns one step; the caller executes the step, and then calls `decide_join_step
 
 from collections.abc import Set
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from weave.kube import limits
 from weave.kube.node.membership import ClusterMembershipRecord, add_member, create_record, finalize_ipam_seed
@@ -90,7 +89,7 @@ class RefuseJoin:
     reason: str
 
 
-Verdict: TypeAlias = WriteClusterRecord | StartRouter | ResetRouterState | RetryJoin | RefuseJoin
+type Verdict = WriteClusterRecord | StartRouter | ResetRouterState | RetryJoin | RefuseJoin
 
 
 def decide_join_step(now: JoinInputs) -> Verdict:

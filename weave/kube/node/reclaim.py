@@ -14,7 +14,6 @@ makes no progress for `LEASE_S`, another agent claims the peer. An agent acts on
 
 from collections.abc import Set
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from weave.kube import limits
 from weave.kube.node.membership import ClusterMembershipRecord, LeavingMember
@@ -53,7 +52,7 @@ class WaitForClusterChange:
     until: float
 
 
-Step: TypeAlias = ClaimPeerRanges | TakeOverPeerRanges | LocalPeerRemoved | RejoinCluster | WaitForClusterChange
+type Step = ClaimPeerRanges | TakeOverPeerRanges | LocalPeerRemoved | RejoinCluster | WaitForClusterChange
 
 
 @dataclass(slots=True)

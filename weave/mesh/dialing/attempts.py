@@ -3,8 +3,6 @@
 Each attempt keeps its failure history and computes when it is due. The planner decides whether to dial it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Literal

@@ -4,8 +4,6 @@ The mean starts at one second and grows by half each time. Each delay is random,
 do not dial it at the same time.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -6,8 +6,6 @@ dialled for as long as it owns address space, and at least for 24 hours, because
 chance to rejoin both sides. After a restart, the stored neighbours count as lost until they are in the topology again.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING
 

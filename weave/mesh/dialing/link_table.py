@@ -1,7 +1,5 @@
 """Track which peers are connected, and at which addresses, so that these peers are not dialled again."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -9,8 +9,6 @@ maximum backoff is `LONGEST_RETRY_S`, plus `YIELD_S` if the target is dialling t
 targets are dialled. The planner never closes inbound connections or connections to configured targets.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

@@ -6,7 +6,6 @@ A row that cannot be decoded is deleted with the next update.
 """
 
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from store.changes import Change, Delete, Put
 from weave import wire
@@ -16,7 +15,7 @@ from weave.model.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, p
 
 TABLE = "mesh_peer"
 
-PeerAddresses: TypeAlias = Mapping[PeerName, tuple[str, ...]]
+type PeerAddresses = Mapping[PeerName, tuple[str, ...]]
 
 
 class StoredPeers:

@@ -9,7 +9,6 @@ A row that cannot be decoded was written by a newer version, or by a bug. It is 
 """
 
 from collections.abc import Iterator, Mapping
-from typing import TypeAlias
 
 from store.changes import Delete, Put
 from weave import wire
@@ -24,7 +23,7 @@ ENTRY_TABLE = "mesh_entry"
 IDENTITY_TABLE = "mesh_identity"
 TABLES = (ENTRY_TABLE, IDENTITY_TABLE, stored_peers.TABLE, removal.TABLE)
 
-Tables: TypeAlias = Mapping[str, Mapping[bytes, bytes]]
+type Tables = Mapping[str, Mapping[bytes, bytes]]
 
 
 def entry_row(channel: str, entry: GossipEntry) -> Put:

@@ -47,7 +47,7 @@ class Hello:
         return encoded
 
     @classmethod
-    def decode(cls, data: bytes) -> "Hello":
+    def decode(cls, data: bytes) -> Hello:
         """Decode the remote peer's hello; raise `WireError` or `IdentityError` if it is invalid."""
         received = expect_map(unpack(data, max_bytes=MAX_HELLO_BYTES, max_items=MAX_HELLO_ITEMS), "a hello")
         unknown = {key: received[key] for key in sorted(received.keys() - _FIELDS)}

@@ -37,7 +37,7 @@ class Preamble:
     raw: bytes
 
     @classmethod
-    def build(cls, protocol_min: int, protocol_max: int, psks: Sequence[bytes]) -> "Preamble":
+    def build(cls, protocol_min: int, protocol_max: int, psks: Sequence[bytes]) -> Preamble:
         """Build the local preamble. Its flags say whether `psks` accept peers with a password, without one, or both."""
         accepts_password = any(psk != OPEN_PSK for psk in psks)
         accepts_open = OPEN_PSK in psks
@@ -46,7 +46,7 @@ class Preamble:
         return cls(protocol_min, protocol_max, accepts_password, accepts_open, raw)
 
     @classmethod
-    def parse(cls, raw: bytes) -> "Preamble":
+    def parse(cls, raw: bytes) -> Preamble:
         """Parse the remote peer's preamble; ignore unknown flags, which a later version may have added."""
         low, high, flags = raw[len(MAGIC) : PREAMBLE_BYTES]
         return cls(low, high, bool(flags & _ACCEPTS_PASSWORD), bool(flags & _ACCEPTS_OPEN), bytes(raw[:PREAMBLE_BYTES]))
@@ -56,7 +56,7 @@ class Preamble:
         """Return the lowest and the highest protocol version."""
         return self.protocol_min, self.protocol_max
 
-    def negotiate_version(self, other: "Preamble") -> int:
+    def negotiate_version(self, other: Preamble) -> int:
         """Return the common protocol version.
 
         Raise `HandshakeRefused`, with no reply to the peer, if no version is common or only one end has a password.

@@ -99,12 +99,12 @@ class RefusalReason(Enum):
         return ConnectionFailure(self.cause + suffix, failure_code)
 
     @property
-    def swap_local_and_remote(self) -> "RefusalReason":
+    def swap_local_and_remote(self) -> RefusalReason:
         """Return this refusal reason as the remote peer shows it, with the two ends of the connection swapped."""
         return _MIRRORED.get(self, self)
 
     @classmethod
-    def from_code(cls, code: int) -> "RefusalReason":
+    def from_code(cls, code: int) -> RefusalReason:
         """Return the reason with this code; unknown codes, from later versions, are `OTHER`."""
         return _BY_CODE.get(code, cls.OTHER)
 

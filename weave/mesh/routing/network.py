@@ -39,7 +39,7 @@ class RouteCache:
     )
 
     @classmethod
-    def for_simulation(cls) -> "RouteCache":
+    def for_simulation(cls) -> RouteCache:
         """Return a larger route cache for a simulation of thousands of peers."""
         return cls(LruCache(64), LruCache(1 << 14), LruCache(1 << 14), LruCache(16))
 

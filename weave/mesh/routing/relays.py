@@ -29,7 +29,7 @@ class GossipRelaySelector:
         network: MeshTopologyView,
         connections: Connections,
         sender: GossipSender,
-        rng: "Random",
+        rng: Random,
     ) -> None:
         self._local_peer = local_peer
         self._topology_view = network

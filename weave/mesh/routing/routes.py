@@ -14,16 +14,12 @@ the load: different trees use different relays.
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
 from functools import lru_cache
-from typing import Generic, TypeVar
 
 from weave.mesh import limits
 from weave.model.names import PeerName
 
 Tree = Mapping[PeerName, PeerName]
 """The parent of each peer except the root."""
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 Claims = Mapping[PeerName, Set[PeerName]]
@@ -41,7 +37,7 @@ class Graph:
         self._shortest_path_trees: dict[PeerName, Tree] = {}
         self._component_of: dict[PeerName, frozenset[PeerName]] = {}
 
-    def with_updated_links(self, published_links: Claims, rewired: Iterable[PeerName]) -> "Graph":
+    def with_updated_links(self, published_links: Claims, rewired: Iterable[PeerName]) -> Graph:
         """Return an updated graph, given the published links and the peers whose links have changed.
 
         Neighbour lists and shortest-path trees that the change does not affect are reused.
@@ -147,7 +143,7 @@ def _name_to_int(name: PeerName) -> int:
     return int(name.replace(":", ""), 16)
 
 
-class LruCache(Generic[K, V]):
+class LruCache[K, V]:
     """A cache of the most recently used values."""
 
     def __init__(self, size: int) -> None:

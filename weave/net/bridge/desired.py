@@ -8,7 +8,6 @@ kernel's entries are kept until both `set_vteps` and `set_endpoints` have been c
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from weave.model.addresses import mac_bytes
 from weave.model.names import PeerName
@@ -16,7 +15,6 @@ from weave.net.limits import COMPARE_BATCH
 from weave.net.model import Endpoint, ForwardingEntries, Mac, Packed
 from weave.net.plan import ForwardingChange, LocalMacsAndIps
 
-T = TypeVar("T")
 NO_LOCAL = LocalMacsAndIps(frozenset(), {}, frozenset())
 
 
@@ -179,7 +177,7 @@ class DesiredForwarding:
             self._dirty_addresses.update(Packed(address.packed) for address in endpoint.addresses)
 
 
-def batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Yield the items in batches that are small enough not to block the event loop."""
     return (items[start : start + COMPARE_BATCH] for start in range(0, len(items), COMPARE_BATCH))
 
@@ -192,10 +190,7 @@ def _peer_of(endpoint: Endpoint) -> str:
     return endpoint.peer or ""
 
 
-K = TypeVar("K", Mac, Packed)
-
-
-def _remove_from_index(index: dict[K, tuple[Endpoint, ...]], key: K, endpoint: Endpoint) -> None:
+def _remove_from_index[K: (Mac, Packed)](index: dict[K, tuple[Endpoint, ...]], key: K, endpoint: Endpoint) -> None:
     left = tuple(other for other in index.get(key, ()) if other is not endpoint)
     if left:
         index[key] = left

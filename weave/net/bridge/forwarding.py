@@ -14,7 +14,6 @@ The MAC of a multicast group has an entry for each peer with members. A group wi
 
 import errno
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from weave.net.bridge.groups import BLACK_HOLE
 from weave.net.limits import PROGRAM_SLICE
@@ -26,7 +25,6 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NTF_EXT_LEARNED
 from weave.netlink.replies import RawNeighbourOrFdbEntry, read_raw_neighbour
 
-T = TypeVar("T")
 ADDRESS_BYTES = {SLEEVE_VERSION: len(SLEEVE), 4: messages.IPV4_OCTETS, 6: messages.IPV6_OCTETS}
 """The size of an underlay address, which identifies the tunnel device of an entry."""
 FLOOD = Mac(bytes(6))
@@ -214,5 +212,5 @@ def _dump_entries(netlink: Netlink, request: Message, subject: str) -> Iterator[
         yield [read_raw_neighbour(body) for body in bodies]
 
 
-def _batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def _batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     return (items[start : start + PROGRAM_SLICE] for start in range(0, len(items), PROGRAM_SLICE))

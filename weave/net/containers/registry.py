@@ -26,7 +26,7 @@ class VethRecord:
     packed_addresses: tuple[Packed, ...]
 
     @classmethod
-    def from_attachment(cls, index: int, attachment: Attachment) -> "VethRecord":
+    def from_attachment(cls, index: int, attachment: Attachment) -> VethRecord:
         """Return the registry record for a container's interface whose host-side veth has the ifindex `index`."""
         return cls(
             index,

@@ -7,7 +7,6 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import trio
 
@@ -51,8 +50,6 @@ from weave.netlink.constants import IFLA_BRPORT_ISOLATED
 from weave.netlink.replies import NetworkDevice
 
 log = logging.getLogger("weave.net")
-
-T = TypeVar("T")
 
 
 class VethPairManager:
@@ -352,7 +349,7 @@ class VethPairManager:
             async with self._pooled_netlink() as socket:
                 await run_in_netns_async(descriptor, lambda _: veth.shape_traffic(name, interface, *limits, socket))
 
-    async def _run_job_in_netns(self, descriptor: int, job: Callable[[ExitStack], T]) -> T:
+    async def _run_job_in_netns[T](self, descriptor: int, job: Callable[[ExitStack], T]) -> T:
         """Run a short job in a network namespace.
 
         Use a thread only while the removal of a veth pair may hold the kernel's rtnl lock. Otherwise threads slow down

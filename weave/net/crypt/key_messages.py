@@ -47,7 +47,7 @@ class UnderlayAddressPair:
     own: IPAddress
     other: IPAddress
 
-    def matches_remote_view(self, seen: "UnderlayAddressPair | None") -> bool:
+    def matches_remote_view(self, seen: UnderlayAddressPair | None) -> bool:
         """Return whether the remote peer reports the same two IPs (`seen`), swapped. If so, the path has no NAT."""
         return seen is not None and (seen.own, seen.other) == (self.other, self.own)
 

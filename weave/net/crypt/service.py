@@ -143,7 +143,7 @@ class SecureLinks:
 
     @classmethod
     @asynccontextmanager
-    async def open(cls, config: CryptConfig, *, netns: int | None = None) -> AsyncIterator["SecureLinks"]:
+    async def open(cls, config: CryptConfig, *, netns: int | None = None) -> AsyncIterator[SecureLinks]:
         """Adopt the tunnels that the previous router process left in a network namespace."""
         async with AsyncExitStack() as stack:
             netlink = stack.enter_context(run_in_netns(netns, Netlink))

@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import outcome
 import trio
@@ -29,7 +28,6 @@ from weave.system.netns import CLONE_NEWNET, errno_to_failure, raise_on_thread_l
 
 log = logging.getLogger("weave.net")
 
-T = TypeVar("T")
 NS_GET_NSTYPE = 0xB703
 OWN = Path("/proc/thread-self/ns/net")
 EX_OSERR = 71
@@ -77,14 +75,14 @@ def new_namespace() -> int:
     return run_on_new_thread(_unshare_and_open)
 
 
-def run_in_netns(descriptor: int | None, job: Callable[[], T]) -> T:
+def run_in_netns[T](descriptor: int | None, job: Callable[[], T]) -> T:
     """Run a short blocking job in a network namespace (None: the current namespace), and wait for the result."""
     if descriptor is None:
         return job()
     return run_on_new_thread(lambda: setns_and_run(descriptor, job))
 
 
-async def run_in_netns_async(descriptor: int | None, job: Callable[[ExitStack], T]) -> T:
+async def run_in_netns_async[T](descriptor: int | None, job: Callable[[ExitStack], T]) -> T:
     """Run a blocking job on a new thread in a network namespace (None: the process's namespace); await the result.
 
     Cancellation is delayed until the job ends, so that the caller knows what to roll back. The job receives an
@@ -106,7 +104,7 @@ async def run_in_netns_async(descriptor: int | None, job: Callable[[ExitStack], 
     return results[0].unwrap()
 
 
-async def run_in_each_netns(descriptors: Sequence[int], job: Callable[[int, ExitStack], T]) -> list[T | WeaveError]:
+async def run_in_each_netns[T](descriptors: Sequence[int], job: Callable[[int, ExitStack], T]) -> list[T | WeaveError]:
     """Run a short job in several namespaces in sequence, on one new thread. Return each result or `WeaveError`.
 
     The job receives the namespace's index in `descriptors`, and an `ExitStack` for slow cleanup. That cleanup runs
@@ -125,7 +123,7 @@ async def run_in_each_netns(descriptors: Sequence[int], job: Callable[[int, Exit
     return await run_in_netns_async(None, visit_all)
 
 
-def run_inline_in_netns(descriptor: int, original_namespace: int, job: Callable[[ExitStack], T]) -> T:
+def run_inline_in_netns[T](descriptor: int, original_namespace: int, job: Callable[[ExitStack], T]) -> T:
     """Run a very short job in a network namespace on the calling thread, then switch back to `original_namespace`.
 
     This avoids waiting for a new thread, which would take as long as the job itself. Cleanup callbacks that the job

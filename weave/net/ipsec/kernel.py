@@ -65,7 +65,7 @@ class Ipsec:
         )
 
     def reconcile_policies(
-        self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection["UnderlayAddressPair"]
+        self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection[UnderlayAddressPair]
     ) -> XfrmPolicyChange:
         """Reconcile the XFRM policies with `desired`; return the changes.
 
@@ -80,7 +80,7 @@ class Ipsec:
         return change
 
     def remove_orphans(
-        self, known: Collection[AssociationId], preserved_pairs: Collection["UnderlayAddressPair"]
+        self, known: Collection[AssociationId], preserved_pairs: Collection[UnderlayAddressPair]
     ) -> set[AssociationId]:
         """Remove weave's unused IPsec SAs; return the SAs in `known` that are missing from the kernel.
 

@@ -35,7 +35,7 @@ class XfrmPolicyChange:
 
 
 def desired_policies(
-    esp_in_use: Mapping["UnderlayAddressPair", int], ports: Collection[int]
+    esp_in_use: Mapping[UnderlayAddressPair, int], ports: Collection[int]
 ) -> dict[PolicySelector, int]:
     """Return an outbound and an inbound XFRM policy for each (local IP, peer IP) pair and each UDP port.
 
@@ -52,7 +52,7 @@ def desired_policies(
 def plan_policies(
     desired: Mapping[PolicySelector, int],
     actual: Iterable[InstalledPolicy],
-    preserved_pairs: Collection["UnderlayAddressPair"] = (),
+    preserved_pairs: Collection[UnderlayAddressPair] = (),
 ) -> XfrmPolicyChange:
     """Return the XFRM policies to set and to remove. Policies of the IP pairs in `preserved_pairs` are not removed."""
     has = {state.selector: state.spi for state in actual if state.reqid == REQID}
@@ -70,7 +70,7 @@ def plan_policies(
 def orphaned_associations(
     actual: Iterable[InstalledAssociation],
     known: Collection[AssociationId],
-    preserved_pairs: Collection["UnderlayAddressPair"],
+    preserved_pairs: Collection[UnderlayAddressPair],
 ) -> list[AssociationId]:
     """Return weave's unused SAs, except the SAs of the address pairs in `preserved_pairs`."""
     spared = {(pair.own, pair.other) for pair in preserved_pairs} | {(pair.other, pair.own) for pair in preserved_pairs}

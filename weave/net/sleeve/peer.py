@@ -31,7 +31,7 @@ class SessionReceiveState:
 
     __slots__ = ("last_source", "peer", "reassembly", "recovery", "reorder_buffer", "session")
 
-    def __init__(self, peer: "Peer", session: SleeveSession) -> None:
+    def __init__(self, peer: Peer, session: SleeveSession) -> None:
         self.peer = peer
         self.session = session
         self.last_source: Address | None = None

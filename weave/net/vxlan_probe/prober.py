@@ -46,7 +46,7 @@ class VxlanProber:
 
     @classmethod
     @asynccontextmanager
-    async def open(cls, config: DatapathConfig, *, netns: int | None = None) -> AsyncIterator["VxlanProber"]:
+    async def open(cls, config: DatapathConfig, *, netns: int | None = None) -> AsyncIterator[VxlanProber]:
         """Open the VXLAN probe sockets in the network namespace `netns` (None: the namespace of this process)."""
         proof = VxlanProbeCore(config.peer, config.vni, secrets.token_bytes)
         with ExitStack() as stack:

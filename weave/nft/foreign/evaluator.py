@@ -60,7 +60,7 @@ class TracedPacket:
     """The host has DNATed the packet, so it matches `--ctstate DNAT`."""
 
     @property
-    def reply_packet(self) -> "TracedPacket":
+    def reply_packet(self) -> TracedPacket:
         """Return the reply to this packet."""
         return TracedPacket(self.protocol, self.server_port, self.destination, self.source, is_reply=not self.is_reply)
 

@@ -133,7 +133,7 @@ class FirewallRuleset:
         ]
         return sorted(chains, key=lambda chain: chain.priority)
 
-    def merge(self, others: "FirewallRuleset") -> "FirewallRuleset":
+    def merge(self, others: FirewallRuleset) -> FirewallRuleset:
         """Return the union of both rulesets. A chain in `others` replaces a chain with the same name."""
         return FirewallRuleset({**self.chains, **others.chains}, {**self.named_sets, **others.named_sets})
 

@@ -81,7 +81,7 @@ class _PeerTraffic:
     connection_count: int = 0
     seconds_since_last_connection: float = float("inf")
 
-    def merge(self, other: "_PeerTraffic") -> None:
+    def merge(self, other: _PeerTraffic) -> None:
         """Merge the recorded traffic in `other` into this object."""
         self.ports |= other.ports
         self.peer_names |= other.peer_names

@@ -143,7 +143,7 @@ def _why_peer_cannot_match(policies: PolicyIndex, peer: Peer, rules: Sequence[Po
 
 
 def _unmatched_peers(
-    policy: str, direction: Direction, peers: Iterator[Peer], pods: "_PodLabelIndex", own_namespace: str
+    policy: str, direction: Direction, peers: Iterator[Peer], pods: _PodLabelIndex, own_namespace: str
 ) -> Iterator[UnmatchedSelector]:
     for peer in dict.fromkeys(peers):
         is_unmatched = False

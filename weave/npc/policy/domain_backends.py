@@ -10,14 +10,16 @@ from dataclasses import replace
 from weave.api.destinations import ServiceFrontend
 from weave.api.services import ServicePort
 from weave.model.addresses import IPAddress, ip_network
-from weave.npc.policy.host_dns import Policy, Rule, allow_host_resolvers
+from weave.npc.policy.host_dns import allow_host_resolvers
 from weave.npc.policy.model import (
     AnyPort,
     CidrPeer,
+    ClusterPolicy,
     ClusterSnapshot,
     DomainPeer,
     ExternalPeer,
     InvalidRuleEntry,
+    NetworkPolicy,
     Peer,
     PolicyRule,
     PortRange,
@@ -55,7 +57,7 @@ def list_dnat_targets(
     return list(dict.fromkeys(targets))
 
 
-def add_implied_peers(policy: Policy, cluster: ClusterSnapshot) -> Policy:
+def add_implied_peers[Policy: (NetworkPolicy, ClusterPolicy)](policy: Policy, cluster: ClusterSnapshot) -> Policy:
     """Return a policy with this host's resolvers and with the backends of its domain names, as it is enforced."""
     policy = allow_host_resolvers(policy, cluster.host_dns)
     if not cluster.frontends_by_domain or not policy.egress:
@@ -64,7 +66,7 @@ def add_implied_peers(policy: Policy, cluster: ClusterSnapshot) -> Policy:
     return policy if len(egress) == len(policy.egress) else replace(policy, egress=egress)
 
 
-def enumerate_rules(rules: Sequence[Rule]) -> Iterator[tuple[int, Rule]]:
+def enumerate_rules[Rule: (PolicyRule, TierRule)](rules: Sequence[Rule]) -> Iterator[tuple[int, Rule]]:
     """Yield each rule with its index in the manifest. An implied rule has the index of the rule that it extends."""
     index = -1
     for rule in rules:
@@ -72,7 +74,7 @@ def enumerate_rules(rules: Sequence[Rule]) -> Iterator[tuple[int, Rule]]:
         yield index, rule
 
 
-def _extend(rule: Rule, frontends: FrontendsByDomain) -> Iterator[Rule]:
+def _extend[Rule: (PolicyRule, TierRule)](rule: Rule, frontends: FrontendsByDomain) -> Iterator[Rule]:
     yield rule
     if not _can_extend(rule):
         return

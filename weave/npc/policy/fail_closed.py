@@ -6,7 +6,6 @@ Only the peers that depend on the unknown objects are changed; the rest of each 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial, reduce
-from typing import TypeVar
 
 from weave.model.addresses import IPNetwork
 from weave.npc.policy.cilium_peers import ALL_EXTERNAL, ALL_PEERS
@@ -28,8 +27,6 @@ from weave.npc.policy.model import (
     TierRule,
 )
 
-Rule = TypeVar("Rule", PolicyRule, TierRule)
-Policy = TypeVar("Policy", NetworkPolicy, ClusterPolicy)
 Substitute = Callable[[Peer, bool], Sequence[Peer]]
 """Returns the peers that replace a peer. The second argument is true in an allow rule."""
 
@@ -103,7 +100,7 @@ def rewrite_peers(cluster: ClusterSnapshot, substitute: Substitute) -> ClusterSn
     )
 
 
-def _rewrite_policy(policy: Policy, substitute: Substitute) -> Policy:
+def _rewrite_policy[Policy: (NetworkPolicy, ClusterPolicy)](policy: Policy, substitute: Substitute) -> Policy:
     changed = replace(
         policy,
         ingress=policy.ingress and tuple(_rewrite_rule(rule, substitute) for rule in policy.ingress),
@@ -112,7 +109,7 @@ def _rewrite_policy(policy: Policy, substitute: Substitute) -> Policy:
     return policy if changed == policy else changed
 
 
-def _rewrite_rule(rule: Rule, substitute: Substitute) -> Rule:
+def _rewrite_rule[Rule: (PolicyRule, TierRule)](rule: Rule, substitute: Substitute) -> Rule:
     if not rule.peers:
         return rule
     allows = isinstance(rule, PolicyRule) or rule.action is not TierAction.DENY

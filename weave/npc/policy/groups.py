@@ -246,7 +246,7 @@ def group_learned_domain_ips(cluster: ClusterSnapshot, mentions: PolicyReference
 
 
 def _group_pods(
-    cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: "_CidrIndex"
+    cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: _CidrIndex
 ) -> Iterator[EndpointGroup]:
     pod_label_keys = sorted(mentions.pod_label_keys)
     namespace_label_keys = sorted(mentions.namespace_label_keys)
@@ -293,7 +293,7 @@ def group_node_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences, f
 
 
 def _group_nodes(
-    cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: "_CidrIndex"
+    cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: _CidrIndex
 ) -> Iterator[EndpointGroup]:
     for members in _group_equivalent_nodes(cluster, mentions, family, blocks) if mentions.has_node_peers else ():
         names = tuple(
@@ -306,7 +306,7 @@ def _group_nodes(
 
 
 def _group_equivalent_nodes(
-    cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: "_CidrIndex"
+    cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: _CidrIndex
 ) -> Iterable[Sequence[tuple[Node, IPAddress]]]:
     """Return the nodes with their addresses, in groups that all policies treat alike."""
     keys = sorted(mentions.node_label_keys)

@@ -7,7 +7,6 @@ if it allows weave DNS. The container gains no answer by that, and one policy wo
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from weave.model.addresses import IPAddress, ip_network
 from weave.model.protocols import DNS_PORT
@@ -27,11 +26,8 @@ from weave.npc.policy.model import (
     TierRule,
 )
 
-Rule = TypeVar("Rule", PolicyRule, TierRule)
-Policy = TypeVar("Policy", NetworkPolicy, ClusterPolicy)
 
-
-def allow_host_resolvers(policy: Policy, dns: HostDns) -> Policy:
+def allow_host_resolvers[Policy: (NetworkPolicy, ClusterPolicy)](policy: Policy, dns: HostDns) -> Policy:
     """Add the host's resolvers to each DNS rule that allows weave DNS. An unchanged policy keeps its identity."""
     if not dns.resolvers or not policy.egress:
         return policy
@@ -81,7 +77,7 @@ def has_dns_rule(policy: NetworkPolicy | ClusterPolicy) -> bool:
     return any(map(_is_dns_allow_rule, policy.egress or ()))
 
 
-def _add_resolvers(rule: Rule, dns: HostDns) -> Rule:
+def _add_resolvers[Rule: (PolicyRule, TierRule)](rule: Rule, dns: HostDns) -> Rule:
     if not rule.peers or not _is_dns_allow_rule(rule) or not any(_matches_weave_dns(peer, dns) for peer in rule.peers):
         return rule
     return replace(rule, peers=rule.peers + _to_cidr_peers(dns.resolvers))

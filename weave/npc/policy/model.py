@@ -367,8 +367,8 @@ class ServerNamePattern:
 class PatternIntersection:
     """Matches what both patterns match. No policy has this pattern; it results from HTTP rules of two origins."""
 
-    first: "ContentPattern"
-    second: "ContentPattern"
+    first: ContentPattern
+    second: ContentPattern
 
 
 ContentPattern = RequestPattern | ServerNamePattern | PatternIntersection
@@ -410,7 +410,7 @@ class NetworkPolicy:
         return f"{self.namespace}/{self.name}"
 
     @property
-    def key(self) -> "NamespacedName":
+    def key(self) -> NamespacedName:
         """Return the policy's key in `ClusterSnapshot.policies`."""
         return NamespacedName(self.namespace, self.origin.qualify(self.name))
 

@@ -7,7 +7,6 @@ Each message in `problems` starts with the path of the field and ends with the c
 """
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from weave.npc.policy.fields import (
     Fields,
@@ -34,7 +33,6 @@ from weave.npc.policy.model import (
 from weave.npc.policy.parts import parse_ip_block, parse_port_name, parse_protocol
 from weave.npc.policy.selectors import EVERYTHING, parse_selector
 
-T = TypeVar("T")
 _DIRECTIONS = {"Ingress": ("ingress", "from"), "Egress": ("egress", "to")}
 
 
@@ -128,7 +126,7 @@ def _parse_rule(value: object, field_path: str, peers: str, problems: list[str])
     )
 
 
-def _parse_list_leniently(
+def _parse_list_leniently[T](
     listed: Sequence[object], field_path: str, parse: Callable[[object, str], T], effect: str, problems: list[str]
 ) -> tuple[T | InvalidRuleEntry, ...] | None:
     """Parse a list, tolerating invalid items. An empty list matches everything and is returned as None."""

@@ -13,7 +13,6 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from operator import is_
-from typing import TypeVar
 
 from weave.npc.policy.fail_closed import rewrite_peers
 from weave.npc.policy.groups import collect_references
@@ -34,7 +33,6 @@ from weave.npc.policy.namespaces import labels_of_namespace
 from weave.npc.policy.objects import NAME_LABEL
 from weave.npc.policy.selectors import make_selector
 
-Policy = TypeVar("Policy", NetworkPolicy, ClusterPolicy)
 _EMPTY = ClusterSnapshot()
 
 
@@ -66,7 +64,7 @@ class OriginMerger:
         return self._merged
 
 
-def _reuse(previous: Policy | None, policy: Policy) -> Policy:
+def _reuse[Policy: (NetworkPolicy, ClusterPolicy)](previous: Policy | None, policy: Policy) -> Policy:
     return previous if previous is not None and previous == policy else policy
 
 

@@ -6,7 +6,6 @@ transaction, objects are added before their first use, and removed after their l
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from weave.nft.hooks import ADMISSION, POLICY, TableName
 from weave.npc.ruleset.model import (
@@ -23,8 +22,6 @@ from weave.npc.ruleset.model import (
     list_dispatch_map_names,
     snat_source_set_name,
 )
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +131,7 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
     )
 
 
-def _subtract_keys(candidates: Mapping[str, T], others: Mapping[str, T]) -> dict[str, T]:
+def _subtract_keys[T](candidates: Mapping[str, T], others: Mapping[str, T]) -> dict[str, T]:
     """Return the items of `candidates` that are not in `others`, in their order."""
     if candidates is others or candidates.keys() <= others.keys():  # the common case: only elements have changed
         return {}

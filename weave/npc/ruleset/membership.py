@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from operator import is_
-from typing import TypeVar
 
 from weave.npc.policy.joined import joined_cluster_addresses
 from weave.npc.policy.model import (
@@ -32,9 +31,6 @@ from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.model import FAMILIES
 
 Pair = tuple[str, str]
-Name = TypeVar("Name")
-Entry = TypeVar("Entry")
-Value = TypeVar("Value")
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,7 +275,7 @@ class SetElementTracker:
                     _update_node_refcounts(group, new[name], self._local_node_name, +1)
 
 
-def _changed_keys(old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Iterator[Name]:
+def _changed_keys[Name, Value](old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Iterator[Name]:
     """Yield the keys that were added, removed or bound to another object between `old` and `new`, in a stable order."""
     if old is new:
         return
@@ -292,7 +288,7 @@ def _changed_keys(old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Itera
         yield from (name for name in old if name not in new)
 
 
-def _remove_from_index(index: dict[Name, dict[Entry, Value]], key: Name, entry: Entry) -> None:
+def _remove_from_index[Name, Entry, Value](index: dict[Name, dict[Entry, Value]], key: Name, entry: Entry) -> None:
     """Remove `entry` from `index[place]`, and delete `index[place]` if it is then empty."""
     index[key].pop(entry, None)
     if not index[key]:

@@ -8,7 +8,7 @@ fails later, its last reported objects stay valid.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Protocol, TypeAlias, assert_never
+from typing import Any, Protocol, assert_never
 
 from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND
 from weave.npc.policy.fields import Fields, ManifestError, expect_object, quote
@@ -16,7 +16,7 @@ from weave.npc.policy.manifests import POLICIES, READERS, Manifest, parse_manife
 from weave.npc.policy.model import ClusterPolicy, ClusterSnapshot, NamespacedName, NetworkPolicy, TranslatedCiliumPolicy
 from weave.npc.policy.objects import namespace_of, parse_object_metadata
 
-Object: TypeAlias = Mapping[str, object]
+type Object = Mapping[str, object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,8 +76,8 @@ class SourceHealth:
     """A message for each object whose different definitions have caused the rejection of a file."""
 
 
-SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth
-Deliver: TypeAlias = Callable[[Sequence[SourceChange]], None]
+type SourceChange = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth
+type Deliver = Callable[[Sequence[SourceChange]], None]
 
 
 class PolicySource(Protocol):

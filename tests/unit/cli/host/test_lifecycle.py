@@ -186,7 +186,7 @@ def test_launch_prints_the_next_steps_on_a_terminal() -> None:
 def test_reset_fails_if_rules_remain_in_the_host_firewall(
     run: Run, socket_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def wipe(*_words: object, **_options: object) -> "subprocess.CompletedProcess[str]":
+    def wipe(*_words: object, **_options: object) -> subprocess.CompletedProcess[str]:
         socket_path.with_name("reset-error").write_text("cannot remove weave's rules")
         return subprocess.CompletedProcess([], 0)
 

@@ -120,7 +120,7 @@ class World:
         write(self.directory / "events", "")
         return events
 
-    def start(self, *arguments: str) -> "subprocess.Popen[str]":
+    def start(self, *arguments: str) -> subprocess.Popen[str]:
         """Start weave without a terminal. A router has one second to reach its peers."""
         script = (
             "import sys\n"

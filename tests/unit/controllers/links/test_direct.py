@@ -65,4 +65,4 @@ def test_inherited_endpoints_of_an_unknown_host_are_not_passed_on() -> None:
     DirectRoutingController([LAN], [RANGE], links).choose_direct_peers(
         [peer()], [PLAIN], [known, *inherited.prune_and_list_endpoints([], lambda _: False)], 1
     )
-    assert links.want.call_args.args[1] == [known]
+    assert links.set_peers.call_args.args[1] == [known]

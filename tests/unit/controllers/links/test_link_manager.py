@@ -207,7 +207,7 @@ class Host:
         )
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator["Host"]:
+    async def running(self) -> AsyncIterator[Host]:
         async with trio.open_nursery() as nursery:
             for task in self.manager.component.tasks:
                 await nursery.start(task)

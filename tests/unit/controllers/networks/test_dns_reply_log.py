@@ -24,7 +24,7 @@ class Container:
         reader, self.kernel = map(stack.enter_context, socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
         self.log = ReplyLog(reader, view(name))
 
-    def receive(self, *replies: bytes) -> "Container":
+    def receive(self, *replies: bytes) -> Container:
         self.kernel.send(b"".join(map(logged, replies)))
         assert self.log.read_batch()
         return self

@@ -48,9 +48,7 @@ class Routes(InterClusterRouteReconciler):
 
 
 class Host:
-    def __init__(
-        self, nickname: str, cluster: str, *cluster_peers: "Host", pod_labels=lambda _: UNKNOWN_LABELS
-    ) -> None:
+    def __init__(self, nickname: str, cluster: str, *cluster_peers: Host, pod_labels=lambda _: UNKNOWN_LABELS) -> None:
         def refusal_reason(peer):
             return self.clusters.inter_cluster_mesh_component.peer_refusal_reason(peer)
 

@@ -61,7 +61,7 @@ class Host:
         self,
         nickname: str,
         password: str = OLD,
-        previous: "Host | None" = None,
+        previous: Host | None = None,
         *,
         has_clusters: bool = False,
         accepts: tuple[str, ...] = (),
@@ -107,7 +107,7 @@ class Host:
     def password(self) -> str:
         return self.revocations.accepted_passwords[0]
 
-    def dial(self, *others: "Host") -> None:
+    def dial(self, *others: Host) -> None:
         self.mesh.connect([address_of(other.mesh) for other in others])
 
     def known(self) -> str:

@@ -88,16 +88,16 @@ class End:
         self.cut: Address | None = None
         """A black hole for datagrams; peers without a session send only handshakes to it."""
 
-    def meet(self, others: Sequence["End"], now: float) -> None:
+    def meet(self, others: Sequence[End], now: float) -> None:
         self.core.set_peers(
             [PeerConfig(other.name, Key(key_pair(other.name).public), (other.address,)) for other in others], now
         )
         self.sender.peer_by_mac = {other.mac: other.name for other in others}
 
-    def knows(self, other: "End") -> bool:
+    def knows(self, other: End) -> bool:
         return self.core.peers[other.name].is_established
 
-    def frame(self, to: "End", payload: bytes) -> bytes:
+    def frame(self, to: End, payload: bytes) -> bytes:
         return bytes(10) + to.mac + self.mac + b"\x88\xb5" + payload
 
     def turn(self, now: float) -> None:

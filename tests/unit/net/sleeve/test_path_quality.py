@@ -37,7 +37,7 @@ class Road:
         self.changes: list[float] = []
         """The times of the path switches; the first one left the direct path."""
 
-    def run(self, seconds: float) -> "Road":
+    def run(self, seconds: float) -> Road:
         end = self.now + seconds
         while self.now < end:
             self._try()

@@ -28,7 +28,7 @@ def build(core: RouterCore, clusters: JoinedClusters, services: ServiceControlle
     return Component(name="exports", stage=Stage.AFTER_LINKS, parts=parts, api_operations=routes.api_operations(None))
 
 
-def _build_clusterset_ips(core: RouterCore) -> "ClusterSetIpAllocator":
+def _build_clusterset_ips(core: RouterCore) -> ClusterSetIpAllocator:
     from weave.features.clusters.exports.addresses import ClusterSetIpAllocator
 
     return ClusterSetIpAllocator(
@@ -37,8 +37,8 @@ def _build_clusterset_ips(core: RouterCore) -> "ClusterSetIpAllocator":
 
 
 def _build_service_exports(
-    core: RouterCore, clusters: "ClusterController", services: ServiceController
-) -> "ServiceExportController":
+    core: RouterCore, clusters: ClusterController, services: ServiceController
+) -> ServiceExportController:
     from weave.features.clusters.exports.controller import ExportDependencies, ServiceExportController
 
     assert core.inter_cluster is not None

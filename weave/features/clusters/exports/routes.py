@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 _api = OperationTable["ServiceExportController | None"]("clusters")
 
 
-def _require_exports_enabled(controller: "ServiceExportController | None") -> "ServiceExportController":
+def _require_exports_enabled(controller: ServiceExportController | None) -> ServiceExportController:
     if controller is None:
         raise FeatureDisabled(UNNAMED)
     return controller
@@ -27,12 +27,12 @@ def _require_exports_enabled(controller: "ServiceExportController | None") -> "S
     "`complete`: the router has all exports; `refused`: why exports are invalid",
     takes_raw_body=True,
 )
-async def _sync_exports(controller: "ServiceExportController | None", call: ApiCall) -> ApiReply:
+async def _sync_exports(controller: ServiceExportController | None, call: ApiCall) -> ApiReply:
     return ApiReply(json_value=await _require_exports_enabled(controller).publisher.apply_agent_update(call.body))
 
 
 @_api.route("GET", "/imports", "List the imported services", "the services that clusters export, as text or as JSON")
-async def _list_imports(controller: "ServiceExportController | None", _call: ApiCall) -> ApiReply:
+async def _list_imports(controller: ServiceExportController | None, _call: ApiCall) -> ApiReply:
     exports = _require_exports_enabled(controller)
     reports = exports.import_reports()
     return ApiReply(render_service_imports(reports), {"Synced": exports.is_synced, "Services": reports})

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from weave.features.policy.policy_rollback.controller import NetworkPolicySet, PolicyRollbackController
 
 
-def build(core: RouterCore, policy_set: "NetworkPolicySet", restart: Callable[[], Awaitable[None]]) -> Component:
+def build(core: RouterCore, policy_set: NetworkPolicySet, restart: Callable[[], Awaitable[None]]) -> Component:
     """Build the loader of the rollback controller. `restart` restarts the router after an upgrade."""
     journal = core.settings.policy_journal_path
 
-    def build_controller() -> "PolicyRollbackController":
+    def build_controller() -> PolicyRollbackController:
         from weave.features.policy.policy_rollback.controller import PolicyRollbackController
 
         return PolicyRollbackController(journal, policy_set, core.settings.socket.with_name(NPC_SOCKET_NAME))

@@ -18,7 +18,7 @@ USER_AGENT = "weave-router"
 
 
 @asynccontextmanager
-async def open_kubernetes_backend(access: Mapping[str, str]) -> AsyncIterator["KubernetesPolicyBackend"]:
+async def open_kubernetes_backend(access: Mapping[str, str]) -> AsyncIterator[KubernetesPolicyBackend]:
     """Connect to an API server. `access` has the fields of `ApiConfig`."""
     try:
         config = ApiConfig(**{"authority": None, **access})  # type: ignore[arg-type]

@@ -10,7 +10,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TypeVar
 
 import h11
 import trio
@@ -24,7 +23,6 @@ from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
 
-HttpEvent = TypeVar("HttpEvent", h11.Response, h11.Data)
 
 HEALTH_STATUS = "health_status"
 EXITS = ("die", "stop")
@@ -140,7 +138,9 @@ async def _read_events(stream: trio.SocketStream, http: h11.Connection) -> Async
     raise EnvironmentFailure(f"a Docker event is larger than {MAX_LINE} bytes, which is the limit")
 
 
-async def _receive_http_event(stream: trio.SocketStream, http: h11.Connection, expected: type[HttpEvent]) -> HttpEvent:
+async def _receive_http_event[HttpEvent: (h11.Response, h11.Data)](
+    stream: trio.SocketStream, http: h11.Connection, expected: type[HttpEvent]
+) -> HttpEvent:
     """Return the next part of the response; raise `EnvironmentFailure` if the response has ended."""
     while (event := http.next_event()) is h11.NEED_DATA:
         http.receive_data(await stream.receive_some(CHUNK))

@@ -20,7 +20,7 @@ def build(
     secondary_interfaces: SecondaryInterfaceController,
     services: ServiceController,
     ports: PublishedPorts,
-) -> Feature["DockerIntegration | None"]:
+) -> Feature[DockerIntegration | None]:
     """Build Docker's driver and the controllers that follow its events."""
     if core.settings.docker_socket is None:
         return Feature(name="Docker", controller=None)

@@ -62,7 +62,7 @@ class PodmanContainer:
     creation: ContainerCreation = field(default_factory=ContainerCreation, compare=False)
     pod_labels: Labels | None = field(default=None, compare=False)
     """The labels that a pod has before any container joins it."""
-    members: tuple["ContainerConfig", ...] = field(default=(), compare=False)
+    members: tuple[ContainerConfig, ...] = field(default=(), compare=False)
     """The containers of a pod."""
 
 

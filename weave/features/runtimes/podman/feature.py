@@ -67,7 +67,7 @@ async def _has_podman_state(core: RouterCore) -> bool:
     )
 
 
-def _build_plugin(core: RouterCore, ports: PublishedPorts, define_service: DefineService) -> "NetavarkPlugin":
+def _build_plugin(core: RouterCore, ports: PublishedPorts, define_service: DefineService) -> NetavarkPlugin:
     from weave.features.runtimes.podman.controller import PodmanController
     from weave.features.runtimes.podman.labels import PodmanLabelController
     from weave.features.runtimes.podman.plugin import NetavarkPlugin

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 class PublishedPorts:
     """The controller, and the hook of a runtime that stores its own DNAT targets."""
 
-    lazy: "LazyFeature[PublishedPortController]"
-    target_sources: "QueryHook[[], Sequence[DnatTarget]]"
+    lazy: LazyFeature[PublishedPortController]
+    target_sources: QueryHook[[], Sequence[DnatTarget]]
 
     async def reload(self) -> None:
         """Wait until the targets of `target_sources` are in effect; raise `WeaveError` if that fails."""
@@ -33,7 +33,7 @@ def build(core: RouterCore) -> Feature[PublishedPorts]:
     """Build the owner of the nftables table `weave_published`."""
     sources: QueryHook[[], Sequence[DnatTarget]] = QueryHook()
 
-    def build_controller() -> "PublishedPortController":
+    def build_controller() -> PublishedPortController:
         from weave.features.runtimes.published_ports.controller import PublishedPortController
 
         controller = PublishedPortController(

@@ -80,7 +80,7 @@ class SecondaryInterfaceRecord:
             f"{namespace}/{pod}" if namespace and pod else "",
         )
 
-    def with_cni_result(self, result: Mapping[str, object]) -> "SecondaryInterfaceRecord":
+    def with_cni_result(self, result: Mapping[str, object]) -> SecondaryInterfaceRecord:
         """Return a copy of the record that includes the CNI result of the last plugin in the chain."""
         return replace(self, cni_result=result)
 

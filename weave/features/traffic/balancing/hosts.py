@@ -2,13 +2,10 @@
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from weave.controllers.presence.view import Hosts, Presence
 from weave.features.traffic.balancing.pools import BackendAddress, Pool
 from weave.model.names import PeerName
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +25,7 @@ class UsableBackendHosts:
     """The hosts whose backends lose their UDP flows, and the TCP connections that wait for an acknowledgement."""
 
     @classmethod
-    def from_presence(cls, presence: Presence) -> "UsableBackendHosts":
+    def from_presence(cls, presence: Presence) -> UsableBackendHosts:
         """Return the classes of the hosts in a snapshot."""
         return cls(
             presence.local_peer,
@@ -39,7 +36,7 @@ class UsableBackendHosts:
             presence.failed,
         )
 
-    def with_standby(self, peers: Hosts) -> "UsableBackendHosts":
+    def with_standby(self, peers: Hosts) -> UsableBackendHosts:
         """Return these hosts, in which the serving hosts among `peers` are on standby."""
         return replace(self, serving=self.serving - peers, standby=self.standby | (self.serving & peers))
 
@@ -51,7 +48,7 @@ class UsableBackendHosts:
         """Return whether a host's backends keep their idle TCP connections."""
         return self.is_carrying(peer) or peer in self.silent
 
-    def select_for_new_connections(self, backends: Sequence[T], host_of: Callable[[T], PeerName | None]) -> list[T]:
+    def select_for_new_connections[T](self, backends: Sequence[T], host_of: Callable[[T], PeerName | None]) -> list[T]:
         """Return the backends on the best class of hosts that has any."""
         for peers in (self.serving, self.standby, self.last_resort):
             if selected := [backend for backend in backends if host_of(backend) in peers]:

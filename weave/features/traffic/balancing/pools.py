@@ -24,7 +24,7 @@ class Frontend(NamedTuple):
         """Return whether this is a port that another host publishes. Only that host knows the port's addresses."""
         return self.address.is_unspecified
 
-    def includes(self, port: "Frontend") -> bool:
+    def includes(self, port: Frontend) -> bool:
         """Return whether a frontend with a single port is this frontend, or a part of its range."""
         is_in_range = self.port <= port.port <= (self.last_port or self.port)
         return is_in_range and (self.address, self.protocol) == (port.address, port.protocol)

@@ -29,11 +29,11 @@ class AdvertisedPrefixes:
     draining_addresses: frozenset[IPAddress] = frozenset()
     """The service IPs and VIPs that have a draining backend on this host."""
 
-    def for_drained_host(self) -> "AdvertisedPrefixes":
+    def for_drained_host(self) -> AdvertisedPrefixes:
         """Return no prefixes. Every local backend counts as draining, even if it is still published as up."""
         return AdvertisedPrefixes(frozenset(), draining_addresses=self.anycast_addresses | self.draining_addresses)
 
-    def for_stopping_host(self, announced: frozenset[IPAddress]) -> "AdvertisedPrefixes":
+    def for_stopping_host(self, announced: frozenset[IPAddress]) -> AdvertisedPrefixes:
         """Return the prefixes of the containers. The service IPs and VIPs count as draining.
 
         `announced` has the anycast addresses that have a route now. It includes the VIPs whose claims the shutdown has

@@ -40,7 +40,7 @@ class _RuleCopy:
         return pack([RULES.encode_key(self.address), RULES.encode(self.entry), self.author, self.is_provisional])
 
     @staticmethod
-    def decode(copy: bytes) -> "_RuleCopy":
+    def decode(copy: bytes) -> _RuleCopy:
         address, entry, author, is_provisional = row(PACKED_IP, BYTES, TEXT, BOOL).unpack(copy)
         return _RuleCopy(address, RULES.decode(address, entry), author, is_provisional)
 

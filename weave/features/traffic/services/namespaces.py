@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
 
 from weave.api.control import ContainerAttachment
 from weave.errors import EnvironmentFailure, WeaveError
@@ -18,7 +17,6 @@ from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.system.resources import max_concurrent_operations
 
-T = TypeVar("T")
 SIOCGIFHWADDR = 0x8927
 BATCH_SIZE = 200
 """The number of namespaces that are open at one time. Each namespace takes two file descriptors."""
@@ -64,7 +62,7 @@ def attachments_to_clients(attachments: Iterable[ContainerAttachment]) -> list[S
     return [*clients.values()]
 
 
-async def run_in_client_namespaces(
+async def run_in_client_namespaces[T](
     clients: Iterable[ServiceClient], job: Callable[[ServiceClient, Netlink], T]
 ) -> dict[ServiceClient, T | WeaveError]:
     """Run a short job in the network namespace of each client; return each client's result or error.
@@ -79,7 +77,7 @@ async def run_in_client_namespaces(
     return results
 
 
-async def _run_batch_in_namespaces(
+async def _run_batch_in_namespaces[T](
     clients: Iterable[ServiceClient], job: Callable[[ServiceClient, Netlink], T]
 ) -> dict[ServiceClient, T | WeaveError]:
     results: dict[ServiceClient, T | WeaveError] = {}

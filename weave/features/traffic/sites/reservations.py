@@ -23,7 +23,7 @@ class Reservation:
     """A rule for the paths that `weave.site` may serve; empty for none."""
 
     @classmethod
-    def from_setting(cls, name: str, arguments: Arguments) -> "Reservation":
+    def from_setting(cls, name: str, arguments: Arguments) -> Reservation:
         """Parse an entry of the channel `sites`."""
         host_name, _, workload = name.partition(" ")
         return cls(host_name, workload, "".join(arguments[:1]), "".join(arguments[1:]))

@@ -23,7 +23,7 @@ class ProxyScope:
     workload: str = ""
 
     @classmethod
-    def of(cls, table: SiteTable, proxy: Member) -> "ProxyScope":
+    def of(cls, table: SiteTable, proxy: Member) -> ProxyScope:
         """Return the scope of a running proxy."""
         return cls(table, proxy.memberships, table.proxies[proxy])
 

@@ -40,7 +40,7 @@ class SiteSettings:
     """The projects that share each host name."""
 
     @classmethod
-    def from_entries(cls, entries: Mapping[SettingKey, Arguments]) -> "SiteSettings":
+    def from_entries(cls, entries: Mapping[SettingKey, Arguments]) -> SiteSettings:
         """Group the entries of the channel by their kind."""
         kinds: dict[str, dict[str, Arguments]] = {kind: {} for kind in SettingKind}
         for (kind, name), arguments in sorted(entries.items()):
@@ -77,7 +77,7 @@ class Member:
     """Why no label of the container has an effect. Without one bad middleware, the others could expose a site."""
 
     @classmethod
-    def parse(cls, peer: PeerName, container: SiteContainer) -> "Member":
+    def parse(cls, peer: PeerName, container: SiteContainer) -> Member:
         """Parse the labels of a container."""
         if container.has_too_many_labels:
             return cls(peer, container, error=f"it has over {MAX_LABELS} site labels, or over {MAX_LABEL_BYTES} bytes")

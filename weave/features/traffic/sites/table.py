@@ -70,7 +70,7 @@ class Problem:
     """The state to list for the container, if it does not serve these host names."""
 
     @classmethod
-    def of(cls, kind: FindingType, member: Member, host_names: Iterable[str], **fields: Any) -> "Problem":
+    def of(cls, kind: FindingType, member: Member, host_names: Iterable[str], **fields: Any) -> Problem:
         """Build the problem with a finding that names the container."""
         container = member.container
         finding = kind.finding(container=container.name, workload=container.workload, **fields)

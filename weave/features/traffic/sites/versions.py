@@ -61,7 +61,7 @@ class Version:
     backends: list[Declarations] = field(default_factory=list, compare=False)
     """The definers that may get the version's requests."""
 
-    def bypasses(self, other: "Version") -> bool:
+    def bypasses(self, other: Version) -> bool:
         """Return whether a request for another router could pass this one without the other's middlewares or mTLS."""
         has_tls_options = not other.router.has_tls_options or other.router.tls_options == self.router.tls_options
         is_as_strict = has_tls_options and includes_middlewares(self.dependencies, other.dependencies)

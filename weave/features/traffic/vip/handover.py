@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol, TypeVar, TypeVarTuple
+from typing import Protocol
 
 import trio
 
@@ -81,9 +81,6 @@ REBALANCE_DELAY_S = 0.5
 SETTLE_S = 1.5
 """The time after which the previous owner of a VIP forwards no more packets, because the LAN has the new MAC."""
 
-T = TypeVar("T")
-R = TypeVar("R")
-Args = TypeVarTuple("Args")
 Receivers = Mapping[IPAddress, Set[PeerName]]
 """The hosts that receive the packets of each VIP."""
 
@@ -91,11 +88,11 @@ Receivers = Mapping[IPAddress, Set[PeerName]]
 class ConntrackThreadRunner(Protocol):
     """Calls the blocking functions of `conntrack`."""
 
-    async def __call__(self, function: Callable[[*Args], R], /, *args: *Args) -> R:
+    async def __call__[*Args, R](self, function: Callable[[*Args], R], /, *args: *Args) -> R:
         """Call the function without blocking the event loop."""
 
 
-async def run_sync_in_thread(function: Callable[[*Args], R], /, *args: *Args) -> R:
+async def run_sync_in_thread[*Args, R](function: Callable[[*Args], R], /, *args: *Args) -> R:
     """Call a blocking function in a worker thread."""
     return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
 
@@ -520,5 +517,5 @@ def _parse_vips(value: object) -> list[IPAddress]:
     return [decode_vip(expect_bytes(vip, "a VIP")) for vip in expect_list(value, "VIPs", max_len=VIPS_PER_REQUEST)]
 
 
-def _chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def _chunks[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     return (items[start : start + size] for start in range(0, len(items), size))

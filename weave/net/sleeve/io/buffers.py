@@ -223,10 +223,10 @@ class BatchSendBuffer(FragmentBuffer):
         )
 
 
-_FIRSTS: dict[int, "array[int]"] = {}
+_FIRSTS: dict[int, array[int]] = {}
 
 
-def _fragment_header_first_words(total: int) -> "array[int]":
+def _fragment_header_first_words(total: int) -> array[int]:
     """Return the first 32-bit header word of each fragment, which holds its type, count and index."""
     words = _FIRSTS.get(total)
     if words is None:

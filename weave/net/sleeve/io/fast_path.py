@@ -117,7 +117,7 @@ class FastPath:
         poll: int,
         max_payload: int,
         supports_udp_gso: bool,
-    ) -> "FastPath | None":
+    ) -> FastPath | None:
         """Return a new fast path; None if the C library or OpenSSL is missing."""
         library = _load_library()
         path = None if library is None else library.create(tap, poll, max_payload, supports_udp_gso)

@@ -63,7 +63,7 @@ class UdpDestination:
         self._sock = sock
         self._address = address
 
-    def with_ecn(self, ecn: int) -> "UdpDestination":
+    def with_ecn(self, ecn: int) -> UdpDestination:
         """Return the same destination for datagrams with this ECN field."""
         if ecn not in self._by_ecn:
             self._by_ecn[ecn] = UdpDestination(self._sock, self._address, self._source, self._unpin_source, ecn)

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 import pytest
 import trio
@@ -27,7 +26,6 @@ from weave.system.concurrency import gather
 from weave.system.reconciler import running_reconcilers
 from weave.wire import pack
 
-T = TypeVar("T")
 OTHER = "f" * 64
 PERMANENT = ReservationKind.PERMANENT
 
@@ -166,7 +164,7 @@ async def test_a_network_can_turn_secondary_addresses_off(
         assert "secondary_addresses=off should be true or false" in str(refused["Err"])
 
 
-async def stop_together(
+async def stop_together[T](
     engine: FakeEngine,
     driver: DockerDriver,
     last_bytes: dict[str, tuple[int, ...]],

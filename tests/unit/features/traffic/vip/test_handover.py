@@ -35,7 +35,7 @@ def connection(port: int) -> NatEntry:
 class Host:
     """A router, and its conntrack table by client port."""
 
-    def __init__(self, name: PeerName, hosts: dict[PeerName, "Host"]) -> None:
+    def __init__(self, name: PeerName, hosts: dict[PeerName, Host]) -> None:
         self.name = name
         self.entries: dict[int, NatEntry] = {}
         self.imported = 0

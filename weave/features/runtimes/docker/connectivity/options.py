@@ -44,7 +44,7 @@ class BridgeOptions:
     allows_icc: bool = True
     masquerades: bool = True
 
-    def includes(self, other: "BridgeOptions") -> bool:
+    def includes(self, other: BridgeOptions) -> bool:
         """Return whether these options have every restriction of the other options."""
         return (
             other.host_binding in (None, self.host_binding)

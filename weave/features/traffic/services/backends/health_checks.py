@@ -80,7 +80,7 @@ def describe_error(error: BaseException | None, *, uses_tls: bool) -> str:
 
 
 @cache
-def tls_context() -> "ssl.SSLContext":
+def tls_context() -> ssl.SSLContext:
     """Return the context for HTTPS checks. The router loads `ssl` at this first use (`weave.system.imports`)."""
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -105,7 +105,7 @@ def _open_socket(
 
 
 async def _run_health_check(
-    connection: trio.socket.SocketType, address: IPAddress, spec: HealthCheck, tls: "ssl.SSLContext | None"
+    connection: trio.socket.SocketType, address: IPAddress, spec: HealthCheck, tls: ssl.SSLContext | None
 ) -> str:
     await connection.connect((str(address), spec.port))
     if spec.kind == "tcp":

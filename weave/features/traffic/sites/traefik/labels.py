@@ -17,14 +17,14 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache, partial
 from importlib.resources import files
-from typing import Any, TypeAlias
+from typing import Any
 
 from weave.errors import LocalError
 from weave.model.go_booleans import FALSE, TRUE
 from weave.model.labels import TRAEFIK_CONFIG_PREFIXES
 
-Options: TypeAlias = dict[str, Any]
-Schema: TypeAlias = "str | list[Schema] | Mapping[str, Schema]"
+type Options = dict[str, Any]
+type Schema = str | list[Schema] | Mapping[str, Schema]
 
 MAX_KEY_CHARACTERS = 255
 MAX_SEGMENTS = 16
@@ -54,7 +54,7 @@ class _Node:
     label: str
     """The first label that has this segment."""
     value: str = ""
-    children: dict[str, "_Node"] = field(default_factory=dict)
+    children: dict[str, _Node] = field(default_factory=dict)
 
 
 @cache

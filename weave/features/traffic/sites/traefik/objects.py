@@ -106,14 +106,14 @@ class ProxyObject:
         self.with_references(record)
         return names
 
-    def with_references(self, rename: Callable[[ObjectName], str]) -> "ProxyObject":
+    def with_references(self, rename: Callable[[ObjectName], str]) -> ProxyObject:
         """Return a copy in which `rename` has replaced each reference."""
         options = self.options
         for path in _REFERENCES.get(self.name.kind, ()):
             options = _rename_references(options, path, self.name.protocol, rename)
         return replace(self, options=options)
 
-    def with_names(self, names: Mapping[ObjectName, str]) -> "ProxyObject":
+    def with_names(self, names: Mapping[ObjectName, str]) -> ProxyObject:
         """Return a copy with these new names for the object and for its references."""
         if not names:
             return self

@@ -42,7 +42,7 @@ class Rule:
     is_confined: bool = False
     operator: str = field(default="", compare=False)
     """`AND`, `OR`, `NOT`, or the name of a matcher in lower case."""
-    operands: tuple["Rule", ...] = field(default=(), compare=False)
+    operands: tuple[Rule, ...] = field(default=(), compare=False)
     arguments: tuple[str, ...] = field(default=(), compare=False, repr=False)
     """The arguments of a matcher, with their quotes."""
 
