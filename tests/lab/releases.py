@@ -1,4 +1,4 @@
-"""Programs of other Debian releases, which scripts/programs.sh unpacks beside those of this machine."""
+"""Other releases: of weave, from git, and of Debian, whose programs scripts/programs.sh unpacks."""
 
 import subprocess
 import sys
@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.programs import UNPACKED
+
+LAST_RELEASE = "7845a60"
+"""The commit of weave 3.1.0. Every test of an upgrade or a rollback starts from it."""
 
 
 @dataclass(frozen=True, slots=True)
