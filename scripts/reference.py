@@ -152,10 +152,6 @@ def render_findings() -> Iterator[str]:
         declared = {value.code for value in vars(module).values() if isinstance(value, FindingType)}
         for code in sorted(declared & problems):
             yield f"### {code}\n{_render_finding(codes.finding_types_by_code()[code])}"
-    yield "## Retired codes"
-    yield "Only older routers report these codes, and `unclassified`. A retired code is never reused."
-    for code, meaning in codes.RETIRED_CODES.items():
-        yield f"### {code}\n{meaning}."
     yield "## Severity rules"
     yield (
         "A finding has the severity of its code, unless one of these rules applies. The first rule that applies "

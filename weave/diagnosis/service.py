@@ -230,7 +230,7 @@ class DiagnosisService:
         observed = await self._observe(source, destination, port, repair=repair, probes_workloads=probes_workloads)
         report = build_report(observed, record=record)
         # The codes of newer routers must not add labels without a limit.
-        known = {*codes.finding_types_by_code(), *codes.RETIRED_CODES}
+        known = codes.finding_types_by_code()
         self._finding_counts.update(
             (row["Code"] if row["Code"] in known else UNCLASSIFIED, row["State"]) for row in report["Findings"]
         )

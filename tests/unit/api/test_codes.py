@@ -34,19 +34,7 @@ def test_each_code_is_named_like_its_constant() -> None:
 
 
 def test_each_code_is_used(sources: list[str]) -> None:
-    assert {name for text in sources for name in re.findall(r"\bcodes\.([A-Z0-9_]+)", text)} == {
-        *TYPES,
-        "RETIRED_CODES",
-    }
-
-
-def test_a_retired_code_is_not_reused() -> None:
-    assert codes.RETIRED_CODES.keys() & codes.finding_types_by_code().keys() == set()
-
-
-def test_a_released_code_is_in_use_or_retired() -> None:
-    released = Path(__file__).with_name("released_codes.txt").read_text().split()
-    assert {*released} - {*codes.finding_types_by_code(), *codes.RETIRED_CODES} == set()
+    assert {name for text in sources for name in re.findall(r"\bcodes\.([A-Z0-9_]+)", text)} == {*TYPES}
 
 
 def test_each_caller_passes_the_fields_of_the_templates(sources: list[str]) -> None:

@@ -72,7 +72,6 @@ def test_the_help_explains_each_code(run: Run) -> None:
         "  meaning:   the router of the peer was stopped",
         "  severity:  a note, unless `weave check --verbose` names a rule",
     ]
-    assert "Only older routers" in run("help", "only-probes-fail").stdout
     assert [code for code in finding_types_by_code() if code in COMMANDS or not explain_code(code)] == []
 
 

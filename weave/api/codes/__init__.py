@@ -26,17 +26,6 @@ from weave.api.codes.services import *  # noqa: F403
 from weave.api.codes.sites import *  # noqa: F403
 from weave.api.findings import Basis, Finding, FindingType
 
-RETIRED_CODES = {
-    "bgp-probes-ignored": "a BGP speaker with TCP MD5, TCP-AO or GTSM ignores the probes",
-    "only-probes-fail": "the probes fail, but a process has just opened a connection",
-    "other-ports-allowed": "rules block the probed ports, but not another listening port",
-    "service-ignores-host": "a service IP works for a container, but not for the checking host",
-    "tunnel-masqueraded": "weave masquerades the tunnel of a container that has no NAT rule for eth0",
-    "vip-arp-not-tested": "the probing host resolves the MAC of neither the VIP nor its owner",
-    "vip-probes-not-seen": "the probes to a VIP were answered, but not seen on its owner's bridge",
-}
-"""The released codes that only older routers report, with their meanings. No finding may reuse them."""
-
 
 @cache
 def finding_types_by_code() -> Mapping[str, FindingType]:

@@ -2,7 +2,7 @@
 
 import re
 
-from weave.api.codes import RETIRED_CODES, finding_types_by_code
+from weave.api.codes import finding_types_by_code
 from weave.api.findings import Basis, FindingType, join_cause_and_fix
 from weave.api.severity import BROKEN, NOTE, OK, WARNING, default_severity
 from weave.cli.diagnosis.explanations import EXPLANATIONS
@@ -49,8 +49,6 @@ _BASES = {
 
 def explain_code(code: str) -> str:
     """Return the text of `weave help CODE`; empty if no finding has this code."""
-    if code in RETIRED_CODES:
-        return f"{code}: {RETIRED_CODES[code]}. Only older routers report this code."
     finding_type = finding_types_by_code().get(code)
     if finding_type is None:
         return ""

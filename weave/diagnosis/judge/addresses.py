@@ -76,16 +76,11 @@ def first_unintended_path_fault(result: CheckResult, target: str) -> list[Findin
             return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
         failure = replace(fault, cause=f"{target} does not work: {fault.cause}", other_host="", is_safe_to_fix=False)
         return [failure.qualified(Qualifier.EXPLAINS_FAILURE).qualified_if(may_hide_denial, Qualifier.ROUTER_SILENT)]
-    if untested := [finding for finding in result.findings if _is_inconclusive(finding)]:
+    if untested := [finding for finding in result.findings if finding.has_code(*INCONCLUSIVE)]:
         return untested[:1]
     if rules := [rule for rule in result.findings if rule.has_code(*PROBE_FILTERS)]:
         return [codes.PROBES_NOT_ALLOWED.finding(rules[0].host, target=target).with_root_cause(rules[0])]
     return [finding for finding in result.findings if finding.has_code(*PARTIAL_FAILURES) and not result.errors][:1]
-
-
-def _is_inconclusive(finding: Finding) -> bool:
-    """Return whether a finding says that the probes prove nothing. An older router may have sent the probes."""
-    return finding.has_code(*INCONCLUSIVE) or finding.code in codes.RETIRED_CODES
 
 
 def _may_affect_only_probes(fault: Finding, result: CheckResult) -> bool:
