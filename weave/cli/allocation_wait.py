@@ -3,18 +3,15 @@
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import click
 
 from weave.api.client import Client
 from weave.api.legacy_text import ipam_status_code
+from weave.api.report import IpamReport, Report
 from weave.diagnosis.findings.ipam import ipam_findings
 from weave.diagnosis.status import parse_ipam
 from weave.errors import LocalError, RemoteError
-
-if TYPE_CHECKING:
-    from weave.api.report import IpamReport, Report
 
 EXPLAIN_AFTER_S = 2.0
 """The delay after which a waiting command prints the reason for the wait."""

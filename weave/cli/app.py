@@ -15,7 +15,9 @@ import click
 
 from weave import __version__
 from weave.api.client import Refused
+from weave.api.codes import finding_types_by_code
 from weave.cli.common import GroupWithSuggestions, router_option_hint, suggest_similar_name, trim_argument_whitespace
+from weave.cli.diagnosis.finding_help import explain_code
 from weave.cli.removed_commands import removed_command_message, removed_command_shell_output, removed_option_message
 from weave.errors import WeaveError
 
@@ -198,9 +200,6 @@ def help_(ctx: click.Context, path: Sequence[str], lists_all: bool) -> None:
     """Print the help of a command, the meaning and the fix of a finding, or the list of commands."""
     root = ctx.find_root()
     if len(path) == 1 and weave.get_command(root, path[0]) is None:
-        from weave.api.codes import finding_types_by_code
-        from weave.cli.diagnosis.finding_help import explain_code
-
         if explanation := explain_code(path[0]):
             click.echo(explanation)
             return

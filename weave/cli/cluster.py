@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
 from weave.api.client import Unreachable
 from weave.api.clusters import CONFLICT, ClusterReport
+from weave.api.report import Report
 from weave.cli.common import (
     GroupWithSuggestions,
     format_ports_for_output,
@@ -21,11 +22,10 @@ from weave.cli.common import (
     router_client,
     with_output_options,
 )
+from weave.cli.host.install import check_host, read_invitation_token, refuse_revoked_password, validate_peer_arguments
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
-
-if TYPE_CHECKING:
-    from weave.api.report import Report
-    from weave.install.clusters import ClusterJoinRequest, JoinSettings
+from weave.install import clusters, files, validation
+from weave.install.clusters import ClusterJoinRequest, JoinSettings
 
 INVITE = "weave cluster invite"
 RESTART_TIMEOUT_S = 30.0
@@ -126,9 +126,6 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     First run `weave cluster invite` on the first HOST. Enter its token at the prompt, or pipe it to this command. All
     HOSTs become --cluster-peer addresses, so every host of this cluster should be able to reach them.
     """
-    from weave.cli.host.install import read_invitation_token, refuse_revoked_password, validate_peer_arguments
-    from weave.install import clusters, validation
-
     validate_peer_arguments(hosts, INVITE)
     report = _fetch_report_if_running()
     if report is None and ranges is None:
@@ -172,8 +169,6 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
 
 def _ipalloc_range_from_options_file(root: Path) -> str | None:
     """Return the `--ipalloc-range` of a router that has never run; None if the options file sets no range."""
-    from weave.install import files
-
     if files.state_file_path(root).exists():
         raise LocalError("the router is not running; start it, or specify the cluster's range with --ipalloc-range")
     return files.network_wide_options(root).get("--ipalloc-range")
@@ -181,8 +176,6 @@ def _ipalloc_range_from_options_file(root: Path) -> str | None:
 
 def _with_local_cluster_options(root: Path, network: JoinSettings, options: dict[str, str]) -> JoinSettings:
     """Return the network's password, with this cluster's options instead of the inviting cluster's."""
-    from weave.install import files
-
     return replace(network, shared_options=files.network_wide_options(root) | options)
 
 
@@ -198,9 +191,6 @@ def _require_password_can_be_saved(password_file: Path | None, root: Path, *, is
 
     Call this before redeeming the invitation token, because the token works only once.
     """
-    from weave.cli.host.install import check_host
-    from weave.install import files
-
     if password_file is not None:
         if os.path.lexists(password_file):
             raise LocalError(f"cannot create {password_file}: the file exists; specify a new file")
@@ -219,8 +209,6 @@ def _require_password_can_be_saved(password_file: Path | None, root: Path, *, is
 
 
 def _reconfigure_and_restart_service(root: Path, network: JoinSettings, options: dict[str, str]) -> None:
-    from weave.install import clusters, files
-
     own = files.network_wide_options(root)
     click.echo(
         "\n".join(
@@ -244,8 +232,6 @@ def _save_password_and_print_options(
 
     The options go to standard output, so that a script can pass them to the router.
     """
-    from weave.install import clusters
-
     if network.password:
         clusters.save_password(path, network.password)
         options = {**options, "--password-file": str(path)}

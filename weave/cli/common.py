@@ -5,15 +5,16 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from difflib import get_close_matches
 from functools import wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from weave.api.client import Client, Refused
-
-if TYPE_CHECKING:
-    from weave.cli.tables import Terminal
+from weave.api.text.formatting import put_protocol_first
+from weave.cli.tables import Terminal
+from weave.config.advice import config_command_hint
 
 MIN_COLUMNS = 80
 """The minimum width for tables."""
@@ -66,8 +67,6 @@ def with_output_options(function: Callable[..., None]) -> Callable[..., None]:
 
 def detect_terminal() -> Terminal | None:
     """Return the width and colours of the terminal; None if the output is not a terminal."""
-    from weave.cli.tables import Terminal
-
     if not sys.stdout.isatty():
         return None
     is_coloured = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
@@ -76,8 +75,6 @@ def detect_terminal() -> Terminal | None:
 
 def format_ports_for_output(text: str) -> str:
     """Return a text with its ports as `tcp/80` on a terminal. Scripts get the released form, `80/tcp`."""
-    from weave.api.text.formatting import put_protocol_first
-
     return text if detect_terminal() is None else put_protocol_first(text)
 
 
@@ -89,8 +86,6 @@ def print_token(instruction: str, token: str) -> None:
 
 def suggest_similar_name(argument: str, known: Iterable[str]) -> str:
     """Return `; did you mean ...?` if a mistyped word resembles a known word, otherwise an empty string."""
-    from difflib import get_close_matches
-
     close = get_close_matches(argument, list(known), n=1)
     return f"; did you mean `{close[0]}`?" if close else ""
 
@@ -99,8 +94,6 @@ def router_option_hint(option: str) -> str:
     """Return how to set a router option; empty unless this host runs the service."""
     if not option:
         return ""
-    from weave.config.advice import config_command_hint
-
     return config_command_hint(option, router_client().socket_path)
 
 

@@ -9,6 +9,8 @@ from typing import Literal, cast
 import click
 
 from weave.api.client import Client
+from weave.api.text import completion
+from weave.cli.containers.resolve import list_container_and_netns_names
 from weave.errors import WeaveError
 
 RESPONSE_TIMEOUT_S = 2.0
@@ -20,8 +22,6 @@ CandidateKind = Literal[
 
 def complete_running_containers(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
     """Complete the names of running containers and network namespaces."""
-    from weave.cli.containers.resolve import list_container_and_netns_names
-
     return [word for word in list_container_and_netns_names() if word.startswith(incomplete)]
 
 
@@ -32,13 +32,11 @@ def make_report_completer(kind: CandidateKind) -> Complete:
     """
 
     def complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
-        from weave.api.text import completion as words
-
         client = Client(cast("str | None", ctx.find_root().params.get("socket")))
         try:
             report = client.request_json("GET", "report", timeout_s=RESPONSE_TIMEOUT_S)
         except WeaveError:
             return []
-        return [word for word in getattr(words, kind)(report) if word.startswith(incomplete)]
+        return [word for word in getattr(completion, kind)(report) if word.startswith(incomplete)]
 
     return complete

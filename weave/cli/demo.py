@@ -8,6 +8,10 @@ from pathlib import Path
 
 import click
 
+from weave.install.kernel import check_kernel_options
+from weave.lab import programs, userns
+from weave.lab.demo import HOSTS, PASSWORD, DemoStep, run_demo, skipped_feature_messages
+
 
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print the steps as JSON when the demo has finished.")
@@ -20,14 +24,9 @@ def demo(as_json: bool) -> None:
     \b
     Example: weave demo
     """
-    from weave.lab import programs, userns
-
     programs.add_sbin_to_path()
     programs.require_programs(programs.DEMO_PROGRAMS)
     userns.enter_temporary_namespaces()
-    from weave.install.kernel import check_kernel_options
-    from weave.lab.demo import HOSTS, PASSWORD, DemoStep, run_demo, skipped_feature_messages
-
     check_kernel_options()
     started = time.monotonic()
     is_live = sys.stdout.isatty() and not as_json

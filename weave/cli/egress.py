@@ -1,14 +1,12 @@
 """`weave egress`: SNAT the outbound traffic of containers to an egress IP."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
+from weave.api.egress import EgressReport, parse_via_host
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
-
-if TYPE_CHECKING:
-    from weave.api.egress import EgressReport
 
 
 @click.group(cls=GroupWithSuggestions, epilog="Example: weave egress add 192.168.1.60 --from label:app=bank")
@@ -22,8 +20,6 @@ def _via_path(addresses: Sequence[str], via_host: str | None) -> tuple[str, ...]
         raise click.UsageError("specify either an egress IP, or a host with --via")
     if via_host is None:
         return None
-    from weave.api.egress import parse_via_host
-
     return "egress", "via", parse_via_host(via_host)
 
 

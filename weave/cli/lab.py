@@ -5,16 +5,18 @@ import os
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, with_output_options
+from weave.config.options import argparse_actions_by_option
 from weave.errors import LocalError
-
-if TYPE_CHECKING:
-    from weave.lab.lab import Lab
+from weave.lab import programs, state, userns
+from weave.lab.controllers import restart_controller, start_controllers
+from weave.lab.example import start_example
+from weave.lab.lab import Lab, all_labs, encryption_warning
+from weave.lab.page import proxy_web_ui
 
 DEFAULT_HOSTS = 3
 
@@ -46,9 +48,6 @@ def lab(context: click.Context, name: str) -> None:
 
 def _open_lab_in_userns(*, create: bool = False) -> Lab:
     """Return the lab that the user selected. If the user is not root, first enter the lab's user namespace."""
-    from weave.lab import programs, state, userns
-    from weave.lab.lab import Lab
-
     selected = Lab(click.get_current_context().obj)
     if not userns.is_privileged():
         programs.add_sbin_to_path()
@@ -62,9 +61,6 @@ def _host_or_container_completer(*, hosts: bool = False, containers: bool = Fals
     """Return a shell completion for the hosts or containers of the lab."""
 
     def complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
-        from weave.lab import userns
-        from weave.lab.lab import Lab
-
         assert ctx.parent is not None
         userns.gain_lab_file_access(ctx.parent.params["name"])
         views = Lab(ctx.parent.params["name"]).hosts()
@@ -80,8 +76,6 @@ _host_argument = click.argument("host", shell_complete=_host_or_container_comple
 
 def _parse_host_count(arguments: Sequence[str]) -> tuple[int, list[str]]:
     """Split the arguments of `weave lab up` into the number of hosts, which may be anywhere, and router options."""
-    from weave.config.options import argparse_actions_by_option
-
     for index, argument in enumerate(arguments):
         option = argparse_actions_by_option().get(arguments[index - 1]) if index else None
         if argument.isdecimal() and (option is None or option.nargs == 0):
@@ -107,8 +101,6 @@ def _parse_host_count(arguments: Sequence[str]) -> tuple[int, list[str]]:
 )
 def up(hosts: str, options: tuple[str, ...], policy_dir: Path | None, example: bool) -> None:
     """Add hosts until the lab has HOSTS of them. OPTIONS are passed to the routers of the new hosts."""
-    from weave.lab.lab import encryption_warning
-
     if example and policy_dir is not None:
         raise click.UsageError("--example has its own policy directory, and cannot be combined with --policy-dir")
     count, router_options = _parse_host_count([hosts, *options])
@@ -118,13 +110,9 @@ def up(hosts: str, options: tuple[str, ...], policy_dir: Path | None, example: b
     if added and (warning := encryption_warning(router_options)):
         click.echo(f"weave: {warning}", err=True)
     if policy_dir is not None:
-        from weave.lab.controllers import start_controllers
-
         started = start_controllers(selected, policy_dir)
         click.echo(f"policy is enforced on {' '.join(started) or 'all hosts; weave-npc was already running'}")
     if example:
-        from weave.lab.example import start_example
-
         started = start_example(selected)
         click.echo(f"example started: {' '.join(started)}" if started else "the example is running already")
         click.echo(
@@ -243,8 +231,6 @@ def start(host: str, options: tuple[str, ...]) -> None:
 @_host_argument
 def reboot(host: str) -> None:
     """Reboot HOST: its containers and kernel state are lost, its state files are kept."""
-    from weave.lab.controllers import restart_controller
-
     selected = _open_lab_in_userns()
     selected.reboot(host)
     restart_controller(selected, host)
@@ -266,12 +252,7 @@ def logs(host: str) -> None:
 @click.pass_obj
 def ui(name: str, host: str) -> None:
     """Serve the web UI of HOST (default: h1) on a loopback port of this machine, until ctrl-c."""
-    from weave.lab import userns
-
     userns.gain_lab_file_access(name)
-    from weave.lab.lab import Lab
-    from weave.lab.page import proxy_web_ui
-
     proxy_web_ui(Lab(name), host, click.echo)
 
 
@@ -280,9 +261,6 @@ def ui(name: str, host: str) -> None:
 @click.pass_obj
 def down(name: str, every: bool) -> None:
     """Remove the processes, namespaces and files of the lab, also after a crash."""
-    from weave.lab import userns
-    from weave.lab.lab import Lab, all_labs
-
     if not userns.is_privileged() and (userns.remove_rootless_labs(None if every else name) or every):
         return
     for lab_name in all_labs() if every else [name]:

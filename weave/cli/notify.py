@@ -8,6 +8,7 @@ from typing import cast
 import click
 
 from weave.api.client import Refused
+from weave.api.flows import parse_duration
 from weave.api.notify import (
     MAX_URL_CHARACTERS,
     NO_RECEIVER,
@@ -143,7 +144,5 @@ def pause(duration: str) -> None:
 
     Faults that outlast the pause are sent when it ends. Heartbeats continue. The DURATION `off` ends the pause.
     """
-    from weave.api.flows import parse_duration
-
     seconds = 0 if duration in ("off", "0") else parse_duration(duration)
     router_client().request_or_raise("PUT", "notify", "pause", body={"seconds": seconds})

@@ -1,16 +1,16 @@
 """`weave service`: load-balance connections across containers."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
+from weave.api.services import ServiceReport, parse_seconds, publish_warnings
+from weave.api.vip import vip_configuration_warnings
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, detect_terminal, print_json, router_client, with_output_options
 from weave.cli.containers.workloads import find_container_id, workload_to_selector
-
-if TYPE_CHECKING:
-    from weave.api.services import ServiceReport
+from weave.cli.service_tables import render_service_tables
 
 
 @click.group(cls=GroupWithSuggestions, epilog="Example: weave service add shop 80:8080 --of web --check http:/health")
@@ -116,9 +116,6 @@ def add(
     For an existing service, the command replaces all settings: an omitted option returns to its default. The command
     lists each change on standard error.
     """
-    from weave.api.services import parse_seconds, publish_warnings
-    from weave.api.vip import vip_configuration_warnings
-
     seconds = {
         "check_interval": parse_seconds(check_interval, "--check-interval"),
         "check_timeout": parse_seconds(check_timeout, "--check-timeout"),
@@ -170,8 +167,6 @@ def list_services(as_json: bool) -> None:
     if (screen := detect_terminal()) is None:
         click.echo(router_client().request_or_raise("GET", "service", accept="text/plain").text, nl=False)
         return
-    from weave.cli.service_tables import render_service_tables
-
     services = cast("list[ServiceReport]", router_client().request_json("GET", "service"))
     vips = {vip["Address"]: vip for row in services for vip in row["Outside"]}
     click.echo("\n".join(render_service_tables(services, [*vips.values()], screen)))

@@ -6,9 +6,12 @@ from typing import cast
 
 import click
 
+from weave.api.check import finding_to_json
 from weave.api.sites import LAN_DNS_PORT, NO_PROXY, BackendState, ProxyReport, ProxyType, SitesReport
+from weave.api.text.check import format_finding
 from weave.api.text.formatting import align_columns
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
+from weave.diagnosis.findings.sites import listed_site_findings
 from weave.errors import RemoteError
 
 CONFIRM_TIMEOUT_S = 10.0
@@ -38,10 +41,6 @@ def sites(as_json: bool) -> None:
 
 
 def _render_sites(report: SitesReport) -> Iterator[str]:
-    from weave.api.check import finding_to_json
-    from weave.api.text.check import format_finding
-    from weave.diagnosis.findings.sites import listed_site_findings
-
     rows = [
         (site["Name"], site["Project"], row["Container"], row["NickName"], row["Address"], row["Port"], row["State"])
         for site in report["Sites"]

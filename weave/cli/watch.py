@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 from time import sleep
-from typing import TYPE_CHECKING
+
+from rich.console import Console
+from rich.live import Live
+from rich.text import Text
 
 from weave.errors import WeaveError
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 INTERVAL_S = 2.0
 
@@ -17,10 +17,6 @@ def watch_page(heading: str, page: Callable[[], str], console: Console | None = 
 
     If the router does not respond, show the error and retry.
     """
-    from rich.console import Console
-    from rich.live import Live
-    from rich.text import Text
-
     console = console or Console()
     head = f"{heading}, every {INTERVAL_S:g} s; press ctrl-c to exit\n\n"
     try:

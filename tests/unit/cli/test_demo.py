@@ -20,9 +20,9 @@ def test_the_advice_has_the_full_path_unless_weave_is_on_the_path(
     for step in (
         "lab.programs.require_programs",
         "lab.userns.enter_temporary_namespaces",
-        "install.kernel.check_kernel_options",
-        "lab.demo.skipped_feature_messages",
-        "lab.demo.run_demo",
+        "cli.demo.check_kernel_options",
+        "cli.demo.skipped_feature_messages",
+        "cli.demo.run_demo",
     ):
         monkeypatch.setattr(f"weave.{step}", lambda *_: [])
     assert CliRunner().invoke(demo).output.endswith(f"run: {command.format(tmp_path)} lab up 3\n")

@@ -11,11 +11,13 @@ from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_addresses, router_client, with_output_options
 from weave.cli.containers.dns import qualify_name
+from weave.cli.containers.plugin_file import read_cni_config_file
 from weave.cli.containers.resolve import (
     is_netns_name_invalid_for_dns,
     resolve_container_or_raw_id,
     resolve_running_container,
 )
+from weave.cli.containers.resolver_hint import warn_if_not_using_weave_dns
 from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
 from weave.model.addresses import parse_address
@@ -168,8 +170,6 @@ def attach(
         _rewrite_container_hosts(target, done, extra_hosts)
     print_addresses(done, as_json=as_json)
     if not without_dns and target.netns is not None and target.netns.startswith("/proc/"):
-        from weave.cli.containers.resolver_hint import warn_if_not_using_weave_dns
-
         warn_if_not_using_weave_dns(router, target)
     if is_netns_name_invalid_for_dns(target) and not names and not without_dns:
         click.echo(
@@ -187,8 +187,6 @@ def _attach_secondary_interface(
     mac: str | None,
 ) -> object:
     """Create an interface with the plugins of a CNI configuration file."""
-    from weave.cli.containers.plugin_file import read_cni_config_file
-
     capabilities = {"ips": list(addresses), "mac": mac}
     body = {
         "interface": interface or DEFAULT_EXTRA,

@@ -16,6 +16,7 @@ from weave.cli.common import (
     with_output_options,
 )
 from weave.cli.containers.resolve import resolve_container_or_raw_id
+from weave.cli.status.commands import print_status
 from weave.defaults import EXTERN_OWNER_ID
 from weave.model.addresses import parse_address, parse_ip_interface
 
@@ -31,8 +32,6 @@ def dns() -> None:
 @with_output_options
 def list_names(as_json: bool) -> None:
     """List the DNS names of all hosts."""
-    from weave.cli.status.commands import print_status
-
     print_status("dns", as_json=as_json)
     for row in () if as_json else fetch_api_list_or_empty("own-name"):
         click.echo(f"{row['Name']} -> {row['Target']}")

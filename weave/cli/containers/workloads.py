@@ -2,15 +2,13 @@
 
 from collections.abc import Iterator
 from itertools import product
-from typing import TYPE_CHECKING
 
 from weave.api.client import Unreachable
+from weave.api.report import EndpointReport, Report
 from weave.api.text.ids import short_id
+from weave.api.workloads import WORKLOAD_LABEL_SETS, endpoints_with_names, find_endpoints_by_name, with_compose_labels
 from weave.cli.common import router_client
 from weave.errors import LocalError
-
-if TYPE_CHECKING:
-    from weave.api.report import EndpointReport, Report
 
 MAX_LISTED = 5
 
@@ -25,8 +23,6 @@ def is_project_qualified_name(argument: str) -> bool:
 
 def find_workload_endpoints(argument: str) -> list[EndpointReport]:
     """Return the interfaces of the containers that PROJECT/NAME refers to; empty for any other argument."""
-    from weave.api.workloads import find_endpoints_by_name
-
     try:
         return find_endpoints_by_name(router_client().report(), argument) if is_project_qualified_name(argument) else []
     except Unreachable:  # the caller needs no router, or reports the error with its next request
@@ -61,8 +57,6 @@ def _candidate_selectors(report: Report, member: EndpointReport) -> Iterator[tup
 
     A DNS name or a single label is no candidate, because it would also select a later container of another workload.
     """
-    from weave.api.workloads import WORKLOAD_LABEL_SETS, endpoints_with_names, with_compose_labels
-
     containers = [
         (row["ContainerID"], with_compose_labels(names, row["Labels"])) for row, names in endpoints_with_names(report)
     ]

@@ -18,15 +18,21 @@ from weave.api.check import CheckReport, is_healthy
 from weave.api.client import Refused
 from weave.api.codes import advised_router_option
 from weave.api.findings import Qualifier, join_cause_and_fix
+from weave.api.flows import parse_duration
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.severity import WARNING
 from weave.api.text.check import render_check
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, router_option_hint, with_output_options
+from weave.cli.diagnosis.check_page import render_page
 from weave.cli.diagnosis.liveness import check_host_while_router_down, diagnose_router
+from weave.cli.diagnosis.site_check import observe_site
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.progress import show_progress
 from weave.cli.watch import watch_page
+from weave.diagnosis.gather.bundle import collect_bundle_files
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.recording import parse_observations
 from weave.errors import LocalError
 
 DEADLINE_S = 30.0
@@ -71,9 +77,6 @@ def read_recorded_observations(path: Path) -> object:
 
 
 def _replay_support_bundle(path: Path) -> CheckReport:
-    from weave.diagnosis.judge.verdict import build_report
-    from weave.diagnosis.recording import parse_observations
-
     return build_report(parse_observations(read_recorded_observations(path)))
 
 
@@ -226,8 +229,6 @@ def _check_until_started(
     source: str | None, destination: str | None, port: str | None, wait: str, *, as_json: bool, is_verbose: bool
 ) -> None:
     """Repeat a check until nothing is starting, and print its last result. At the deadline, exit with status 1."""
-    from weave.api.flows import parse_duration
-
     deadline = time.monotonic() + parse_duration(wait)
     with show_progress("waiting"):
         while True:
@@ -264,8 +265,6 @@ def _print_check_report(report: CheckReport, *, as_json: bool, is_verbose: bool)
 
 def _render_check_report(report: CheckReport, *, is_verbose: bool) -> str:
     """Format a check result: as a page on a terminal, otherwise as one line per finding."""
-    from weave.cli.diagnosis.check_page import render_page
-
     screen = detect_terminal()
     return render_check(report) if screen is None else render_page(report, screen, is_verbose=is_verbose)
 
@@ -284,9 +283,6 @@ def _run_check(source: str | None, destination: str | None, port: str | None, *,
     if why is not None:
         return check_host_while_router_down(why, record=record)
     if source is not None and destination is None:
-        from weave.cli.diagnosis.site_check import observe_site
-        from weave.diagnosis.judge.verdict import build_report
-
         return build_report(observe_site(source), record=record)
     if record:
         with suppress(Refused):  # an older router refuses the argument; any other refusal is repeated below
@@ -305,8 +301,6 @@ def _save_support_bundle(path: Path, report: CheckReport) -> None:
     if report["Hosts"] or not report["Silent"]:  # the check of a site that is down has probed no host
         hosts = cast("dict[str, dict[str, str]]", router_client().request_json("GET", "bundle"))
     else:
-        from weave.diagnosis.gather.bundle import collect_bundle_files
-
         hosts = {host: collect_bundle_files(()) for host in report["Silent"]}
     count = write_support_bundle(path, report, hosts)
     click.echo(f"{path}: {count} files from the hosts {', '.join(hosts)}; review the archive before you publish it")

@@ -10,6 +10,13 @@ from weave.api.check import CheckReport
 from weave.api.client import Client, Unreachable
 from weave.api.findings import Finding
 from weave.defaults import LOG_LINK_NAME
+from weave.diagnosis.findings.host import host_findings
+from weave.diagnosis.findings.offline import CpuUsage, router_down_finding, unresponsive_router_finding
+from weave.diagnosis.gather.log import find_exit_reason
+from weave.diagnosis.gather.offline import read_host_state
+from weave.diagnosis.gather.process import read_cpu_times, read_process_facts
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.observations import NetworkObservations
 from weave.errors import LocalError, WeaveError
 from weave.system.router_command import start_command
 
@@ -24,10 +31,6 @@ def diagnose_router(
     router: Client, timeout_s: float = RESPONSE_TIMEOUT_S, busy_timeout_s: float = BUSY_TIMEOUT_S
 ) -> Finding | None:
     """Diagnose an unresponsive router; None if the router responds. Raise `LocalError` if socket access is denied."""
-    from weave.diagnosis.findings.offline import CpuUsage, unresponsive_router_finding
-    from weave.diagnosis.gather.log import find_exit_reason
-    from weave.diagnosis.gather.process import read_cpu_times, read_process_facts
-
     host, start = socket.gethostname(), start_command(router.socket_path)
     try:
         pid = router.server_pid()
@@ -64,8 +67,6 @@ def state_directory() -> Path:
 
 def require_router_not_suspended(router: Client) -> None:
     """Raise `LocalError` if the router's process is suspended (SIGSTOP), so that the caller avoids a timeout."""
-    from weave.diagnosis.gather.process import read_process_facts
-
     try:
         found = read_process_facts(router.server_pid())
     except Unreachable:
@@ -79,12 +80,6 @@ def require_router_not_suspended(router: Client) -> None:
 
 def check_host_while_router_down(why: Finding, *, record: bool = False) -> CheckReport:
     """Check this host's sysctls, firewall, routes and bridge directly, because the router does not respond."""
-    from weave.diagnosis.findings.host import host_findings
-    from weave.diagnosis.findings.offline import router_down_finding
-    from weave.diagnosis.gather.offline import read_host_state
-    from weave.diagnosis.judge.verdict import build_report
-    from weave.diagnosis.observations import NetworkObservations
-
     host = why.host
     findings = [why]
     try:

@@ -1,7 +1,7 @@
 """`weave trace`: inspect the path between two endpoints, on the hosts of both endpoints."""
 
 import os
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
@@ -9,17 +9,17 @@ from weave.api import codes
 from weave.api.client import Refused
 from weave.api.findings import Finding
 from weave.api.legacy_text import upgrade_legacy_trace
-from weave.api.trace import DIRECTIONS, SYMBOLS, list_failed_steps, render_trace, step_to_json
+from weave.api.trace import DIRECTIONS, SYMBOLS, TraceReport, list_failed_steps, render_trace, step_to_json
 from weave.cli import completion
 from weave.cli.common import print_json, router_client, with_output_options
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.policy.controller import fetch_cluster_snapshot, npc_option
 from weave.errors import LocalError, WeaveError
 from weave.model.addresses import split_destination
-
-if TYPE_CHECKING:
-    from weave.api.trace import TraceReport
-    from weave.npc.policy.model import Protocol
+from weave.npc.explain.connection import explain_denial
+from weave.npc.explain.endpoints import parse_port, resolve_connection_query
+from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.model import Protocol
 
 DEFAULT_PORT = "tcp/80"
 
@@ -38,8 +38,6 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     for PROTOCOL/PORT (default tcp/80). To send probes, use `weave check FROM TO`. The exit status is 1 if something is
     broken.
     """
-    from weave.npc.explain.endpoints import parse_port
-
     destination, port = split_destination(destination, port)
     protocol = parse_port(port or DEFAULT_PORT)
     result = upgrade_legacy_trace(request_path_diagnosis("trace", source, destination, port))
@@ -100,10 +98,6 @@ def _policy_verdict_finding(
     result: TraceReport, port: str, protocol: tuple[Protocol | None, int], npc_socket: str
 ) -> Finding:
     """Return the verdict of network policy, or a warning if the policy controller does not respond."""
-    from weave.npc.explain.connection import explain_denial
-    from weave.npc.explain.endpoints import resolve_connection_query
-    from weave.npc.policy.matching import PolicyIndex
-
     try:
         policies = PolicyIndex(fetch_cluster_snapshot(npc_socket))
     except WeaveError as exc:

@@ -12,7 +12,7 @@ from weave.cli.host.install import root_option
 from weave.config.options import argparse_actions_by_option
 from weave.defaults import SHARED_OPTIONS
 from weave.errors import EnvironmentFailure, LocalError
-from weave.install import environment, files
+from weave.install import clusters, environment, files, validation
 from weave.install.layout import ENVIRONMENT
 from weave.system.router_command import SERVICE, start_command
 
@@ -186,8 +186,6 @@ def _apply_options(root: Path, before: str, after: str, syntax_errors: Sequence[
 
 
 def _validate_options(root: Path, text: str) -> None:
-    from weave.install import clusters, validation  # slow to import
-
     settings = validation.validate_service_arguments(root, environment.read_variable(text, environment.OPTIONS))
     if root == HOST_ROOT:
         with suppress(Unreachable):

@@ -1,15 +1,13 @@
 """`weave drain`: take this host out of service for maintenance."""
 
 import time
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
+from weave.api.vip import DrainReport
 from weave.cli.common import print_json, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError
-
-if TYPE_CHECKING:
-    from weave.api.vip import DrainReport
 
 DEFAULT_TIMEOUT_S = 300
 POLL_INTERVAL_S = 1.0

@@ -9,17 +9,18 @@ from getpass import getpass
 from http import HTTPStatus
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from weave.api.client import Client, Refused, Unreachable
 from weave.defaults import SHARED_OPTIONS
 from weave.errors import LocalError
-
-if TYPE_CHECKING:
-    from weave.install.joining import JoinSettings
-    from weave.install.layout import PackageLayout
+from weave.install import clusters, environment, files, joining, kernel, kernel_features, running_router, validation
+from weave.install.environment import split_router_arguments
+from weave.install.installed_host import default_password_arguments
+from weave.install.joining import JoinSettings
+from weave.install.layout import PackageLayout, post_install_instructions, start_command
+from weave.install.membership import find_membership
 
 MAX_LINES = 100
 MAX_LINE = 4096
@@ -55,8 +56,6 @@ def install(peers: Sequence[str], host: str | None, relay: bool, undo: bool, roo
     network, add --rejoin. `weave router --help` lists the router options.
     Run this command again after each upgrade of weave. Your options and password are kept.
     """
-    from weave.install.environment import split_router_arguments
-
     if undo and (peers or relay or host is not None):
         raise click.UsageError("--undo cannot be combined with peers, router options, --join or --relay")
     if relay and host is not None:
@@ -81,8 +80,6 @@ def join(arguments: Sequence[str], root: Path) -> None:
     First run `weave invite` on HOST. Enter its token at the prompt, or pipe the token to this command. This host gets
     the password, the IP range and the other network-wide options from HOST.
     """
-    from weave.install.environment import split_router_arguments
-
     options, hosts = split_router_arguments(arguments, "weave join")
     if not hosts:
         raise click.UsageError("specify the host on which you ran `weave invite`")
@@ -101,16 +98,12 @@ def uninstall(root: Path) -> None:
 
 def _default_relay_options(root: Path, options: Sequence[str]) -> list[str]:
     """Return the default options of a relay, except those that the command line or the options file sets."""
-    from weave.install import files
-
     explicit = {*files.network_wide_options(root), *(option.partition("=")[0] for option in options)}
     return [f"{name}={value}" for name, value in RELAY_OPTIONS.items() if name not in explicit]
 
 
 def _refuse_ipam_range_change(options: Sequence[str], root: Path) -> None:
     """Raise `LocalError` if `options` replace a range from which the running router allocates addresses."""
-    from weave.install import clusters, environment
-
     ranges = environment.parse_option_values(options, ("--ipalloc-range",)).get("--ipalloc-range")
     if ranges is None or root != Path("/"):
         return
@@ -120,8 +113,6 @@ def _refuse_ipam_range_change(options: Sequence[str], root: Path) -> None:
 
 def check_host(package: PackageLayout, options: Sequence[str]) -> None:
     """Raise `EnvironmentFailure` if the service could not start on this host, with these additional router options."""
-    from weave.install import files, kernel, kernel_features
-
     files.check_service_can_start(package)
     try:
         kernel.check_kernel_options(files.router_arguments_after_install(Path("/"), (), None, options))
@@ -132,9 +123,6 @@ def check_host(package: PackageLayout, options: Sequence[str]) -> None:
 
 
 def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *, is_relay: bool) -> None:
-    from weave.install import environment, files, validation
-    from weave.install.layout import post_install_instructions, start_command
-
     package = files.installed_package()
     validate_peer_arguments(peers)
     if root == Path("/"):
@@ -181,8 +169,6 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
 
 def _start_service(message: str) -> None:
     """Start or restart the service, unless `install.sh` runs again and has changed nothing."""
-    from weave.install import files, running_router
-
     if os.environ.get("WEAVE_INSTALL_SCRIPT") and not running_router.find_restart_reason():
         return
     files.enable_and_start_service()
@@ -194,9 +180,6 @@ def _would_close_open_network(options: Sequence[str]) -> bool:
 
     In an older release, the lack of `--password-file` has turned the password off.
     """
-    from weave.install import files
-    from weave.install.installed_host import default_password_arguments
-
     if not default_password_arguments([*files.router_arguments(Path("/")), *options], {}):
         return False
     try:
@@ -241,10 +224,6 @@ def refuse_revoked_password(client: Client, password: str, host: str, next_step:
 
 
 def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root: Path) -> None:
-    from weave.install import environment, files, joining, validation
-    from weave.install.layout import start_command
-    from weave.install.membership import find_membership
-
     all_peers = [host, *peers]
     validate_peer_arguments(all_peers)
     package = files.installed_package()
@@ -288,8 +267,6 @@ def validate_peer_arguments(peers: Sequence[str], invite: str = "weave invite") 
 
     Tokens must stay out of the shell history.
     """
-    from weave.install import joining
-
     for peer in peers:
         if joining.find_token(peer) is not None:
             raise LocalError(
@@ -301,8 +278,6 @@ def validate_peer_arguments(peers: Sequence[str], invite: str = "weave invite") 
 
 def read_invitation_token(host: str, invite: str = "weave invite") -> str:
     """Read an invitation token from standard input. Any text around the token is ignored."""
-    from weave.install import joining
-
     if sys.stdin.isatty():
         lines = [getpass(f"Token that `{invite}` prints on {host}: ")]
     else:
@@ -314,8 +289,6 @@ def read_invitation_token(host: str, invite: str = "weave invite") -> str:
 
 
 def _uninstall_service(root: Path) -> None:
-    from weave.install import files
-
     package = files.installed_package()
     reset = files.build_reset_command(package, root)  # first, because it needs the options, which are removed below
     for line in files.uninstall_files(package, root):

@@ -9,23 +9,24 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
+from click.shell_completion import CompletionItem
 
 from weave.api.client import Client, NotRunning, Refused, Unreachable
+from weave.api.networks import REMOVAL_DEADLINE_S
 from weave.cli.common import print_json, router_client, socket_path, with_output_options
 from weave.cli.diagnosis.liveness import candidate_log_paths
 from weave.cli.removed_commands import removed_option_message
+from weave.config.open_ports import manual_firewall_rules
 from weave.config.options import argparse_actions_by_option, build_parser
 from weave.config.settings import Settings, parse_settings, strip_password_argument
+from weave.controllers.networks.dns_process_client import end_orphaned_dns_process
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import LocalError, WeaveError
 from weave.install.installed_host import default_password_arguments, is_service_state_dir
+from weave.install.layout import RUNTIME, STATE
 from weave.system.router_command import LAUNCH, SERVICE, SERVICE_OPTIONS, start_command
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
 
 READY_DEADLINE_S = 60.0
 """The timeout for the router to become ready. Startup normally takes two seconds, but longer during boot."""
@@ -64,8 +65,6 @@ class _RouterOptionsCommand(click.Command):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Offer the options of this command and of `weave router` as shell completions."""
-        from click.shell_completion import CompletionItem
-
         completions = super().shell_complete(ctx, incomplete)
         if not incomplete.startswith("-"):
             return completions
@@ -154,8 +153,6 @@ def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
     _wait_until_ready(process, api, log, start)
     _symlink_log_file(log.absolute(), api)
     if settings.no_host_firewall:
-        from weave.config.open_ports import manual_firewall_rules
-
         click.echo(manual_firewall_rules(settings), err=True)
     if not settings.passwords:
         click.echo(
@@ -262,8 +259,6 @@ def stop() -> None:
     try:
         _stop_router(wipe=False)
     except NotRunning:
-        from weave.controllers.networks.dns_process_client import end_orphaned_dns_process
-
         end_orphaned_dns_process(Path(router_client().socket_path))
         raise
 
@@ -348,8 +343,6 @@ def _consume_reset_file(name: str) -> str | None:
 
 def _remove_docker_networks(*, force: bool) -> None:
     """Ask the router to remove the weave networks from Docker, which works only while weave's Docker driver runs."""
-    from weave.api.networks import REMOVAL_DEADLINE_S
-
     try:
         removed = (
             router_client()
@@ -393,8 +386,6 @@ def _remove_router_directories(settings: Settings) -> None:
 
     A directory at a non-default path is left unchanged.
     """
-    from weave.install.layout import RUNTIME, STATE
-
     if settings.state_dir == STATE:
         (STATE / "router.log").unlink(missing_ok=True)
     for place, used in ((STATE, settings.state_dir), (RUNTIME, settings.socket.parent)):

@@ -12,6 +12,7 @@ from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_json, print_token, router_client, with_output_options
 from weave.errors import LocalError, WeaveError
+from weave.install import environment, files
 from weave.system.router_command import SERVICE, SERVICE_OPTIONS, start_command
 
 PRIME_ROUND_S = 60
@@ -78,8 +79,6 @@ def _warn_of_peers_restored_at_restart() -> None:
     router = router_client()
     if start_command(router.socket_path) != SERVICE:
         return
-    from weave.install import environment, files  # slow to import
-
     targets = router.report()["Router"]["Targets"]
     try:
         restored = environment.peers_not_dialled(files.read_repaired_options(Path("/"))[0], targets)

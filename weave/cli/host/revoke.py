@@ -2,16 +2,14 @@
 
 import sys
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
+from weave.api.revocation import RevocationHostReport, RevocationReport, render_revocation
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError
-
-if TYPE_CHECKING:
-    from weave.api.revocation import RevocationHostReport, RevocationReport
 
 NAMES_PER_ITEM = 50
 REVOKE_TIMEOUT_S = 40.0
@@ -94,8 +92,6 @@ def _kept(plan: RevocationReport) -> list[str]:
 
 def _print_result(report: RevocationReport, operation: str, *, as_json: bool) -> None:
     """Print the effect on each host; raise `EnvironmentFailure` if a host has not confirmed the new password."""
-    from weave.api.revocation import render_revocation
-
     if as_json:
         print_json(report)
     else:
@@ -119,8 +115,6 @@ def _batch_peer_names(hosts: Sequence[RevocationHostReport]) -> list[str]:
 
 def _confirm_plan(plan: RevocationReport, refusal: str) -> None:
     """Show which hosts would get the new password, and ask the operator to confirm that list."""
-    from weave.api.revocation import render_revocation
-
     if not sys.stdin.isatty():
         raise LocalError(f"{refusal}: check the list of remaining hosts with --dry-run, then add --yes")
     click.echo(render_revocation(plan), err=True)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import click
+import yaml
 
 from weave.cli.migration.policies import describe_policy_changes
 from weave.cli.migration.settings import ChartSettings, translate_daemonset
@@ -25,8 +26,6 @@ def from_weave_net(file: Path) -> None:
     \b
     Example: weave from-weave-net objects.json > values.yaml
     """
-    import yaml
-
     objects = [entry for path, data in read_manifest_bytes([file]).items() for entry in _parse_objects(path, data)]
     settings = translate_daemonset(objects)
     click.echo(yaml.safe_dump(settings.helm_values(), sort_keys=False), nl=False)

@@ -8,15 +8,26 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
 from weave.api.client import Refused, Unreachable
+from weave.api.flows import FlowReport, FlowsReport, matches_client_or_server, parse_duration
+from weave.api.policy_change import PolicyChange, PolicyChangeReport
+from weave.api.policy_set import EnforcementReport
+from weave.api.text.formatting import format_port
 from weave.cli import completion
 from weave.cli.common import format_ports_for_output, print_json, router_client, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends
 from weave.cli.policy.controller import fetch_cluster_snapshot
+from weave.cli.policy.deny_check import verify_deny_assertions
+from weave.cli.policy.destinations import (
+    load_kubernetes_credentials,
+    plan_policy_dir_writes,
+    serialise_kubernetes_policies,
+)
+from weave.cli.policy.flow_history import CollectedFlowHistory, read_flow_history
 from weave.cli.policy.manifests import (
     manifests_to_snapshot,
     parse_manifest_file,
@@ -41,16 +52,14 @@ from weave.cli.policy.network_set import (
     warn_of_unenforced_denials,
 )
 from weave.cli.policy.options import namespace_option, npc_socket_path
+from weave.cli.policy.pending_change import CONFIRM_S, EnforcementQuery, PendingPolicyChange, start_policy_change
 from weave.errors import LocalError
-
-if TYPE_CHECKING:
-    from weave.api.flows import FlowReport, FlowsReport
-    from weave.api.policy_change import PolicyChange, PolicyChangeReport
-    from weave.api.policy_set import EnforcementReport
-    from weave.cli.policy.flow_history import CollectedFlowHistory
-    from weave.cli.policy.pending_change import EnforcementQuery, PendingPolicyChange
-    from weave.npc.policy.model import ClusterSnapshot
-    from weave.npc.source.files import FileContents
+from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
+from weave.npc.explain.replay import flows_denied_by_change
+from weave.npc.explain.unmatched import list_policies_without_subjects
+from weave.npc.policy.matrix import replace_policies
+from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
+from weave.npc.source.files import FileContents
 
 POLL_INTERVAL_S = 0.5
 ENFORCE_S = 30
@@ -110,12 +119,6 @@ def apply(
     allow. The policies are also rolled back if this command exits early. A rollback restores the previous policies
     exactly, and gives exit status 1. A FILE may be a directory, or `-` for standard input.
     """
-    from weave.api.flows import matches_client_or_server, parse_duration
-    from weave.cli.policy.deny_check import verify_deny_assertions
-    from weave.cli.policy.flow_history import read_flow_history
-    from weave.cli.policy.pending_change import EnforcementQuery, start_policy_change
-    from weave.npc.explain.change_effects import newly_allowed_traffic
-
     watch_s = parse_duration(watch)
     data = read_manifest_bytes(files)
     if policy_dir is None:
@@ -182,14 +185,6 @@ def _plan_change(
     replace: bool,
 ) -> tuple[PolicyChange, SetChange | None]:
     """Return the request that writes the policies: to Kubernetes, to the network's set, or to this host's files."""
-    from weave.api.policy_change import PolicyChange
-    from weave.cli.policy.destinations import (
-        load_kubernetes_credentials,
-        plan_policy_dir_writes,
-        serialise_kubernetes_policies,
-    )
-    from weave.cli.policy.pending_change import CONFIRM_S
-
     timeout_s = watch_s + ENFORCE_S + CONFIRM_S
     status = fetch_npc_status(npc_socket_path())
     if status.get("reports"):
@@ -221,10 +216,6 @@ def _preview_change(
     before: ClusterSnapshot, desired: ClusterSnapshot, set_change: SetChange | None, *, replace: bool
 ) -> tuple[ClusterSnapshot, ClusterSnapshot]:
     """Return the pods and policies before and after the change. Warn about each policy that selects nothing."""
-    from weave.npc.explain.unmatched import list_policies_without_subjects
-    from weave.npc.policy.matrix import replace_policies
-    from weave.npc.policy.model import PolicyOrigin
-
     origin = PolicyOrigin.HOST if set_change is None else PolicyOrigin.NETWORK
     current, after = preview_change_from_snapshot(before, desired, replace=replace, origin=origin)
     for name in list_policies_without_subjects(replace_policies(after, desired)):
@@ -233,8 +224,6 @@ def _preview_change(
 
 
 def _print_applied(watch: str, request: PolicyChange, opened: Sequence[dict[str, str]]) -> None:
-    from weave.npc.explain.change_effects import format_newly_allowed_traffic
-
     click.echo(f"applied; watching for {watch}, ctrl-c rolls back")
     for name in request.removed_objects:
         click.echo(f"removed {name}")
@@ -256,8 +245,6 @@ def _watch_for_denied_flows(
     Return no flows if the router rolls the policies back first, or if no flow is denied until the policies have been
     in force for `watch_s` seconds.
     """
-    from weave.npc.explain.replay import flows_denied_by_change
-
     ends_at_s = inf
     while not change.wait_for_rollback(POLL_INTERVAL_S):
         if ends_at_s == inf and is_enforced():
@@ -328,8 +315,6 @@ def _print_policy_change_result(
     as_json: bool,
 ) -> None:
     """Print the outcome of a policy change; raise `LocalError` if the change was rolled back."""
-    from weave.api.text.formatting import format_port
-
     lines = [
         f"{flow['From']['Name']} → {flow['To']['Name']} {format_port(flow['Protocol'], flow['Port'])} was denied "
         f"by {flow['Policy']}"

@@ -2,16 +2,20 @@
 
 import socket
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from weave.api.client import Refused, Unreachable
+from weave.api.clusters import joined_cluster_name_for_ip
+from weave.api.exports import ServiceImportListReport
+from weave.api.services import ServiceReport, backend_addresses, find_port, find_service
+from weave.api.text.names import diagnose_name, joined_cluster_for_dns_name
+from weave.api.workloads import endpoint_ips
 from weave.cli.common import router_client
 from weave.cli.containers.workloads import find_workload_endpoints
+from weave.config.options import DEFAULT_DNS_DOMAIN
+from weave.errors import LocalError
 from weave.model.addresses import IPAddress, ip_address, is_address
-
-if TYPE_CHECKING:
-    from weave.api.exports import ServiceImportListReport
-    from weave.api.services import ServiceReport
+from weave.npc.explain.endpoints import parse_port
 
 
 def resolve_service_backend(argument: str, port: str | None) -> tuple[str, str | None]:
@@ -19,10 +23,6 @@ def resolve_service_backend(argument: str, port: str | None) -> tuple[str, str |
 
     If `argument` does not name a service, return `argument` and `port` unchanged.
     """
-    from weave.api.services import find_port
-    from weave.errors import LocalError
-    from weave.npc.explain.endpoints import parse_port
-
     service = _find_service(_fetch_services(), argument)
     if service is None:
         return argument, port
@@ -58,10 +58,6 @@ def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
 
     Raise `LocalError` if `argument` names an imported service, or an unknown container of another cluster.
     """
-    from weave.api.clusters import joined_cluster_name_for_ip
-    from weave.api.text.names import diagnose_name, joined_cluster_for_dns_name
-    from weave.errors import LocalError
-
     if (
         is_address(argument)
         or "/" in argument
@@ -88,8 +84,6 @@ def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
 
 def expand_services_to_backends(arguments: Sequence[str]) -> list[str]:
     """Replace each service by the names and addresses of its backends, and add the addresses of each workload."""
-    from weave.api.services import backend_addresses
-
     services = _fetch_services() if arguments else []
     resolved = [(word, _find_service(services, word)) for word in arguments]
     return [
@@ -100,8 +94,6 @@ def expand_services_to_backends(arguments: Sequence[str]) -> list[str]:
 
 
 def _workload_addresses(argument: str) -> list[str]:
-    from weave.api.workloads import endpoint_ips
-
     return [address for endpoint in find_workload_endpoints(argument) for address in endpoint_ips(endpoint)]
 
 
@@ -114,9 +106,6 @@ def resolve_to_selector_or_ip(argument: str) -> str:
 
 
 def _find_service(services: Sequence[ServiceReport], argument: str) -> ServiceReport | None:
-    from weave.api.services import find_service
-    from weave.config.options import DEFAULT_DNS_DOMAIN
-
     return find_service(services, argument, DEFAULT_DNS_DOMAIN)
 
 

@@ -8,11 +8,12 @@ import dataclasses
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
-from weave.api.client import NotRunning
+from weave.api.client import NotRunning, Refused, Unreachable
+from weave.api.control import SecondaryInterfaceAttachment
+from weave.api.text.completion import reject_secondary_ips
 from weave.cli import completion
 from weave.cli.common import (
     GroupWithSuggestions,
@@ -21,6 +22,7 @@ from weave.cli.common import (
     print_json,
     with_output_options,
 )
+from weave.cli.diagnosis.trace import resolve_endpoint_addresses
 from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import (
     resolve_external_name,
@@ -41,12 +43,16 @@ from weave.cli.policy.network_set import fetch_set_of_host_without_npc, refuse_o
 from weave.cli.policy.options import npc_socket_path, origin_option, with_cluster_snapshot
 from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
+from weave.cli.policy.status import status_messages, status_without_npc
 from weave.model.addresses import ip_address, split_destination
-
-if TYPE_CHECKING:
-    from weave.npc.policy.matching import PodConnection, PolicyIndex
-    from weave.npc.policy.model import ClusterSnapshot
-    from weave.npc.policy.requests import HttpRequest, TlsConnection
+from weave.npc.explain import allowed_requests, reachability
+from weave.npc.explain import connection as explain
+from weave.npc.explain.endpoints import UnknownEndpointError, parse_port, resolve_connection_query
+from weave.npc.explain.terminal_wording import reword_for_terminal
+from weave.npc.policy.label_policies import has_internet_entry
+from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
+from weave.npc.policy.requests import HttpRequest, TlsConnection
 
 
 @click.group(cls=GroupWithSuggestions, epilog="Example: weave policy trace shop/web shop/db tcp/5432")
@@ -91,10 +97,6 @@ def trace(
     PROTOCOL/PORT defaults to tcp/80. To evaluate HTTP rules, add METHOD and PATH, such as GET /orders, or TLS and a
     server name. The exit status is 0 for both verdicts; scripts can read `allowed` in the JSON output.
     """
-    from weave.npc.explain import connection as explain
-    from weave.npc.explain.terminal_wording import reword_for_terminal
-    from weave.npc.policy.matching import PolicyIndex
-
     if kernel:
         _refuse_secondary_network_ips(source, destination)
         warn_of_wiped_hosts()
@@ -126,10 +128,6 @@ def _refuse_secondary_network_ips(source: str, destination: str) -> None:
 
     The check is skipped if no router is running.
     """
-    from weave.api.client import Unreachable
-    from weave.api.control import SecondaryInterfaceAttachment
-    from weave.api.text.completion import reject_secondary_ips
-
     with suppress(Unreachable):
         reject_secondary_ips(
             [
@@ -142,8 +140,6 @@ def _refuse_secondary_network_ips(source: str, destination: str) -> None:
 
 def _parse_port_and_l7_request(arguments: tuple[str, ...]) -> tuple[str | None, HttpRequest | TlsConnection | None]:
     """Parse the port and the HTTP request or TLS server name from the arguments after FROM and TO."""
-    from weave.npc.policy.requests import HttpRequest, TlsConnection
-
     port, http_request = (arguments[0], arguments[1:]) if len(arguments) % 2 else (None, arguments)
     if not http_request:
         return port, None
@@ -164,8 +160,6 @@ def _resolve_connection_arguments(
 
     With `may_query_router`, the router resolves names that are not in the policy manifests.
     """
-    from weave.npc.explain.endpoints import UnknownEndpointError, parse_port, resolve_connection_query
-
     selected = None if port is None else parse_port(port)
     try:
         connections = resolve_connection_query(policies, source, destination, selected, namespace)
@@ -188,8 +182,6 @@ def _resolve_connection_arguments(
 
 def _resolve_for_internet_entry(policies: PolicyIndex, connection: PodConnection) -> list[PodConnection]:
     """Add the IPs of the destination's name if the source has `@internet`, whose verdict depends on the IP."""
-    from weave.npc.policy.label_policies import has_internet_entry
-
     name, source = connection.destination.domain_name, connection.source
     if not name or source.address is None or not has_internet_entry(policies.snapshot, source.pod):
         return [connection]
@@ -203,9 +195,6 @@ def _resolve_for_internet_entry(policies: PolicyIndex, connection: PodConnection
 
 def _resolve_source_and_destination(policies: PolicyIndex, source: str, destination: str) -> tuple[str, str]:
     """Ask the router to resolve a source and a destination to pods or IPs. Unresolved names stay unchanged."""
-    from weave.api.client import Refused, Unreachable
-    from weave.cli.diagnosis.trace import resolve_endpoint_addresses
-
     try:
         sender, receiver = resolve_endpoint_addresses(source, destination)
     except Unreachable:
@@ -219,9 +208,6 @@ def _resolve_source_and_destination(policies: PolicyIndex, source: str, destinat
 
 def _resolve_to_pod_or_ip(policies: PolicyIndex, argument: str, other: str) -> str:
     """Ask the router to resolve one endpoint of a connection. `other` is the argument for the other endpoint."""
-    from weave.api.client import Refused, Unreachable
-    from weave.cli.diagnosis.trace import resolve_endpoint_addresses
-
     with suppress(Refused, Unreachable):
         return _address_to_pod_name(policies, resolve_endpoint_addresses(argument, "host")[0])
     return resolve_remote_cluster_ip(argument, prefers_ipv6=":" in other)
@@ -238,9 +224,6 @@ def _address_to_pod_name(policies: PolicyIndex, address: str) -> str:
 @with_cluster_snapshot
 def table(port: str | None, cluster: ClusterSnapshot, as_json: bool, **_: object) -> None:
     """Show which pods may connect to each other. With a port, show the result as a matrix."""
-    from weave.npc.explain import allowed_requests, reachability
-    from weave.npc.explain.endpoints import parse_port
-
     selected = None if port is None else parse_port(port)
     tables = [
         (family, reachability.reachability_table(cluster, family)) for family in reachability.pod_ip_families(cluster)
@@ -291,9 +274,6 @@ def diff(
 
     A FILE may be a directory, or `-` for standard input.
     """
-    from weave.npc.explain import allowed_requests, reachability
-    from weave.npc.policy.model import PolicyOrigin
-
     data = read_manifest_bytes(files)
     if kernel and origin != "host":
         refuse_oversized_files(data.values(), is_preview=True)
@@ -332,8 +312,6 @@ def diff(
 @with_output_options
 def status(as_json: bool) -> None:
     """Show the status of the policy controller, and warnings about policies."""
-    from weave.cli.policy.status import status_messages, status_without_npc
-
     try:
         report = query_npc(npc_socket_path(), "status")
     except NotRunning:

@@ -2,17 +2,23 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from weave.api.client import Client, NotRunning
+from weave.api.destinations import ServiceFrontend
 from weave.defaults import DEFAULT_NPC_SOCKET
 from weave.errors import RemoteError
 from weave.model.addresses import ip_address, ip_network
-
-if TYPE_CHECKING:
-    from weave.npc.policy.model import ClusterSnapshot, LocalNetworks
+from weave.model.bridge_services import bridge_services_from_json
+from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
+from weave.npc.policy.domain_backends import find_domain_frontends
+from weave.npc.policy.label_policies import LabelPolicyBuilder
+from weave.npc.policy.manifests import build_snapshot, parse_manifest
+from weave.npc.policy.model import ClusterSnapshot, HostDns, LocalNetworks, PolicyOrigin
+from weave.npc.policy.origins import add_network_policies
+from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 
 npc_option = click.option(
     "--npc-socket",
@@ -41,14 +47,6 @@ def query_npc(path: str, *arguments: str, **query: str) -> dict[str, object]:
 
 def fetch_cluster_snapshot(path: str) -> ClusterSnapshot:
     """Return the pods, namespaces and policies that the running controller has loaded."""
-    from weave.api.destinations import ServiceFrontend
-    from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
-    from weave.npc.policy.domain_backends import find_domain_frontends
-    from weave.npc.policy.manifests import build_snapshot, parse_manifest
-    from weave.npc.policy.model import HostDns, PolicyOrigin
-    from weave.npc.policy.origins import add_network_policies
-    from weave.npc.policy.unknown_labels import UnknownLabelRewriter
-
     state = query_npc(path, "state")
     manifests = state.get("manifests")
     domains = state.get("domains") or {}
@@ -82,8 +80,6 @@ def fetch_cluster_snapshot(path: str) -> ClusterSnapshot:
 
 
 def _parse_local_networks(state: Mapping[str, object]) -> LocalNetworks | None:
-    from weave.npc.policy.model import LocalNetworks
-
     networks = state.get("local_networks")  # earlier releases omit it
     if not isinstance(networks, dict):
         return None
@@ -92,9 +88,6 @@ def _parse_local_networks(state: Mapping[str, object]) -> LocalNetworks | None:
 
 def restore_containers(cluster: ClusterSnapshot, containers: dict[str, Any]) -> ClusterSnapshot:
     """Add what a Pod manifest cannot describe: each container's ID, its second namespace and its label policy."""
-    from weave.model.bridge_services import bridge_services_from_json
-    from weave.npc.policy.label_policies import LabelPolicyBuilder
-
     pods = {
         key: replace(
             pod,

@@ -5,16 +5,17 @@ import os
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from weave.cli.policy.manifests import STANDARD_INPUT, parse_manifest_file, read_manifest_bytes
 from weave.defaults import MANIFEST_SUFFIXES
 from weave.errors import LocalError
+from weave.kube.config import MAX_FILE_BYTES, ApiConfig, discover_config, parse_kubeconfig
+from weave.kube.resource import CILIUM_POLICIES, CLUSTER_NETWORK_POLICIES, NETWORK_POLICIES
+from weave.npc.policy.fields import ManifestError
+from weave.npc.policy.objects import DEFAULT_NAMESPACE
+from weave.npc.source.documents import decode_manifest_text, read_documents
+from weave.npc.source.files import FileContents, choose_policy_file
 from weave.system.text_files import read_file
-
-if TYPE_CHECKING:
-    from weave.kube.config import ApiConfig
-    from weave.npc.source.files import FileContents
 
 USER_KUBECONFIG = Path("~/.kube/config")
 NO_KUBECONFIG = (
@@ -27,9 +28,6 @@ def plan_policy_dir_writes(
     directory: Path, data: Mapping[Path, bytes], changes: Mapping[Path, FileContents]
 ) -> dict[str, bytes]:
     """Choose the file in the policy directory to which each manifest is copied; return `{absolute path: content}`."""
-    from weave.npc.policy.objects import DEFAULT_NAMESPACE
-    from weave.npc.source.files import choose_policy_file
-
     existing = {
         str(path.relative_to(directory)): frozenset(parse_manifest_file(path, content, DEFAULT_NAMESPACE).objects)
         for path, content in read_manifest_bytes([directory]).items()
@@ -64,8 +62,6 @@ def plan_policy_dir_writes(
 
 def serialise_kubernetes_policies(changes: Mapping[Path, FileContents]) -> dict[str, bytes]:
     """Serialise the policies as Kubernetes objects, keyed by their Kubernetes API paths."""
-    from weave.kube.resource import CILIUM_POLICIES, CLUSTER_NETWORK_POLICIES, NETWORK_POLICIES
-
     kinds = {
         (f"{kind.group}/{version}", kind.kind): replace(kind, version=version)
         for kind in (NETWORK_POLICIES, CLUSTER_NETWORK_POLICIES, *CILIUM_POLICIES)
@@ -95,8 +91,6 @@ def _set_namespace(manifest: Mapping[str, object], namespace: str) -> Mapping[st
 
 def load_kubernetes_credentials(kubeconfig: Path | None, data: Mapping[Path, bytes]) -> dict[str, str]:
     """Return the Kubernetes API address and the user's credentials, which the router needs to apply policies."""
-    from weave.kube.config import discover_config, parse_kubeconfig
-
     given = next(_parse_kubeconfigs(data.get(STANDARD_INPUT, b"")), None)
     if kubeconfig is None and given is not None:
         return _serialise_credentials(parse_kubeconfig(json.dumps(given), Path()))
@@ -109,9 +103,6 @@ def load_kubernetes_credentials(kubeconfig: Path | None, data: Mapping[Path, byt
 
 
 def _parse_kubeconfigs(data: bytes) -> Iterator[object]:
-    from weave.npc.policy.fields import ManifestError
-    from weave.npc.source.documents import decode_manifest_text, read_documents
-
     try:
         for document in read_documents(decode_manifest_text(data), is_json=False):
             if isinstance(document, Mapping) and document.get("kind") == "Config" and "clusters" in document:
@@ -125,8 +116,6 @@ def _serialise_credentials(config: ApiConfig) -> dict[str, str]:
 
     The result contains the bearer token itself, because the router may be unable to read the token file.
     """
-    from weave.kube.config import MAX_FILE_BYTES
-
     token = config.token
     try:
         if config.token_file is not None:

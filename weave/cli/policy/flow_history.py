@@ -1,17 +1,14 @@
 """Read the recorded flows that `weave policy` evaluates."""
 
 from collections import deque
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
+from weave.api.flows import FlowReport, FlowsReport, parse_duration
 from weave.cli.common import router_client
-from weave.model.addresses import ip_address, ip_network
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping, Sequence, Set
-
-    from weave.api.flows import FlowReport, FlowsReport
-    from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
+from weave.npc.endpoints import parse_router_endpoints
 
 MAX_QUERIES = 100
 """The maximum number of flow queries. If the flows do not fit into one response, the query is split by client subnet,
@@ -33,9 +30,6 @@ class CollectedFlowHistory:
 
 def read_flow_history(since: str) -> CollectedFlowHistory:
     """Fetch the recorded flows of all hosts from the local router."""
-    from weave.api.flows import parse_duration
-    from weave.npc.endpoints import parse_router_endpoints
-
     since_s = parse_duration(since)
     _, endpoints = parse_router_endpoints(router_client().request_json("GET", "endpoints"))
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}

@@ -4,11 +4,11 @@ import json
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import click
+import yaml
 
-from weave.api.policy_set import LOCAL_PREFIX
+from weave.api.policy_set import LOCAL_PREFIX, PolicyEditReport
 from weave.cli.common import detect_terminal, print_json, router_client, with_output_options
 from weave.cli.policy.controller import query_npc
 from weave.cli.policy.manifests import warn
@@ -25,10 +25,11 @@ from weave.cli.policy.network_set import (
     warn_of_wiped_hosts,
 )
 from weave.cli.policy.options import namespace_option, npc_socket_path
+from weave.cli.tables import UNLIMITED_SCREEN
 from weave.errors import LocalError, WeaveError
-
-if TYPE_CHECKING:
-    from weave.api.policy_set import PolicyEditReport
+from weave.npc.policy.label_policies import list_label_policies
+from weave.npc.policy.manifests import could_be_policy
+from weave.npc.source.store import read_object_key
 
 NETWORK = "network"
 LOCAL = "local"
@@ -62,8 +63,6 @@ class ListedPolicy:
 @with_output_options
 def list_policies(as_json: bool) -> None:
     """List the policies of the network, of this host's files, and of the containers' labels."""
-    from weave.cli.tables import UNLIMITED_SCREEN
-
     policies = [*_list_network_policies(), *_list_other_policies()]
     warn_of_wiped_hosts()
     if as_json:
@@ -155,8 +154,6 @@ def _decode_manifest(text: str) -> object:
 
 
 def _list_other_policies() -> list[ListedPolicy]:
-    from weave.npc.policy.label_policies import list_label_policies
-
     try:
         cluster = fetch_running_snapshot(npc_socket_path())
         files = list(_list_file_policies())
@@ -171,9 +168,6 @@ def _list_other_policies() -> list[ListedPolicy]:
 
 def _list_file_policies() -> Iterator[ListedPolicy]:
     """Yield the policies that `weave-npc` enforces from files. A rejected file's policies have no path and no time."""
-    from weave.npc.policy.manifests import could_be_policy
-    from weave.npc.source.store import read_object_key
-
     if not (status := fetch_npc_status(npc_socket_path())):
         return
     host = router_client().report()["Router"]["NickName"]
@@ -253,6 +247,4 @@ def _yaml_document(policy: ListedPolicy) -> Iterator[str]:
 
 
 def _yaml_lines(value: object) -> list[str]:
-    import yaml
-
     return str(yaml.safe_dump(value)).splitlines()

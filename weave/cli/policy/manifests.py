@@ -1,18 +1,36 @@
 """Read the manifests that `weave policy` evaluates, from a directory or from files."""
 
+import dataclasses
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
+from weave.api.client import Refused, Unreachable
+from weave.cli.common import router_client
 from weave.errors import LocalError
+from weave.npc.endpoints import (
+    parse_cluster_identity,
+    parse_host_network,
+    parse_joined_cluster_endpoints,
+    parse_mesh_hosts,
+    parse_router_endpoints,
+)
+from weave.npc.explain.replay import remove_policies, unresolved_domains
+from weave.npc.explain.unmatched import unmatchable_peer_warnings
+from weave.npc.placement import CompilerInputBuilder, PodSource, workload_key_of
+from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
+from weave.npc.policy.fields import ManifestError
+from weave.npc.policy.groups import collect_references
+from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
+from weave.npc.policy.matrix import replace_policies
+from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
+from weave.npc.policy.origins import add_network_policies, select_origins
+from weave.npc.source.dependencies import find_blocking_faults, find_duplicates
+from weave.npc.source.files import NEEDED_KINDS, FileContents, merge_file_contents, read_objects
+from weave.npc.source.tree import list_directory
 from weave.system.text_files import read_file
-
-if TYPE_CHECKING:
-    from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
-    from weave.npc.source.files import FileContents
 
 MAX_MANIFEST_BYTES = 64 << 20
 """Enough for `kubectl get -o yaml` of the pods and policies of a large cluster."""
@@ -44,8 +62,6 @@ def _has_cluster_label_selector(cluster: ClusterSnapshot) -> bool:
 
     The selectors that weave derives from Cilium's `fromRequires` field do not count.
     """
-    from weave.npc.policy.groups import collect_references
-
     return any(
         peer.cluster_selector.requirements or not peer.is_in_deny_rule
         for peer in collect_references([cluster]).multi_cluster_peers
@@ -54,8 +70,6 @@ def _has_cluster_label_selector(cluster: ClusterSnapshot) -> bool:
 
 def warn_of_unmatched_selectors(cluster: ClusterSnapshot) -> None:
     """Warn on standard error about each node, service or CIDR selector that matches nothing, in all policy rules."""
-    from weave.npc.explain.unmatched import unmatchable_peer_warnings
-
     for name, message in unmatchable_peer_warnings(cluster):
         warn(f"{name}: {message}")
 
@@ -69,10 +83,6 @@ def load_snapshot_from_files(paths: Sequence[Path], namespace: str) -> ClusterSn
 
 def manifests_to_snapshot(files: Mapping[Path, FileContents]) -> ClusterSnapshot:
     """Build the cluster state from parsed manifests; print warnings on standard error."""
-    from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
-    from weave.npc.source.dependencies import find_blocking_faults, find_duplicates
-    from weave.npc.source.files import NEEDED_KINDS, merge_file_contents
-
     by_name = {str(path): contents for path, contents in files.items()}
     merged = merge_file_contents(by_name)
     refused = [fault for identity, fault in merged.faults.items() if identity.kind in NEEDED_KINDS]
@@ -98,12 +108,6 @@ def _merge_policy_change(
 
     Both results include the pods and namespaces that the manifests in `change` define.
     """
-    import dataclasses
-
-    from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
-    from weave.npc.policy.model import PolicyOrigin
-    from weave.npc.policy.origins import add_network_policies, select_origins
-
     for name, namespace in change.namespaces.items():
         known = cluster.namespaces.get(name)
         if known is not None and len(namespace.labels) > 1 and known.labels != namespace.labels:
@@ -131,9 +135,6 @@ def _merge_policy_change(
 
 
 def _default_origin(cluster: ClusterSnapshot) -> PolicyOrigin:
-    from weave.npc.policy.model import PolicyOrigin
-    from weave.npc.policy.origins import select_origins
-
     network = select_origins(cluster, [PolicyOrigin.NETWORK])
     return PolicyOrigin.NETWORK if network.policies or network.cluster_policies else PolicyOrigin.HOST
 
@@ -147,8 +148,6 @@ def preview_change_from_snapshot(
 
     Print a warning for each node, service or CIDR selector in `change` that matches nothing.
     """
-    from weave.npc.policy.matrix import replace_policies
-
     before, desired = _merge_policy_change(cluster, change, origin or _default_origin(cluster), replace=replace)
     warn_of_unmatched_selectors(replace_policies(before, change))
     return before, replace_policies(before, desired)
@@ -167,8 +166,6 @@ def preview_change_from_files(
 
     Only the policies change: both results have the same pods.
     """
-    from weave.npc.explain.replay import remove_policies, unresolved_domains
-
     change = load_snapshot_from_files(files, namespace)
     if files and not replace and not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
@@ -188,8 +185,6 @@ def warn(message: str) -> None:
 
 
 def _list_manifest_files(paths: Iterable[Path]) -> Iterable[Path]:
-    from weave.npc.source.tree import list_directory
-
     for path in paths:
         if path.is_dir():
             listing = list_directory(path)
@@ -202,8 +197,6 @@ def _list_manifest_files(paths: Iterable[Path]) -> Iterable[Path]:
 
 def require_complete_input(paths: Sequence[Path], files: Mapping[Path, FileContents]) -> None:
     """Raise `LocalError` if policies may be missing from the input, which `--replace` would take for deleted."""
-    from weave.npc.source.tree import list_directory
-
     unusable = [path / name for path in paths if path.is_dir() for name in list_directory(path).unreadable_directories]
     unusable += [path for path, contents in files.items() if contents.is_empty]
     if unusable:
@@ -235,9 +228,6 @@ def parse_manifest_file(path: Path, data: bytes, namespace: str) -> FileContents
 
     Raise `LocalError` if a part of the file cannot be parsed and might be a policy.
     """
-    from weave.npc.policy.fields import ManifestError
-    from weave.npc.source.files import read_objects
-
     try:
         return read_objects(data, is_json=path.suffix.lower() == ".json", namespace=namespace)
     except ManifestError as exc:
@@ -250,9 +240,6 @@ def _add_containers_as_pods(cluster: ClusterSnapshot) -> ClusterSnapshot:
     The result also includes the endpoints of joined clusters. If no container is running, or if `cluster` has a pod
     that is not a running container, return `cluster` unchanged.
     """
-    from weave.npc.endpoints import parse_router_endpoints
-    from weave.npc.placement import workload_key_of
-
     response = _fetch_endpoints(is_needed=not cluster.pods)
     endpoints = [] if response is None else parse_router_endpoints(response)[1]
     containers = [endpoint for endpoint in endpoints if not endpoint.is_host_interface]
@@ -266,17 +253,6 @@ def _add_containers_as_pods(cluster: ClusterSnapshot) -> ClusterSnapshot:
 
 def place_containers(cluster: ClusterSnapshot, response: object) -> ClusterSnapshot:
     """Return the cluster with the containers and hosts in the router's response to `GET /endpoints`."""
-    import dataclasses
-
-    from weave.npc.endpoints import (
-        parse_cluster_identity,
-        parse_host_network,
-        parse_joined_cluster_endpoints,
-        parse_mesh_hosts,
-        parse_router_endpoints,
-    )
-    from weave.npc.placement import CompilerInputBuilder, PodSource
-
     endpoints = parse_router_endpoints(response)[1]
     builder = CompilerInputBuilder(PodSource.CONTAINERS)
     placed = builder.build(cluster, endpoints, parse_mesh_hosts(response).hosts, parse_host_network(response)).cluster
@@ -292,9 +268,6 @@ def _fetch_endpoints(*, is_needed: bool) -> object:
 
     If the request fails, raise `LocalError` if `is_needed` is true, and otherwise return None.
     """
-    from weave.api.client import Refused, Unreachable
-    from weave.cli.common import router_client
-
     try:
         return router_client().request_json("GET", "endpoints")
     except (Refused, Unreachable) as exc:

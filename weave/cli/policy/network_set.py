@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
@@ -20,15 +20,23 @@ from weave.api.policy_set import (
     PolicySetReport,
     check_set_size,
 )
+from weave.api.text.formatting import abbreviate_list
 from weave.cli.common import router_client
 from weave.cli.policy.controller import fetch_cluster_snapshot, query_npc
 from weave.cli.policy.manifests import parse_manifest_file, place_containers, read_manifest_bytes, warn
 from weave.defaults import DEFAULT_POLICY_DIR, DEFAULT_SOCKET
 from weave.errors import EnvironmentFailure, LocalError
-
-if TYPE_CHECKING:
-    from weave.npc.policy.model import ClusterSnapshot
-    from weave.npc.source.files import FileContents
+from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
+from weave.npc.policy.manifests import build_snapshot
+from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.matrix import replace_policies
+from weave.npc.policy.model import ClusterSnapshot, Direction, PolicyOrigin
+from weave.npc.policy.objects import DEFAULT_NAMESPACE
+from weave.npc.policy.origins import OriginMerger
+from weave.npc.source.dependencies import find_duplicates
+from weave.npc.source.files import FileContents, ParsedManifest, merge_file_contents
+from weave.npc.source.network_set import SET_KINDS, encode_object, parse_object
+from weave.npc.source.tree import list_directory
 
 MAX_LISTED_HOSTS = 10
 MAX_DEFINITIONS = 2 * MAX_OBJECTS
@@ -80,11 +88,6 @@ def warn_of_wiped_hosts() -> None:
 
 def fetch_running_snapshot(npc_socket: str) -> ClusterSnapshot:
     """Return the pods and policies in force: from `weave-npc`, or from the router on a host that needs none."""
-    from weave.npc.policy.manifests import build_snapshot
-    from weave.npc.policy.model import ClusterSnapshot
-    from weave.npc.policy.origins import OriginMerger
-    from weave.npc.source.network_set import parse_object
-
     try:
         return fetch_cluster_snapshot(npc_socket)
     except NotRunning:
@@ -111,9 +114,6 @@ def find_policy_directory(npc_status: Mapping[str, object]) -> Path | None:
 
 def read_policy_files(directory: Path | None) -> Iterator[tuple[Path, FileContents]]:
     """Yield the files of a policy directory that can be parsed. `weave policy status` reports the others."""
-    from weave.npc.policy.objects import DEFAULT_NAMESPACE
-    from weave.npc.source.tree import list_directory
-
     if directory is None or not os.path.isdir(directory):
         return
     for path in (directory / name for name in list_directory(directory).manifests):
@@ -127,7 +127,7 @@ class SetChange:
 
     objects: Mapping[str, str | None]
     """The new objects of the set, by name; None removes an object or a local policy."""
-    replaced_files: Mapping[Path, FileContents]
+    replaced_files: Mapping[Path, "FileContents"]  # noqa: UP037 - or the dataclass would import the policy model
     """The files of this host that define nothing but these objects. They would keep restricting the traffic."""
 
 
@@ -156,9 +156,6 @@ def plan_set_change(
     Return None if the change edits a file whose allow rules add up with those of other files. Moving only that file to
     the set would deny the traffic that either of them allows.
     """
-    from weave.npc.source.files import merge_file_contents
-    from weave.npc.source.network_set import SET_KINDS, encode_object
-
     objects = merge_file_contents({str(path): contents for path, contents in changes.items()}).objects
     if skipped := sorted({key.kind for key in objects} - SET_KINDS):
         warn(f"the network stores only policies and namespaces, so these kinds are skipped: {', '.join(skipped)}")
@@ -191,9 +188,6 @@ def plan_set_change(
 
 def remove_file_policies(cluster: ClusterSnapshot, files: Mapping[Path, FileContents]) -> ClusterSnapshot:
     """Return the cluster without the policies that these files of this host define."""
-    from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
-    from weave.npc.policy.model import PolicyOrigin
-
     removed = _build_snapshot(files)
     names = {original_cilium_policy_name(str(name)) for name in (*removed.policies, *removed.cluster_policies)}
     return remove_translated_policies(cluster, names, PolicyOrigin.HOST)
@@ -201,10 +195,6 @@ def remove_file_policies(cluster: ClusterSnapshot, files: Mapping[Path, FileCont
 
 def _list_file_policies_on_same_pods(cluster: ClusterSnapshot, changes: Mapping[Path, FileContents]) -> list[str]:
     """Return the policies of this host's files that select a pod in the same direction as the new policies do."""
-    from weave.npc.policy.matching import PolicyIndex
-    from weave.npc.policy.matrix import replace_policies
-    from weave.npc.policy.model import Direction, PolicyOrigin
-
     current, new = PolicyIndex(cluster), PolicyIndex(replace_policies(cluster, _build_snapshot(changes)))
     return sorted(
         {
@@ -219,17 +209,11 @@ def _list_file_policies_on_same_pods(cluster: ClusterSnapshot, changes: Mapping[
 
 
 def _build_snapshot(files: Mapping[Path, FileContents]) -> ClusterSnapshot:
-    from weave.npc.policy.manifests import build_snapshot
-
     return build_snapshot([parsed.value for contents in files.values() for parsed in contents.objects.values()])
 
 
 def _refuse_name_collisions(changes: Mapping[Path, FileContents], others: Mapping[str, str]) -> None:
     """Raise `LocalError` if objects of different kinds are translated to policies with the same name."""
-    from weave.npc.source.dependencies import find_duplicates
-    from weave.npc.source.files import FileContents, ParsedManifest
-    from weave.npc.source.network_set import parse_object
-
     kept = [parse_object(name, text) for name, text in others.items()]
     network = FileContents({old.key: ParsedManifest(old.raw_manifest, old.value) for old in kept if old.value})
     if conflicts := find_duplicates(
@@ -245,8 +229,6 @@ def fetch_enforcement(router: Client) -> EnforcementReport:
 
 def print_enforcement(report: EnforcementReport) -> None:
     """Print the hosts that enforce the set, and warn about the other hosts."""
-    from weave.api.text.formatting import abbreviate_list
-
     if enforcing := _host_names(report, EnforcementState.ENFORCED):
         click.echo(f"version {report['Version']} is enforced on {abbreviate_list(enforcing, MAX_LISTED_HOSTS)}")
     for state, message in _NOT_ENFORCED.items():

@@ -3,16 +3,13 @@
 from collections.abc import Callable
 from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from weave.api.client import NotRunning
 from weave.cli.policy.manifests import load_snapshot_from_directory
 from weave.cli.policy.network_set import fetch_running_snapshot
-
-if TYPE_CHECKING:
-    from weave.npc.policy.model import ClusterSnapshot
+from weave.npc.policy.model import ClusterSnapshot
 
 DEFAULT_NAMESPACE = "default"
 namespace_option = click.option(

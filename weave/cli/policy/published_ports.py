@@ -1,26 +1,21 @@
 """Resolve a published port to the connections that network policy evaluates."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from weave.api.client import Refused, Unreachable
+from weave.cli.diagnosis.trace import DEFAULT_PORT, request_path_diagnosis
 from weave.cli.policy.manifests import warn
 from weave.cli.policy.network_set import fetch_npc_status
 from weave.cli.policy.options import npc_socket_path
 from weave.model.addresses import ip_address, is_address, parse_address
-
-if TYPE_CHECKING:
-    from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.explain.endpoints import parse_port
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 
 
 def resolve_published_port(
     policies: PolicyIndex, source: str, destination: str, port: str | None
 ) -> Sequence[PodConnection]:
     """Return the connections to a port that this host publishes for a container; none for any other destination."""
-    from weave.cli.diagnosis.trace import DEFAULT_PORT, request_path_diagnosis
-    from weave.npc.explain.endpoints import parse_port
-    from weave.npc.policy.matching import ConnectionEndpoint, PodConnection
-
     if not is_address(destination):
         return []
     address = parse_address(destination)

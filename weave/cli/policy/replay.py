@@ -2,20 +2,25 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
+from weave.api.flows import FlowReport, matches_client_or_server
+from weave.api.text.formatting import format_port
 from weave.cli import completion
 from weave.cli.common import detect_terminal, format_ports_for_output, print_json, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
+from weave.cli.policy.flow_history import read_flow_history
+from weave.cli.policy.labels import print_suggested_labels
 from weave.cli.policy.manifests import preview_change_from_files, warn
 from weave.cli.policy.options import origin_option, since_option, with_cluster_snapshot
 from weave.errors import LocalError
-
-if TYPE_CHECKING:
-    from weave.api.flows import FlowReport
-    from weave.npc.policy.model import ClusterSnapshot
+from weave.npc.explain import replay as replaying
+from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
+from weave.npc.explain.suggestion import select_flows_to_allow
+from weave.npc.explain.suggestion import suggest_policies as suggested
+from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
+from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
 
 
 @click.command(
@@ -51,11 +56,6 @@ def dry_run_policy_change(
     The command replays the flows that all reachable hosts have recorded, and changes nothing. The exit status is 1 if
     any recorded connection would be denied. A FILE may be a directory, or `-` for standard input.
     """
-    from weave.cli.policy.flow_history import read_flow_history
-    from weave.npc.explain import replay as replaying
-    from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
-    from weave.npc.policy.model import PolicyOrigin
-
     if not files and not remove:
         raise click.UsageError("nothing to test: specify policy files, or a policy to --remove")
     before, after = preview_change_from_files(
@@ -132,18 +132,10 @@ def suggest(
     With --labels, each Docker or Podman workload gets a label for its outbound connections, to paste into its Compose
     file. The command edits no file.
     """
-    from weave.api.flows import matches_client_or_server
-    from weave.cli.policy.flow_history import read_flow_history
-    from weave.npc.explain.suggestion import select_flows_to_allow
-    from weave.npc.explain.suggestion import suggest_policies as suggested
-    from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
-
     record = read_flow_history(since)
     for gap in record.missing_flow_warnings:
         warn(gap)
     if as_labels:
-        from weave.cli.policy.labels import print_suggested_labels
-
         print_suggested_labels(cluster, record, word, namespace, allow=allow, deny=deny, since=since, as_json=as_json)
         return
     denied = expand_services_to_backends(deny)
@@ -174,8 +166,6 @@ def suggest(
 
 
 def _name_flows(flows: Sequence[FlowReport]) -> list[str]:
-    from weave.api.text.formatting import format_port
-
     names = (
         f"{flow['From']['Name']} → {flow['To']['Name']} {format_port(flow['Protocol'], flow['Port'])}" for flow in flows
     )

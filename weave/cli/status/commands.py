@@ -4,13 +4,17 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from weave import __version__
 from weave.api.client import Client, NotRunning, decode_json, refusal_in
+from weave.api.http1 import HttpResponse
+from weave.api.report import Report
 from weave.api.text.ids import short_id
+from weave.api.text.names import diagnose_name
+from weave.api.workloads import find_endpoints_by_name
 from weave.cli import completion
 from weave.cli.common import (
     ChoiceWithSuggestions,
@@ -23,12 +27,11 @@ from weave.cli.common import (
 )
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.diagnosis.liveness import require_router_not_suspended
+from weave.cli.status.containers import build_container_rows, render_all_containers, render_containers
+from weave.cli.status.pages import render_page
 from weave.cli.tables import UNLIMITED_SCREEN, Terminal
+from weave.cli.watch import watch_page
 from weave.errors import LocalError
-
-if TYPE_CHECKING:
-    from weave.api.http1 import HttpResponse
-    from weave.api.report import Report
 
 PARTS = ("targets", "connections", "peers", "dns", "ipam", "endpoints", "links", "routes", "services")
 EXPOSE = "weave:expose"
@@ -61,8 +64,6 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
 
 
 def _watch_status(part: str | None) -> None:
-    from weave.cli.watch import watch_page
-
     words = ["status", part] if part else ["status"]
     router = router_client()
     screen = detect_terminal()
@@ -98,16 +99,12 @@ def print_status(part: str | None, *, as_json: bool) -> None:
 
 def _render_terminal_page(router: Client, page_name: str | None, screen: Terminal) -> str:
     """Render a `weave status` page for a terminal; raise the router's error if the page does not exist."""
-    from weave.cli.status.pages import render_page
-
     if page_name is not None:
         _response_to_text(router.request("GET", "status", page_name))
     return render_page(router.report(), page_name, screen)
 
 
 def _explain_dns_name(name: str, *, as_json: bool) -> None:
-    from weave.api.text.names import diagnose_name
-
     router = router_client()
     response = router.request("GET", "lookup", name)
     diagnosis = diagnose_name(router.report(), name, response.text.split() if response.status == 200 else ())
@@ -214,8 +211,6 @@ def ps(containers: Sequence[str], all_hosts: bool, as_json: bool) -> None:
     if as_json:
         print_json(selected)
     elif screen is not None:
-        from weave.cli.status.containers import render_containers
-
         click.echo(
             "\n".join(render_containers(selected, state, fetch_api_list_or_empty("networks"), screen)),
             color=screen.supports_colour,
@@ -233,8 +228,6 @@ def _find_container_interfaces(
     rows: Sequence[Mapping[str, object]], argument: str, state: Report
 ) -> list[Mapping[str, object]]:
     """Return the local interfaces of the containers that an ID, a name of the web UI or a runtime's name refers to."""
-    from weave.api.workloads import find_endpoints_by_name
-
     if by_id := [row for row in rows if _matches_container_id(row, argument)]:
         return by_id
     named = {endpoint["ContainerID"] for endpoint in find_endpoints_by_name(state, argument) if endpoint["Local"]}
@@ -243,8 +236,6 @@ def _find_container_interfaces(
 
 
 def _print_all_containers(arguments: Sequence[str], *, as_json: bool) -> None:
-    from weave.cli.status.containers import build_container_rows, render_all_containers
-
     rows = build_container_rows(router_client().report(), arguments)
     if as_json:
         print_json(rows)

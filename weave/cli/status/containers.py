@@ -1,18 +1,16 @@
 """The tables of `weave ps`. No I/O."""
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, TypedDict
 
+from weave.api.networks import NetworkReport
 from weave.api.presence import hosts_carrying_traffic
+from weave.api.report import Report
 from weave.api.text.ids import short_id
 from weave.api.workloads import endpoints_with_workloads, find_endpoints_by_name
 from weave.cli.tables import CUT, Cell, Terminal
 from weave.errors import LocalError
 from weave.model.addresses import ip_interface
-
-if TYPE_CHECKING:
-    from weave.api.networks import NetworkReport
-    from weave.api.report import Report
 
 HEADINGS = ("CONTAINER", "NAMES", "NETWORK", "INTERFACE", "MAC", "ADDRESSES")
 

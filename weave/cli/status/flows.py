@@ -1,10 +1,22 @@
 """`weave flows`: list the recorded connections of all hosts."""
 
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
+from weave.api.flows import FlowsReport, parse_duration
+from weave.api.text.completion import endpoint_names, is_known_endpoint
+from weave.api.text.flows import render_flows
+from weave.api.workloads import (
+    endpoint_ips,
+    find_endpoints_by_name,
+    group_flows_by_workload,
+    is_query_to_weave_dns,
+    name_flow_containers,
+    workloads_by_address,
+)
 from weave.cli import completion
 from weave.cli.common import (
     detect_terminal,
@@ -16,11 +28,7 @@ from weave.cli.common import (
 )
 from weave.cli.watch import watch_page
 from weave.errors import LocalError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from weave.api.flows import FlowsReport
+from weave.model.domain_names import is_host_name
 
 
 @click.command(epilog="Example: weave flows --to db --since 1h")
@@ -67,10 +75,6 @@ def flows(
     is listed by the names that the Docker container has resolved to its IP. A terminal hides the queries to weave DNS,
     unless you pass --port or --to.
     """
-    from weave.api.flows import parse_duration
-    from weave.api.text.flows import render_flows
-    from weave.model.domain_names import is_host_name
-
     if is_watching and as_json:
         raise click.UsageError("--watch cannot be combined with JSON output")
     given = {
@@ -100,8 +104,6 @@ def flows(
 
 def _fetch_flows(query: dict[str, str], *, hides_weave_dns: bool) -> FlowsReport:
     """Fetch the flows that match a query. The router does not know workloads, so this function filters by them."""
-    from weave.api.workloads import is_query_to_weave_dns
-
     addresses = {name: _workload_addresses(value) for name, value in query.items() if name in ("from", "to")}
     router_query = {name: value for name, value in query.items() if not addresses.get(name)}
     report = cast("FlowsReport", router_client().request_json("GET", "flows", query=router_query))
@@ -119,26 +121,17 @@ def _fetch_flows(query: dict[str, str], *, hides_weave_dns: bool) -> FlowsReport
 
 def _workload_addresses(name: str) -> set[str]:
     """Return the IPs of the workload `name`; empty if there is none, or if the router can resolve the name."""
-    from weave.api.text.completion import is_known_endpoint
-    from weave.api.workloads import endpoint_ips, find_endpoints_by_name
-
     report = router_client().report()
     endpoints = [] if is_known_endpoint(name, report) else find_endpoints_by_name(report, name)
     return {address for endpoint in endpoints for address in endpoint_ips(endpoint)}
 
 
 def _render_by_container(flows_report: FlowsReport) -> str:
-    from weave.api.text.flows import render_flows
-    from weave.api.workloads import name_flow_containers
-
     return render_flows(name_flow_containers(flows_report))
 
 
 def _render_by_workload(flows_report: FlowsReport) -> str:
     """Render flows with one row for each pair of workloads, port and verdict."""
-    from weave.api.text.flows import render_flows
-    from weave.api.workloads import group_flows_by_workload, workloads_by_address
-
     grouped = group_flows_by_workload(flows_report, workloads_by_address(router_client().report()))
     if len(grouped["Flows"]) == len(flows_report["Flows"]):
         return render_flows(grouped)
@@ -148,8 +141,6 @@ def _render_by_workload(flows_report: FlowsReport) -> str:
 
 def _require_known_endpoints(arguments: Sequence[str]) -> None:
     """Raise `LocalError` if a filter matches no known endpoint, because the filter is probably mistyped."""
-    from weave.api.text.completion import endpoint_names, is_known_endpoint
-
     report = router_client().report()
     for word in arguments:
         if not is_known_endpoint(word, report) and not _workload_addresses(word):
