@@ -216,11 +216,6 @@ def add_fwmark_rule(
     )
 
 
-def delete_fwmark_rule(version: int, priority: int, table: int, *, mark: int, mask: int, iif: str) -> Message:
-    """Delete the first rule with this mark, whatever its source. Fail with ENOENT if there is none."""
-    return Message(nl.RTM_DELRULE, 0, add_fwmark_rule(version, priority, table, mark=mark, mask=mask, iif=iif).body)
-
-
 def add_udp_port_rule(version: int, priority: int, table: int, port: int) -> Message:
     """Add the rule `iif lo ipproto udp dport PORT lookup TABLE`. Fail with EEXIST if the rule exists."""
     return Message(

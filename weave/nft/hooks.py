@@ -69,7 +69,6 @@ VIP_SNAT = TableName("inet", "weave_outside_nat")
 VIP_RETURN_PATH = TableName("bridge", "weave_outside")
 HOST_PORTS = TableName("inet", "weave_host_ports")
 REPLY_SOURCE = TableName("inet", "weave_reply_source", TableOwner.CONTAINER)
-FORMER_REPLY_SOURCE = TableName("inet", "weave_replies", TableOwner.CONTAINER)
 PRIMARY_IP = TableName("inet", "weave_primary", TableOwner.CONTAINER)
 UPLINKS = TableName("inet", "weave_uplinks")
 RELAYS = {4: TableName("ip", "weave_relay"), 6: TableName("ip6", "weave_relay")}
@@ -96,7 +95,6 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(PORTS, "guard", -300),
         BaseChain(EGRESS_REDIRECT, "redirect_egress", -290),
         BaseChain(VIP_RETURN_PATH, "redirect_replies", -280),
-        BaseChain(BRIDGED_ISOLATION, "validate_mark", -270),
         BaseChain(EGRESS_REDIRECT, "redirect_dnat", 10),  # after br_netfilter, which does DNAT at priority 0
     ),
     "bridge input": (BaseChain(FLOWS, "input", 100),),

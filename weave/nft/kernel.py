@@ -38,8 +38,8 @@ from weave.nft.table import (
     SetUpdateMethod,
     Table,
     TableSchema,
-    elements_to_copy,
     listing_has_desired_elements,
+    parse_elements,
 )
 
 BATCH_S = 0.05
@@ -229,12 +229,12 @@ class Nftables:
                 raise
         return [element for body in bodies for element in read_map_elements(body)]
 
-    async def elements(self, table: TableName, nft_set: NftSet, name: str) -> list[str]:
-        """Return the elements of the kernel's set or map `name`, in nft's syntax. `nft_set` is its definition."""
-        if not self.element_keys(table, name):
+    async def elements(self, table: TableName, nft_set: NftSet) -> list[str]:
+        """Return the elements that a set or map has in the kernel, in nft's syntax."""
+        if not self.element_keys(table, nft_set.name):
             return []
-        listing = await nft.run_nft_list([nft_set.nft_keyword, table.family, table.name, name], self.namespace)
-        return elements_to_copy(listing, nft_set)
+        arguments = [nft_set.nft_keyword, table.family, table.name, nft_set.name]
+        return parse_elements(await nft.run_nft_list(arguments, self.namespace))
 
     @contextmanager
     def _ignore_notification_overflow(self) -> Iterator[None]:

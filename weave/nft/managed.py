@@ -295,13 +295,13 @@ class ManagedTable:
         """Return the commands that delete and recreate a table, and restore the elements of its dynamic sets."""
         text = table_replacement_script(table)
         actual = self.nft_client.table_schema(table.name)
-        for nft_set, source in existing_dynamic_sets(table, actual) if actual else ():
+        for nft_set in existing_dynamic_sets(table, actual) if actual else ():
             try:
-                elements = await self.nft_client.elements(table.name, nft_set, source)
+                elements = await self.nft_client.elements(table.name, nft_set)
             except EnvironmentFailure as exc:
                 log.warning(
                     "cannot preserve the connection state in an nftables set; open connections may be reset",
-                    extra=fields(table=table.name, set=source, reason=exc),
+                    extra=fields(table=table.name, set=nft_set.name, reason=exc),
                 )
             else:
                 text += element_command("add", table.name, nft_set.name, elements)

@@ -11,9 +11,10 @@ A VXLAN packet and its inner frame inherit each other's mark. A bridged frame ke
 HTTP proxy's rules read the mark there, and the flow cache must not cache a marked frame. A veth pair clears the mark.
 """
 
-from weave.nft.hooks import BRIDGED_ISOLATION, GUARD, PORTS, TUNNELS
+from weave.nft.hooks import GUARD, PORTS, TUNNELS
 from weave.nft.marks import (
     ALL_BITS,
+    CLEAR_PACKET_BITS,
     FROM_EXTERNAL,
     FROM_HOST,
     FROM_PROXY,
@@ -24,7 +25,6 @@ from weave.nft.marks import (
     VALID,
     VALID_BIT,
     VIA_EGRESS_IP,
-    clear_packet_bits,
 )
 from weave.nft.table import Chain, base_chain, commented_rule
 
@@ -39,7 +39,7 @@ def ip_boundary_chains(bridge: str, vxlan_port: int) -> list[Chain]:
     vxlan = f"th dport {vxlan_port} meta l4proto 17"
     from_bridge = f'iifname "{bridge}"'
     skip_unmarked = f"{VALID.mismatch()} accept"
-    clear = clear_packet_bits()
+    clear = CLEAR_PACKET_BITS
     rules = {
         "save_mark": [
             skip_unmarked,
@@ -74,16 +74,3 @@ def ip_boundary_chains(bridge: str, vxlan_port: int) -> list[Chain]:
 def tunnel_boundary_chain() -> Chain:
     """Return the chain that keeps a foreign mark from selecting the route or the SNAT of a VXLAN packet."""
     return base_chain(PORTS, "unmark_tunnel", [f"meta oifgroup {TUNNELS} meta mark set meta mark & {PACKET_BITS:#x}"])
-
-
-def older_tables_chain(port_prefix: str) -> Chain:
-    """Return the chain that sets `VALID` for the VIP tables of an older release, until the router has replaced them."""
-    return base_chain(
-        BRIDGED_ISOLATION,
-        "validate_mark",
-        [
-            "meta mark 0 accept",
-            f'meta iifgroup != {TUNNELS} iifname != "{port_prefix}*" accept',
-            *(f"{flag.match_at_port()} {VALID.set()}" for flag in (FROM_EXTERNAL, VIA_EGRESS_IP)),
-        ],
-    )

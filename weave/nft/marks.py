@@ -25,9 +25,9 @@ PACKET_BITS = 0xFF001F00
 """The bits that weave uses in a packet mark that has `VALID_BIT`."""
 FOREIGN_BITS = {"Tailscale": 0xFF0000, "kube-proxy": 0xC000, "netavark and portmap": 0x2000}
 """The bits that other programs read with a mask."""
+CLEAR_PACKET_BITS = f"meta mark set meta mark & {ALL_BITS ^ PACKET_BITS:#x}"
+"""The nft statement that clears all of weave's bits of the packet mark."""
 _VALUE_FIELD = 0x1F000000
-_UNUSED_CONNTRACK_BITS = 0x80F6E600
-"""Bits that no release has set alongside a `former_bit`. Such a bit identifies another program's whole mark."""
 
 Chains = Mapping[TableName, tuple[str, ...]]
 """Base chains by table. A base chain stands for the chains that it calls."""
@@ -86,31 +86,19 @@ class PacketMark(Mark):
 
     kind = "packet"
     expression = "meta mark"
-    former_rule_mask: int | None = None
-    """The mask in the ip rules of older releases."""
 
     @property
     def bits(self) -> int:
         """Return the mask without `VALID_BIT`."""
         return self.mask & ~VALID_BIT
 
-    def match_at_port(self) -> str:
-        """Return the match for a frame that enters the bridge. An older weave-npc does not set `VALID_BIT`."""
-        return f"meta mark & {self.bits:#x} == {self.bits:#x}"
-
     def clear(self) -> str:
         """Return the nft statement that clears the mark."""
         return f"meta mark set meta mark & {ALL_BITS ^ self.bits:#x}"
 
-    def claim_rules(self, match: str, value: int | None = None, *, keep: int = 0, then: str = "") -> list[str]:
-        """Return the rules that set the mark in a packet that may have a foreign mark, and `then` run a statement.
-
-        `keep` has the bits that an older router or weave-npc may have set in this packet without `VALID_BIT`.
-        """
-        return [
-            f"{match} {VALID.mismatch()} {clear_packet_bits(keep)}".strip(),
-            f"{match} {self.set(value)} {then}".strip(),
-        ]
+    def claim_rules(self, match: str, value: int | None = None, *, then: str = "") -> list[str]:
+        """Return the rules that set the mark in a packet that may have a foreign mark, and `then` run a statement."""
+        return [f"{match} {VALID.mismatch()} {CLEAR_PACKET_BITS}".strip(), f"{match} {self.set(value)} {then}".strip()]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -119,27 +107,12 @@ class ConntrackMark(Mark):
 
     kind = "conntrack"
     expression = "ct mark"
-    former_bit: int = 0
-    """The bit that the mark has in connections that an older release has opened."""
-
-    def upgrade_rule(self, match: str) -> str:
-        """Return the rule that replaces `former_bit` with the mark in the matching connections."""
-        return (
-            f"ct mark & {_UNUSED_CONNTRACK_BITS | self.former_bit:#x} == {self.former_bit:#x} {match} "
-            f"ct mark set ct mark & {ALL_BITS ^ self.former_bit:#x} | {self.value:#x}"
-        )
-
-
-def clear_packet_bits(keep: int = 0) -> str:
-    """Return the nft statement that clears all of weave's bits of the packet mark, except `keep`."""
-    return f"meta mark set meta mark & {ALL_BITS ^ PACKET_BITS | keep:#x}"
 
 
 VALID = PacketMark(
     "VALID",
     VALID_BIT,
     "weave has set or cleared all of its bits; part of every masked mark, which is cleared with it",
-    set_by={hooks.BRIDGED_ISOLATION: ("validate_mark",)},
     read_by={
         hooks.STEERING: ("leaving", "leaving_foreign", "entering"),
         hooks.GUARD: ("save_mark", "restore_mark", "unmark_input", "unmark_output", "unmark_postrouting"),
@@ -197,7 +170,7 @@ FROM_EXTERNAL = PacketMark(
     set_by={hooks.VIP_RETURN_PATH: ("redirect_replies",), hooks.GUARD: ("restore_mark",)},
     read_by={
         hooks.VIP_RETURN_PATH: ("redirect_replies",),
-        hooks.BRIDGED_ISOLATION: ("validate_mark", "forward"),
+        hooks.BRIDGED_ISOLATION: ("forward",),
         hooks.GUARD: ("save_mark",),
         hooks.EGRESS: ("set_zone",),
         hooks.VIP_SNAT: ("set_zone", "snat_postrouting"),
@@ -206,7 +179,6 @@ FROM_EXTERNAL = PacketMark(
     },
     cleared_by={hooks.VIP_RETURN_PATH: ("redirect_replies",)},
     other_users="ip rules for reverse path filters",
-    former_rule_mask=0x400,
 )
 FROM_PROXY = PacketMark(
     "FROM_PROXY",
@@ -238,13 +210,12 @@ VIA_EGRESS_IP = PacketMark(
         hooks.EGRESS_REROUTE: ("mark_outbound",),
     },
     read_by={
-        hooks.BRIDGED_ISOLATION: ("validate_mark", "forward"),
+        hooks.BRIDGED_ISOLATION: ("forward",),
         hooks.EGRESS_REDIRECT: ("redirect_dnat",),
         hooks.GUARD: ("save_mark",),
         hooks.EGRESS: ("set_zone", "learn_dnat", "mark_outbound", "snat_egress", "check_source"),
     },
     other_users="ip rules for reverse path filters, and in egress clients",
-    former_rule_mask=0x1000,
 )
 UPLINK = PacketMark(
     "UPLINK",
@@ -256,7 +227,6 @@ UPLINK = PacketMark(
     other_users="ip rules of the uplinks",
     field_mask=_VALUE_FIELD,
     count=MAX_UPLINKS,
-    former_rule_mask=0x0F000000,
 )
 MASQUERADED = PacketMark(
     "MASQUERADED",
@@ -279,7 +249,6 @@ SOURCE_ROUTE = PacketMark(
     other_users="ip rules of the egress IPs",
     field_mask=_VALUE_FIELD,
     count=15,
-    former_rule_mask=0x00F00000,
 )
 INBOUND_REPLY = PacketMark(
     "INBOUND_REPLY",
@@ -300,7 +269,6 @@ RP_FILTER_BYPASS = PacketMark(
     read_by={hooks.GUARD: ("save_mark",), hooks.VIP_SNAT: ("restore_source",)},
     cleared_by={hooks.VIP_SNAT: ("restore_source",)},
     other_users="ip rules for reverse path filters",
-    former_rule_mask=0x40000000,
 )
 
 LAN_PROBE = PacketMark(
@@ -381,7 +349,6 @@ CT_MASQUERADED = ConntrackMark(
     "requests get `MASQUERADED`",
     set_by={hooks.OWN: ("restore_source",)},
     read_by={hooks.OWN: ("restore_source",)},
-    former_bit=0x10000,
 )
 CT_SNAT_CLIENT = ConntrackMark(
     "CT_SNAT_CLIENT",
@@ -389,7 +356,6 @@ CT_SNAT_CLIENT = ConntrackMark(
     "another host has SNATed the client, as the TTL shows",
     set_by={hooks.POLICY: ("stage-ingress",)},
     read_by={hooks.POLICY: ("stage-ingress",)},
-    former_bit=0x80000,
 )
 CT_REROUTED = ConntrackMark(
     "CT_REROUTED",
@@ -398,7 +364,6 @@ CT_REROUTED = ConntrackMark(
     set_by={hooks.EGRESS_REROUTE: ("mark_outbound",)},
     read_by={hooks.EGRESS_REROUTE: ("mark_outbound", "clamp_mss", "snat_outbound")},
     namespace=Namespace.CONTAINER,
-    former_bit=0x1000,
 )
 
 MARKS: tuple[Mark, ...] = tuple(mark for mark in globals().copy().values() if isinstance(mark, Mark))

@@ -73,10 +73,6 @@ REPLY_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 6789, "repli
 REPLY_FALLBACK_PRIORITY = _reserve(
     NumberKind.PRIORITY, Namespace.CONTAINER, 32788, "replies that have no route in the main table"
 )
-FORMER_REPLY_PRIORITIES = tuple(
-    _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, priority, "reply routes of older releases")
-    for priority in (6786, 6787, 32787)
-)
 DNS_FALLBACK_PRIORITY = _reserve(NumberKind.PRIORITY, Namespace.CONTAINER, 40000, "DNS queries that have no route")
 DNS_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6783, "DNS queries while the DNS process is replaced")
 STANDBY_QUEUE = _reserve(NumberKind.QUEUE, Namespace.CONTAINER, 6784, "DNS queries, for the DNS process")

@@ -5,7 +5,6 @@ whose comment is a digest of the structure. A new router process uses the digest
 """
 
 import re
-import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -47,8 +46,6 @@ class NftSet:
     elements: frozenset[str] = frozenset()
     """For example `10.0.0.1`, or `10.0.0.1 : 02:00:00:00:00:01` in a map."""
     update_method: SetUpdateMethod = SetUpdateMethod.DECLARED
-    former_names: tuple[str, ...] = ()
-    """The names of a dynamic set in older versions, from which an upgrade copies the elements."""
 
     @property
     def nft_keyword(self) -> str:
@@ -182,33 +179,17 @@ def element_diff_script(loaded: Table, desired: Table) -> str:
     return "".join(commands)
 
 
-def existing_dynamic_sets(table: Table, actual: TableSchema) -> Iterator[tuple[NftSet, str]]:
-    """Yield each dynamic set of `table` that exists in the kernel, so that a reload can copy its elements.
-
-    Each set is paired with its name in the kernel, which may be one of the set's `former_names`.
-    """
+def existing_dynamic_sets(table: Table, actual: TableSchema) -> Iterator[NftSet]:
+    """Yield each dynamic set of `table` that exists in the kernel, so that a reload can copy its elements."""
     for nft_set in table.sets:
-        source = next((name for name in (nft_set.name, *nft_set.former_names) if name in actual.set_names), None)
-        if nft_set.update_method is SetUpdateMethod.DYNAMIC and source is not None:
-            yield nft_set, source
+        if nft_set.update_method is SetUpdateMethod.DYNAMIC and nft_set.name in actual.set_names:
+            yield nft_set
 
 
 def parse_elements(listing: str) -> list[str]:
     """Return the elements in the output of `nft list set`, each with its counter and its remaining lifetime."""
     elements = listing.partition("elements = {")[2].partition("}")[0]
     return [" ".join(element.split()) for element in elements.split(",") if element.strip()]
-
-
-def elements_to_copy(listing: str, target: NftSet) -> list[str]:
-    """Return the elements in the output of `nft list set`, written so that `target` gets the same keys.
-
-    Older releases declared a hash key as `typeof numgen`, which nft lists in host byte order.
-    """
-    elements = parse_elements(listing)
-    if not target.type_and_flags.startswith(HASH_KEY) or "typeof numgen" not in listing:
-        return elements
-    parts = (element.partition(" ") for element in elements)
-    return [f"{int.from_bytes(int(key).to_bytes(4, sys.byteorder))} {rest}" for key, _, rest in parts]
 
 
 def listing_has_desired_elements(listing: str, table: Table) -> bool:

@@ -2,16 +2,12 @@
 
 import signal
 import subprocess
-from contextlib import chdir
-from pathlib import Path
 
 import pytest
 
-from tests.lab.releases import weave_release
 from tests.lab.world import LAB, World, world
 from tests.testbed.weave_net import WEAVER, kernel_state_command
 from weave.errors import EnvironmentFailure
-from weave.lab.lab import Lab
 
 pytestmark = [*LAB, pytest.mark.needs("ipset")]
 
@@ -51,19 +47,16 @@ def test_the_router_takes_over_only_after_weave_net_has_stopped() -> None:
         assert (net.state("h1") / "weave-netdata.db").exists()
 
 
-@pytest.mark.compat
 @pytest.mark.variant
-def test_an_upgrade_keeps_the_bridge_that_a_release_has_adopted(tmp_path: Path) -> None:
+def test_the_bridge_stays_if_weave_net_has_added_ports_to_it() -> None:
     with world("adopted", 2) as net:
         remote = net.container("h2", "remote")
-        replace_router_with_weave_net(net)
-        with chdir(weave_release("da07c15", tmp_path)):  # `python -m` imports from the working directory first
-            Lab(net.lab.name).start("h1")
         net.container("h1", "client")
         exposed = net.lab.weave("h1", "expose").strip()
-        assert "WEAVE-NPC" in leftovers(net)
         index = net.inside("h1", "cat", "/sys/class/net/weave/ifindex")
         net.lab.kill("h1", signal.SIGTERM)
+        net.inside("h1", "ip", "link", "add", "vethwe-bridge", "master", "weave", "type", "veth")
+        net.inside("h1", "ip", "address", "add", "10.40.0.1/12", "dev", "weave")
         net.lab.start("h1")
         assert net.inside("h1", "cat", "/sys/class/net/weave/ifindex") == index
         net.until(lambda: net.reaches("client", remote), bool, "the containers do not connect")

@@ -30,7 +30,7 @@ for link in lo eth0 ethwe0; do ip link set $link up; done
 ip address add {ADDRESSES[0]} dev ethwe0; ip address add {ADDRESSES[1]} dev ethwe0 nodad
 ip address add 172.18.0.2/16 dev eth0; ip route add default via 172.18.0.1
 ip route add 10.99.0.0/16 dev eth0 table 51820; ip route add 10.98.0.0/16 dev eth0 metric 6785
-ip rule add pref 6785 lookup 51820; ip rule add pref 6787 lookup 51820
+ip rule add pref 6785 lookup 51820; ip rule add pref 6789 lookup 51820
 """
 """A Docker container, in which a VPN client happens to use weave's priorities and metric."""
 
@@ -76,12 +76,14 @@ async def test_a_namespace_is_unchanged_by_a_new_container_id_and_path(container
     assert read_state(container) == original
 
 
-async def test_drift_and_the_rule_of_an_older_release_are_corrected(container: Place) -> None:
+async def test_drift_is_corrected(container: Place) -> None:
     rerouter = ContainerRerouter(bridge_ip)
     await rerouter.sync([attachment_of(container)], EgressTableContents())
     rerouted = read_state(container)
     container.run(
-        "sh", "-ec", "ip route flush table 6785; ip rule add pref 6785 fwmark 0x1000/0x1000 iif lo table 6785"
+        "sh",
+        "-ec",
+        "ip route flush table 6785; ip rule add pref 6785 fwmark 0x1000/0x1000 iif lo table 6785 protocol 119",
     )
     await rerouter.sync([attachment_of(container)], EgressTableContents())
     assert read_state(container) == rerouted

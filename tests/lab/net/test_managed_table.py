@@ -44,7 +44,7 @@ class Owner:
                     NftSet("peers", "type ipv4_addr : ipv4_addr;", frozenset(self.peers)),
                     NftSet("subnets", "type ipv4_addr; flags interval;", frozenset({"10.0.0.0/8"})),
                     NftSet("ports", "type ipv4_addr;", frozenset(self.ports), SetUpdateMethod.NETLINK),
-                    NftSet("flows", FLOWS, update_method=SetUpdateMethod.DYNAMIC, former_names=("met",)),
+                    NftSet("flows", FLOWS, update_method=SetUpdateMethod.DYNAMIC),
                     NftSet("hops", HOPS, update_method=SetUpdateMethod.DYNAMIC),
                 ],
                 [Chain("input", [self.rule], "type filter hook input priority 0;")],
@@ -96,8 +96,8 @@ async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(
 async def test_upgrade_and_restart_keep_dynamic_elements(owner: Owner) -> None:
     owner.place.run(
         "nft",
-        f"table inet test {{ set met {{ {FLOWS} }}; map hops {{ {HOPS} }}; chain old {{ }}; }}; "
-        "add element inet test met { 10.9.9.9 . tcp . 80 counter packets 7 bytes 9 }; "
+        f"table inet test {{ set flows {{ {FLOWS} }}; map hops {{ {HOPS} }}; chain old {{ }}; }}; "
+        "add element inet test flows { 10.9.9.9 . tcp . 80 counter packets 7 bytes 9 }; "
         "add element inet test hops { 4000000000 timeout 3m : 02:00:00:00:00:01 }",
     )
     await owner.managed.apply()
@@ -108,7 +108,6 @@ async def test_upgrade_and_restart_keep_dynamic_elements(owner: Owner) -> None:
     assert "10.9.9.9 . tcp . 80 counter packets 7 bytes 9" in listing
     assert "4000000000 timeout 3m" in listing
     assert "chain old" not in listing
-    assert "set met" not in listing
 
 
 async def test_refused_rules_leave_the_loaded_table_in_place(owner: Owner) -> None:

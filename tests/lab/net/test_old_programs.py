@@ -20,7 +20,7 @@ from weave.nft import hooks
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
 from weave.nft.runner import strip_warnings
-from weave.nft.table import HASH_KEY, element_command, elements_to_copy, table_replacement_script
+from weave.nft.table import element_command, parse_elements, table_replacement_script
 
 pytestmark = LAB
 SERVICES = (
@@ -95,16 +95,15 @@ def test_old_nft_lists_the_tables_that_the_nft_of_the_image_loads(old: Release, 
 
 
 @pytest.mark.parametrize("suite", ["bullseye", "bookworm"])
-@pytest.mark.parametrize("previous_key", [HASH_KEY, "typeof numgen inc mod 4294967295"], ids=["reload", "upgrade"])
-def test_each_nft_copies_the_next_hops_to_a_new_table(place: Place, suite: str, previous_key: str) -> None:
+def test_each_nft_copies_the_next_hops_to_a_new_table(place: Place, suite: str) -> None:
     [table] = [table for table in TABLES if table and table.name == hooks.VIP_RETURN_PATH]
     [hops] = [nft_set for nft_set in table.sets if nft_set.name == "next_hops4"]
     nft = partial(pipe, place, release(suite).command("nft", "-f", "-"))
     kernel = Nftables(place.descriptor, partial(run_in_netns, place.descriptor))
     script = table_replacement_script(table)
-    nft(script.replace(HASH_KEY, previous_key) + element_command("add", table.name, hops.name, [f"305419896 : {MAC}"]))
+    nft(script + element_command("add", table.name, hops.name, [f"305419896 : {MAC}"]))
     [before] = kernel.raw_elements(table.name, hops.name)
-    elements = elements_to_copy(nft(f"list map {table.name} {hops.name}\n"), hops)
+    elements = parse_elements(nft(f"list map {table.name} {hops.name}\n"))
     nft(script + element_command("add", table.name, hops.name, elements))
     assert kernel.raw_elements(table.name, hops.name) == [before]
 

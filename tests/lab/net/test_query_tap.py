@@ -1,12 +1,9 @@
 """The DNS process answers a container's queries, whatever happens to the router. Other queries reach the resolver."""
 
-import json
 import os
 import re
 import signal
 import socket
-import subprocess
-import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
@@ -17,7 +14,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.controllers.networks import dns_process, dns_process_client, dns_standby
+from weave.controllers.networks import dns_process, dns_process_client
 from weave.controllers.networks.dns_intercept import InterceptedNamespace, open_dns_nfqueue
 from weave.controllers.networks.dns_process_client import DnsProcessFiles, end_dns_process
 from weave.controllers.networks.dns_supervisor import DnsProcessSupervisor
@@ -30,7 +27,7 @@ from weave.model.networks import NetworkMap
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import set_link_up
-from weave.nft.routing import DNS_QUEUE, STANDBY_QUEUE
+from weave.nft.routing import STANDBY_QUEUE
 from weave.system.sockets import set_buffer_size
 
 from .hosts import LAB
@@ -273,30 +270,6 @@ async def test_a_process_of_another_version_is_replaced_without_losing_a_query(c
 
 
 @scenario
-async def test_the_upgrade_from_3_0_0_and_its_rollback_lose_no_query(container: Container):
-    record = {"fqdn": "web.weave.local.", "address": "10.32.0.9", "container": "c", "network": ""}
-    records = [record | {"is_local": False, "is_healthy": True}]
-    sockets = run_in_netns(container.netns_fd, lambda: open_dns_nfqueue(RESOLVER, STANDBY_QUEUE))
-    with closing(sockets), container.marker.open("wb") as marker:
-        descriptors = {"socket_fd": sockets.queue.fileno(), "marker_fd": marker.fileno()}
-        queue = descriptors | {"marker": str(container.marker), "networks": [""]}
-        handover = {"snapshot": {"domain": "weave.local.", "ttl": 1, "records": records}, "queues": [queue]}
-        command = [sys.executable, "-P", "-m", dns_standby.__name__]
-        subprocess.run(command, input=json.dumps(handover).encode(), pass_fds=descriptors.values(), check=True)  # noqa: ASYNC221
-    assert await container.resolves()
-    with container.marker.open("rb") as marker:
-        async with container.router():
-            await resolve_until(container, lambda: os.fstat(marker.fileno()).st_nlink == 0)
-            await resolve_until(container, lambda: container.list_queues() == [STANDBY_QUEUE])
-    assert container.marker.exists()
-    assert await container.resolves()
-    run_in_netns(container.netns_fd, lambda: open_dns_nfqueue(RESOLVER, DNS_QUEUE)).close()  # as 3.0.0 takes over
-    container.marker.unlink()
-    await wait_until(lambda: not container.list_pids())
-    assert not container.files.socket.exists()
-
-
-@scenario
 async def test_the_process_ends_after_the_last_container(container: Container):
     async with container.router() as supervisor:
         assert await container.resolves()
@@ -326,7 +299,7 @@ async def test_a_stop_ends_a_hung_process(container: Container):
 
 def test_the_process_ends_if_no_router_returns(container: Container, monkeypatch) -> None:
     monkeypatch.setattr(dns_process, "ORPHAN_LIFETIME_S", 0.0)
-    process = dns_process.DnsProcess(dns_process.StoreSettings("weave.local.", 1))
+    process = dns_process.DnsProcess(dns_process.StoreSettings("weave.local.", 1), identity="")
     container.marker.touch()
     request = dns_process.OpenQueue(0, STANDBY_QUEUE, 3, "", str(container.marker), SHARED)
     process.open_queue(request, run_in_netns(container.netns_fd, lambda: open_dns_nfqueue(RESOLVER, STANDBY_QUEUE)))

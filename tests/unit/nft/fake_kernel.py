@@ -55,8 +55,8 @@ class FakeKernel(Nftables):
     def element_keys(self, table: TableName, name: str) -> list[bytes]:
         return [element.encode() for element in self.stored.get(name, ())]
 
-    async def elements(self, table: TableName, item: NftSet, name: str) -> list[str]:
-        return self.stored.get(name, [])
+    async def elements(self, table: TableName, nft_set: NftSet) -> list[str]:
+        return self.stored.get(nft_set.name, [])
 
     def notify(self, message: Message) -> None:
         self.watcher([KernelReply(message.message_type, 0, 0, message.body)])

@@ -40,9 +40,7 @@ def table(*peers: str, rule: str = "accept") -> Table:
         NAME,
         [
             NftSet("peers", "type ipv4_addr;", frozenset(peers)),
-            NftSet(
-                "seen", "type ipv4_addr; flags dynamic;", update_method=SetUpdateMethod.DYNAMIC, former_names=("met",)
-            ),
+            NftSet("seen", "type ipv4_addr; flags dynamic;", update_method=SetUpdateMethod.DYNAMIC),
         ],
         [Chain("check", [rule])],
     )
@@ -88,10 +86,8 @@ async def test_restart_keeps_the_table_and_its_dynamic_elements(owner: Owner, au
     assert owner.kernel.log == ["flush set inet test peers\nadd element inet test peers { 10.0.0.1 }\n"]
 
 
-async def test_upgrade_copies_renamed_dynamic_sets_in_the_same_transaction(
-    owner: Owner, autojump_clock: MockClock
-) -> None:
-    owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"met"}), {"old": 3}), {"met": ["10.9.9.9"]}
+async def test_a_reload_copies_dynamic_sets_in_the_same_transaction(owner: Owner, autojump_clock: MockClock) -> None:
+    owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"seen"}), {"old": 3}), {"seen": ["10.9.9.9"]}
     await owner.managed.apply()
     assert owner.kernel.log == [
         table_replacement_script(table("10.0.0.1")) + "add element inet test seen { 10.9.9.9 }\n"
@@ -99,7 +95,7 @@ async def test_upgrade_copies_renamed_dynamic_sets_in_the_same_transaction(
 
 
 async def test_elements_that_do_not_fit_do_not_block_the_table(owner: Owner, autojump_clock: MockClock) -> None:
-    owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"met"})), {"met": ["fd00::9"]}
+    owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"seen"})), {"seen": ["fd00::9"]}
     owner.kernel.refuses = "fd00::9"
     await owner.managed.apply()
     assert owner.kernel.log == [table_replacement_script(table("10.0.0.1"))]

@@ -72,9 +72,8 @@ def sets(mark: Mark, rules: str) -> bool:
 
 
 def reads(mark: Mark, rules: str) -> bool:
-    implied = VALID_BIT if isinstance(mark, PacketMark) and mark.mask != ALL_BITS else 0  # as in `match_at_port`
     return any(
-        value and (mask == ALL_BITS) == (mark.mask == ALL_BITS) and names(mark, value | implied)
+        value and (mask == ALL_BITS) == (mark.mask == ALL_BITS) and names(mark, value)
         for mask, value in find_numbers(f"{mark.expression} (?:& N )?[=!]= N", rules)
     )
 
@@ -114,14 +113,14 @@ def test_no_mark_matches_another() -> None:
             assert not [value for value in other.values if value & mark.mask in mark.values], (mark.name, other.name)
 
 
-def test_only_chains_at_a_bridge_port_match_the_packet_mark_of_a_vpn() -> None:
+def test_no_chain_matches_the_packet_mark_of_a_vpn() -> None:
     matching = {
         chain
         for chain, rules in rules_by_base_chain().items()
         for mask, value in find_numbers("meta mark (?:& N )?[=!]= N", rules)
         if any(foreign & mask == value for foreign in VPN_MARKS)
     }
-    assert matching <= {(str(chain.table), chain.name) for chain in BASE_CHAINS["bridge prerouting"]}
+    assert matching == set()
 
 
 @pytest.mark.slow

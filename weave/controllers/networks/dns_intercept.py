@@ -20,7 +20,6 @@ import trio
 from weave.controllers.networks.dns_queues import QueueSockets, open_raw_sockets, raise_netlink_error
 from weave.controllers.networks.dns_ruleset import (
     BLOCK_CHAIN,
-    LEGACY_CHAIN,
     dns_intercept_transaction,
     get_dns_chain,
     reply_log_transaction,
@@ -199,8 +198,7 @@ def _has_chain(rules: Netlink, version: int, name: str) -> bool:
 
 
 def _load_rules(rules: Netlink, version: int, name_server: IPAddress | None, queue: int) -> None:
-    is_legacy = _has_chain(rules, version, LEGACY_CHAIN)
-    transaction = partial(dns_intercept_transaction, version, name_server, queue=queue, replaces_table=is_legacy)
+    transaction = partial(dns_intercept_transaction, version, name_server, queue=queue)
     try:
         rules.transact(transaction(by_iptables=False), PURPOSE)
     except NetlinkFailure as exc:

@@ -60,7 +60,7 @@ class _Queue:
         """Return whether the marker is deleted, or the container is gone. The sockets keep its veth pair alive."""
         try:
             os.stat(self.request.marker_path)
-            return bool(self.request.netns_path) and os.stat(self.request.netns_path).st_ino != self.request.inode
+            return os.stat(self.request.netns_path).st_ino != self.request.inode
         except OSError:
             return True
 
@@ -68,7 +68,7 @@ class _Queue:
 class DnsProcess:
     """Serves the queues, and at most one router."""
 
-    def __init__(self, settings: StoreSettings, identity: str = "") -> None:
+    def __init__(self, settings: StoreSettings, identity: str) -> None:
         self._identity = identity
         self._replica = StoreReplica(settings)
         self._responder = Responder(self._replica.store, container_cache=NativeReplyCache.create())

@@ -39,7 +39,7 @@ class DnsProcessFiles:
         return self.api_socket.with_name(f"{self.api_socket.stem}-dns.sock")
 
     def marker(self, inode: int | str) -> Path:
-        """Return the file that exists while `STANDBY_QUEUE` is served in a namespace. Routers of 3.0.0 read it too."""
+        """Return the file that exists while `STANDBY_QUEUE` is served in a namespace."""
         return self.api_socket.with_name(f"{self.api_socket.stem}-dns-standby.{inode}")
 
     def create_marker(self, inode: int) -> None:

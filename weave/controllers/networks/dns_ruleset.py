@@ -44,14 +44,11 @@ from weave.system.checksum import checksum, with_checksum
 
 CHAIN = "queries"
 BLOCK_CHAIN = "block_resolver"
-LEGACY_CHAIN = "source"
-"""Only the first releases had this chain. They redirected the queries by DNAT, in the same table."""
 _NFPROTO = {4: 2, 6: 10}
 _HOOK_NUMBERS = {"input": 1, "output": 3}
 _NFT_MSG_DELCHAIN = 5
 _NF_DROP = 0
 _NFT_MSG_NEWTABLE = 0
-_NFT_MSG_DELTABLE = 2
 _NFTA_HOOK_PRIORITY = 2
 _NFTA_CHAIN_TYPE = 7
 _NFTA_RULE_EXPRESSIONS = 4
@@ -77,27 +74,20 @@ _PORT = Struct(">H")
 
 
 def dns_intercept_transaction(
-    version: int, name_server: IPAddress | None, *, by_iptables: bool, queue: int, replaces_table: bool = False
+    version: int, name_server: IPAddress | None, *, by_iptables: bool, queue: int
 ) -> Sequence[Message]:
     """Return the nftables transaction that sends DNS queries to the NFQUEUE, replacing an earlier router's rules.
 
     The rules match the queries of one IP version to `name_server`, or to any server if it is None.
     Some kernels have only the NFQUEUE target of iptables. With `by_iptables`, the rules use that target.
-    Without `replaces_table`, the chain is kept, because deleting a chain drops the queued packets.
+    An existing chain is kept, because deleting a chain drops the queued packets.
     """
-    table = _table_header(version)
     replies = [*_dns_match_expressions(name_server, _SOURCE_AT[version], 0), _pack_expression("notrack")]
     queries = [
         *_dns_match_expressions(name_server, _DESTINATION_AT[version], 2),
         _nfqueue_target(queue) if by_iptables else _queue_expression(queue),
     ]
-    replace_table = [
-        Message(_nft_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
-        Message(_nft_message_type(_NFT_MSG_DELTABLE), 0, table),
-    ]
-    return wrap_in_batch(
-        [*(replace_table if replaces_table else []), *_chain_messages(version, CHAIN, [replies, queries])]
-    )
+    return wrap_in_batch(_chain_messages(version, CHAIN, [replies, queries]))
 
 
 def reply_log_transaction(resolver: IPAddress) -> Sequence[Message]:

@@ -7,7 +7,7 @@ A process of another version keeps its queues until then. Each queue is then mov
 
     STANDBY_QUEUE, old process ──► DNS_QUEUE, new process; delete the marker ──► STANDBY_QUEUE, new process
 
-The queue returns to `STANDBY_QUEUE`, because a router of 3.0.0 needs `DNS_QUEUE` after a rollback.
+The queue returns to `STANDBY_QUEUE`, because the next upgrade or rollback needs `DNS_QUEUE` for the same move.
 """
 
 import logging

@@ -20,7 +20,6 @@ from weave.model.foreign_interfaces import DOCKER_GATEWAY
 from weave.model.networks import Siblings, outermost_subnets
 from weave.net.naming import HOST_PREFIX
 from weave.nft.hooks import BRIDGED_ISOLATION, HTTP_PROXY_GROUP, ROUTED_ISOLATION
-from weave.nft.mark_boundary import older_tables_chain
 from weave.nft.marks import FROM_EXTERNAL, VIA_EGRESS_IP, VIA_PUBLISHED_PORT
 from weave.nft.table import IP, Chain, Table, anonymous_set, base_chain, commented_rule
 
@@ -91,7 +90,6 @@ def isolation_tables(
                 *chains,
                 base_chain(BRIDGED_ISOLATION, "forward", _bridge_isolation_rules(ports_of, host.container_ranges)),
                 *_icc_chains(host),
-                older_tables_chain(HOST_PREFIX),
             ],
         ),
         routed,

@@ -29,7 +29,7 @@ class NamespaceScope:
     rule_priorities: Collection[int] = ()
     """The feature owns weave's ip rules with these priorities, and the routing tables of those rules except `main`."""
     routing_tables: Collection[int] = ()
-    """A rule for one of these tables is weave's even without weave's protocol number, which older releases omit."""
+    """The feature owns the routes of these tables, even if the container has deleted the ip rules for them."""
     main_table_metric: int | None = None
     """The feature owns the routes of weave's interfaces that have this metric in the main table."""
     replaces_runtime_routes: bool = False
@@ -120,7 +120,7 @@ def plan_routing(
 
 def _owns_rule(scope: NamespaceScope, body: bytes) -> bool:
     rule = policy_routing.read_rule(body)
-    return rule.priority in scope.rule_priorities and (rule.is_added_by_weave or rule.table in scope.routing_tables)
+    return rule.priority in scope.rule_priorities and rule.is_added_by_weave
 
 
 def _select_routes(

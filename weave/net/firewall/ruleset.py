@@ -146,7 +146,7 @@ def vxlan_filter_table(
 def _proof_sets(
     proved_interfaces: Mapping[IPAddress, frozenset[str]], lan_interfaces: Collection[str]
 ) -> Iterator[NftSet]:
-    """Use verdict maps for the pairs: after a rollback, the previews fail on a set whose elements are not addresses."""
+    """Yield the sets of the proved peers, and the verdict maps with the interfaces of each peer."""
     yield from address_sets(VPN, (ip for ip, names in proved_interfaces.items() if names.isdisjoint(lan_interfaces)))
     yield from address_sets(PINNED, proved_interfaces)
     for version in IP:

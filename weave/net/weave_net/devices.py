@@ -23,7 +23,7 @@ _SWITCHES = {("bridge", "weave"), (OPEN_VSWITCH, "weave"), (OPEN_VSWITCH, "datap
 def find_devices(links: Sequence[NetworkDevice]) -> list[NetworkDevice]:
     """Return Weave Net's devices in deletion order. The veths are last, because they identify the other devices.
 
-    A bridge that an earlier release of weave has adopted is not returned.
+    A bridge that also has weave's ports is not returned.
     """
     veths = list(filter(_is_veth, links))
     if not veths:
@@ -39,7 +39,7 @@ def container_veth_names(pid: int, endpoint_ids: Iterable[str]) -> list[str]:
 
 
 def find_adopted_bridge(links: Sequence[NetworkDevice]) -> NetworkDevice | None:
-    """Return Weave Net's bridge if an earlier release of weave has added its own ports to that bridge."""
+    """Return the bridge that has ports of both, as after a start of Weave Net on a host that runs weave."""
     masters = {link.master for link in links if link.link_group == TUNNELS or parse_veth_owner(link.name, link.alias)}
     return next((switch for switch in _find_switches(links) if switch.index in masters), None)
 

@@ -110,7 +110,7 @@ that hook writes TCP fields to the wrong offset.
 `-dMglobal` keeps free buffers in haproxy's shared pool. Otherwise haproxy returns them to the C library, which shrinks
 and grows the heap for each burst of requests.
 
-The last line serves a container from an older manifest, which lacks the capabilities to confine haproxy.
+The last line serves a container or service that lacks the capabilities to confine haproxy. `weave check` reports that.
 
 The proxy keeps the default scheduling policy. `SCHED_BATCH` would save a tenth of its CPU time, but would delay
 requests by 4 ms or more while all CPUs are busy."""

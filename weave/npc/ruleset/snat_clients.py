@@ -24,7 +24,6 @@ def snat_client_dispatch_lines() -> Iterator[str]:
             f"{CT_SNAT_CLIENT.set()}"
         )
         from_host_ip = f"ct original {ip} saddr @{snat_source_set_name(family)}"
-        yield f"{rule} {CT_SNAT_CLIENT.upgrade_rule(from_host_ip)}"
         yield f"{rule} {CT_SNAT_CLIENT.match()} {from_host_ip} ct reply {ip} saddr vmap @{snat_client_map_name(family)}"
 
 

@@ -11,17 +11,7 @@ replies.
 from collections.abc import Iterable, Iterator
 
 from weave.nft.hooks import HTTP_PROXY, OWN, UNSTEERED, TableName, hook_declaration
-from weave.nft.marks import (
-    CT_MASQUERADED,
-    CT_PROXIED,
-    FROM_EXTERNAL,
-    FROM_HOST,
-    FROM_PROXY,
-    MASQUERADED,
-    PROXY_TO_LOCAL,
-    RP_FILTER_BYPASS,
-    VIA_EGRESS_IP,
-)
+from weave.nft.marks import CT_MASQUERADED, CT_PROXIED, FROM_HOST, FROM_PROXY, MASQUERADED, PROXY_TO_LOCAL
 from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, PAIR, ProxyRedirects
 
 PROTOCOL = {4: "ip", 6: "ip6"}
@@ -91,11 +81,10 @@ def _mark_rules(bridge: str) -> dict[str, list[str]]:
         ],
         "after_snat": [],
     }
-    router_bits = FROM_EXTERNAL.bits | VIA_EGRESS_IP.bits | RP_FILTER_BYPASS.bits
     for family, ip in PROTOCOL.items():
         to_container = f"{ip} daddr @containers{family}"
         is_reply = f"{CT_PROXIED.match()} ct direction reply ct original {ip} saddr @containers{family}"
-        rules["proxied"] += FROM_PROXY.claim_rules(is_reply, keep=router_bits)
+        rules["proxied"] += FROM_PROXY.claim_rules(is_reply)
         rules["own"] += [
             *FROM_PROXY.claim_rules(is_reply),
             # After DNAT of a published port, the output hook still reports the interface of the original destination.
@@ -105,7 +94,6 @@ def _mark_rules(bridge: str) -> dict[str, list[str]]:
         ]
         rules["after_snat"] += [
             *FROM_HOST.claim_rules(f"ct original {ip} saddr . {ip} daddr @itself{family}", then="accept"),  # hairpin
-            CT_MASQUERADED.upgrade_rule(to_container),
             f"{ip} saddr . {ip} daddr . tcp dport @masquerading{family} {CT_MASQUERADED.set()}",
             *MASQUERADED.claim_rules(
                 f"{CT_MASQUERADED.match()} {to_container}", then=f"{ip} saddr set ct original {ip} saddr"

@@ -188,7 +188,7 @@ def _pack_slot_number(number: int) -> bytes:
 
 
 def decode_frontends(sets: Collection[str], read: ReadSet) -> Assignments | None:
-    """Decode a load balancer table of this or an older release; return None if its elements are inconsistent.
+    """Decode a load balancer table; return None if its elements are inconsistent.
 
     Source restrictions are not decoded. An address without backends is returned as a frontend with port 0.
     """
@@ -210,9 +210,8 @@ def _read_backend_hash_tables(sets: Collection[str], read: ReadSet) -> dict[Fron
     for version in IP:
         ports = dict([*read(f"ports{version}"), *read(f"slot_ports{version}")])
         for key, value in read(f"slots{version}"):
-            size = len(key) - 12
-            port = value[size : size + 2] or ports.get(key) or ports[key[:-4]]  # older releases have it in the value
-            by_key.setdefault(key[:-4], {})[int.from_bytes(key[-4:], sys.byteorder)] = value[:size] + port
+            port = ports.get(key) or ports[key[:-4]]
+            by_key.setdefault(key[:-4], {})[int.from_bytes(key[-4:], sys.byteorder)] = value + port
     by_frontend = {
         Frontend(ip_address(key[:-8]), PROTOCOLS[key[-8]], int.from_bytes(key[-4:-2])): slots
         for key, slots in by_key.items()

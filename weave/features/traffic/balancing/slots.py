@@ -120,7 +120,7 @@ def restore_assignment(backend_by_number: Mapping[int, bytes]) -> HashSlotAssign
     assignment = HashSlotAssignment(tuple(backend_by_number[number] for number in numbers), numbers[0])
     if numbers[0] not in (STICKY_ONLY, PINNED, *STICKY.values()):
         return assignment
-    return assignment._replace(  # the table of an older release has no backend IDs
+    return assignment._replace(
         sticky_backends=tuple(sorted({*backend_by_number.values()})),
         affinity_group=FIRST_BACKEND_ID | max(backend_by_number) & GROUP_MASK,
     )

@@ -69,9 +69,9 @@ NOT_ROUTABLE = tuple(
     map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"))
 )
 """Loopback, link-local and multicast destinations, to which egress rules never apply."""
-_FLOW_SETS = (("inbound", "1d", "called"), ("short_lived", SHORT_TIMEOUT, "brief"), ("outbound_udp", "5m", "opened"))
-"""The name, timeout and former name of the sets for: inbound TCP connections; closing inbound TCP connections and
-inbound UDP flows; outbound UDP flows. If a set is full, replies are dropped, never sent with another source."""
+_FLOW_SETS = (("inbound", "1d"), ("short_lived", SHORT_TIMEOUT), ("outbound_udp", "5m"))
+"""The name and timeout of the sets for: inbound TCP connections; closing inbound TCP connections and inbound UDP flows;
+outbound UDP flows. If a set is full, replies are dropped, never sent with another source."""
 _DNAT_TIMEOUT = "1d"
 """How long an unused DNATed destination is remembered. Learning the destination again costs one retransmission."""
 _TCP_IPV4_HEADER_BYTES = 40
@@ -150,9 +150,8 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
                     f"{name}{version}",
                     f"{flow} flags dynamic,timeout; timeout {timeout};",
                     update_method=SetUpdateMethod.DYNAMIC,
-                    former_names=(f"{former}{version}",),
                 )
-                for name, timeout, former in _FLOW_SETS
+                for name, timeout in _FLOW_SETS
             ),
         ]
         snat_sets += [
@@ -215,7 +214,6 @@ def reroute_table(
     mark_connection = CT_REROUTED.set()
     clamp_mss = f"tcp flags & syn != 0 tcp option maxseg size set {mtu - _TCP_IPV4_HEADER_BYTES}"
     outbound = [
-        CT_REROUTED.upgrade_rule("ct status snat"),
         *(f"ct state new ip daddr {ip} {_IS_DNS} accept" for ip in sorted(ip for ip in resolvers if ip.version == 4)),
         f"{is_new} meta l4proto != tcp {mark_connection}",
         f"{is_new} tcp flags & syn != 0 {mark_connection}",
@@ -346,7 +344,7 @@ def _egress_redirect_chains(bridge: EgressBridge) -> list[Chain]:
             EGRESS_REDIRECT,
             "redirect_egress",
             [
-                f'iifname {ports} {FROM_PROXY.match_at_port()} accept comment "goes to the HTTP proxy first"',
+                f'iifname {ports} {FROM_PROXY.match()} accept comment "goes to the HTTP proxy first"',
                 *_expand_for_ip_versions(
                     *(
                         f"iifname {port} ether type {{ip}} jump from_container{{v}}"
@@ -414,9 +412,7 @@ def _source_route_chains(state: EgressTableContents, bridge: str) -> list[Chain]
             f"{VIA_EGRESS_IP.match()} {ip} saddr @{_client_set_name(route)} "
             f"{ip} daddr != @internal{route.ip_version} {SOURCE_ROUTE.set(route.fwmark)}"
         )
-        rules["mark_inbound"] += SOURCE_ROUTE.claim_rules(
-            f"ct direction reply {has_egress_ip}", route.fwmark, keep=FROM_PROXY.bits
-        )
+        rules["mark_inbound"] += SOURCE_ROUTE.claim_rules(f"ct direction reply {has_egress_ip}", route.fwmark)
         rules["mark_output"] += SOURCE_ROUTE.claim_rules(f"ct direction original {has_egress_ip}", route.fwmark)
         # A tunnel would route its own packet by the mark.
         rules["clear_mark"].append(f'{SOURCE_ROUTE.match(route.fwmark)} oifname "{bridge}" {SOURCE_ROUTE.clear()}')

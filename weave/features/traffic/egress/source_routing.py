@@ -9,7 +9,6 @@ For `ip rule add from SUBNET table 102` and an egress IP in that subnet, the egr
 from collections.abc import Collection
 
 from weave.features.traffic.egress.state import SourceRoute
-from weave.net.host.former_rules import delete_former_rules
 from weave.net.host.inspection import read_ip_rules
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import policy_routing
@@ -22,7 +21,6 @@ def sync_source_routing_rules(routes: Collection[SourceRoute], bridge: str) -> N
     """Add the ip rules of these routes, and delete the rules of all other routes."""
     desired = {(route.ip_version, route.table, route.fwmark, iif) for route in routes for iif in (bridge, "lo")}
     nics = {nic.ifindex for route in routes if route.ip_version == 4 for nic in route.nic_by_egress_ip.values()}
-    delete_former_rules(VIP_PRIORITY, [SOURCE_ROUTE])
     with Netlink() as netlink:
         present = {
             (version, rule.table, rule.fwmark, rule.iif)

@@ -16,7 +16,6 @@ from weave.features.traffic.external_ips.uplinks import (
 )
 from weave.model.addresses import IPAddress
 from weave.net.host import inspection
-from weave.net.host.former_rules import delete_former_rules
 from weave.netlink import constants as nl
 from weave.netlink import messages, policy_routing
 from weave.netlink.codec import Message
@@ -168,8 +167,6 @@ def _all_routing_table_keys() -> list[tuple[int, int]]:
 def _sync_rules_and_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], bridge: str) -> None:
     """Add the ip rules and routes that send replies out through `uplinks`, and delete the obsolete ones."""
     obsolete = sorted({*before}.difference(map(_routing_table_key, uplinks)))
-    if uplinks or obsolete:
-        delete_former_rules(VIP_PRIORITY, [UPLINK])
     with Netlink() as netlink:
         netlink.run_collecting_errors(
             [

@@ -298,9 +298,7 @@ def _rp_filter_bypass_chains(bridge: str) -> list[Chain]:
     to_backend = f'ip6 daddr @backend_ips6 iifname "{bridge}"'
     return [
         base_chain(
-            VIP_SNAT,
-            "hide_source",
-            RP_FILTER_BYPASS.claim_rules(f"{to_backend} fib saddr type local", keep=PROXY_TO_LOCAL.bits, then=flip),
+            VIP_SNAT, "hide_source", RP_FILTER_BYPASS.claim_rules(f"{to_backend} fib saddr type local", then=flip)
         ),
         base_chain(
             VIP_SNAT, "restore_source", [f"{RP_FILTER_BYPASS.match()} {to_backend} {flip} {RP_FILTER_BYPASS.clear()}"]
@@ -364,7 +362,7 @@ def _reply_redirect_table(path: ReturnPathConfig) -> Table:
             update_method=SetUpdateMethod.DYNAMIC,
         )
     )
-    redirect = [f'{PROXY_TO_LOCAL.match_at_port()} accept comment "between the HTTP proxy and a server"']
+    redirect = [f'{PROXY_TO_LOCAL.match()} accept comment "between the HTTP proxy and a server"']
     clear = list[str]()
     for version, ip in IP.items():
         dynamic = f"flags dynamic,timeout; size {MAX_NEXT_HOPS}; timeout"
@@ -373,7 +371,6 @@ def _reply_redirect_table(path: ReturnPathConfig) -> Table:
                 f"next_hops{version}",
                 f"{HASH_KEY} : ether saddr; {dynamic} {NEXT_HOP_TIMEOUT};",
                 update_method=SetUpdateMethod.DYNAMIC,
-                former_names=(f"ways{version}",),
             ),
             NftSet(
                 f"learned{version}", f"{HASH_KEY}; {dynamic} {LEARNED_TIMEOUT};", update_method=SetUpdateMethod.DYNAMIC

@@ -281,7 +281,7 @@ async def load_services_table(descriptor: int, content: Assignments, *, is_fille
     if is_filled and any(assignment.is_sticky for assignment in content.values()):
         kernel = Nftables(descriptor, partial(run_in_netns, descriptor))
         try:
-            entries = await kernel.elements(SERVICES, AFFINITY, AFFINITY.name)
+            entries = await kernel.elements(SERVICES, AFFINITY)
             await nft.load(
                 script + element_command("add", SERVICES, AFFINITY.name, entries), descriptor, purpose, ADVICE
             )

@@ -72,7 +72,7 @@ class LanSnapshot:
         self._source_routing_tables = [(rule.source, rule.table) for rule in rules if rule.source is not None]
         self.bridge_ifindex = next((device.index for device in devices if device.name == bridge), 0)
         self.vip_and_lease_addresses = [address for address in addresses if address.is_vip]
-        """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
+        """The lease address, and the VIPs that a graceful restart has added to a NIC."""
         present = [address for address in addresses if not address.is_vip and address.ifindex in self._devices]
         self.ipvs_addresses = frozenset(
             address.cidr.ip for address in present if self._interface_name(address) == IPVS_DEVICE

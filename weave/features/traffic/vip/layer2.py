@@ -191,8 +191,8 @@ class Layer2Announcer:
     async def adopt_vips(self) -> None:
         """Adopt the previous router process's VIPs whose lease has not expired, and remove its other VIPs.
 
-        `keep_vips_for_restart` and older releases configure a VIP as an address of the NIC. Such an address is removed
-        once the VIP's route and proxy neighbour entry are in place.
+        `keep_vips_for_restart` configures a VIP as an address of the NIC. Such an address is removed once the VIP's
+        route and proxy neighbour entry are in place.
         """
         routed = lan.read_vip_routes(self._netlink)
         self._read_lan()

@@ -28,7 +28,6 @@ from weave.features.traffic.vip.controller import ADOPTION_S, VipController
 from weave.features.traffic.vip.lan import sync_lookup_main_rules
 from weave.model.addresses import IPNetwork
 from weave.net.host import inspection
-from weave.net.host.former_rules import delete_former_rules
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.nft.marks import RP_FILTER_MARKS
@@ -50,7 +49,6 @@ class RpFilterRuleController:
         self._gateways = gateways
         self._ranges_with_rules: set[IPNetwork] = set()
         """The container ranges that may have rules. The rules of other ranges are left unchanged."""
-        self._has_adopted = False
         self._reconciler = Reconciler(
             "reverse-path",
             self._reconcile,
@@ -73,7 +71,6 @@ class RpFilterRuleController:
         """Remove the unneeded rules of the previous router process, once the features have requested their VIPs."""
         task_status.started()
         await trio.sleep(ADOPTION_S)
-        self._has_adopted = True
         self._ranges_with_rules.update(self._container_ranges)
         self._reconciler.trigger()
 
@@ -90,8 +87,6 @@ class RpFilterRuleController:
                 self._reconciler.trigger_at(ceil(trio.current_time() + RESYNC_S))
             elif any(network.version == version for network in self._ranges_with_rules):
                 _remove_rules_and_route(version)
-        if needed and self._has_adopted:
-            delete_former_rules(VIP_PRIORITY, [*RP_FILTER_MARKS[4], *RP_FILTER_MARKS[6]])
         self._ranges_with_rules = needed
 
 

@@ -54,7 +54,8 @@ def test_only_the_first_and_the_last_sticky_frontend_change_the_rules() -> None:
     assert content.needs_rule_reload({FRONTENDS[1]: TWO})
 
 
-def test_the_table_of_an_older_release_is_decoded() -> None:
-    key = FRONTENDS[0].address.packed + bytes((6, 0, 0, 0, 0, 80, 0, 0)) + bytes(4)
-    found = decode_frontends({"slots4"}, lambda name: [(key, WEBS[0].packed + bytes(2))] if name == "slots4" else [])
-    assert found == {FRONTENDS[0]: HashSlotAssignment((WEBS[0].packed,))}
+def test_the_maps_of_a_loaded_table_are_decoded() -> None:
+    key = FRONTENDS[0].address.packed + bytes((6, 0, 0, 0, 0, 80, 0, 0))
+    maps = {"slots4": [(key + bytes(4), WEBS[0].address.packed)], "ports4": [(key, (8080).to_bytes(2))]}
+    frontends = decode_frontends(maps.keys(), lambda name: maps.get(name, []))
+    assert frontends == {FRONTENDS[0]: HashSlotAssignment((WEBS[0].packed,))}

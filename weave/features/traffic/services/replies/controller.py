@@ -29,7 +29,7 @@ from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.net.containers.namespace_state import DEFAULT_DESTINATION, NamespaceRoute, NamespaceScope, NamespaceState
 from weave.net.host.namespace import namespace
 from weave.nft.header_rewrites import FORBIDDEN, can_rewrite_headers
-from weave.nft.hooks import FORMER_REPLY_SOURCE, REPLY_SOURCE
+from weave.nft.hooks import REPLY_SOURCE
 from weave.nft.routing import FIRST_REPLY_TABLE
 from weave.system.reconciler import Reconciler
 from weave.ticks import ALIGNMENT_S
@@ -100,9 +100,7 @@ class ReplyRouteController:
         self._warned_macs: set[str] = set()
         """The backends for which the log says that their UDP replies keep their source."""
         self._is_synced = False
-        self._namespaces = ManagedNamespaces(
-            NamespaceScope(tables=[REPLY_SOURCE, FORMER_REPLY_SOURCE], rule_priorities=PRIORITIES)
-        )
+        self._namespaces = ManagedNamespaces(NamespaceScope(tables=[REPLY_SOURCE], rule_priorities=PRIORITIES))
         self.reconciler = Reconciler(
             "published-ports-replies",
             self._reconcile,

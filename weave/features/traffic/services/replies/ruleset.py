@@ -16,9 +16,6 @@ remembers the clients that have sent to the backend's IP, and restores that IP a
 clients of the same port that Docker publishes keep their route.
 
 An ip rule cannot distinguish a reply from a new flow. In an internal network, the same table drops the new flows.
-
-Older releases use other numbers and another table name, and delete their rules from the backends of external IPs. They
-leave these rules alone, so the connections without SNAT survive a rollback.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -32,16 +29,10 @@ from weave.netlink.policy_routing import SocketRule
 from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import REPLY_SOURCE
 from weave.nft.marks import VIA_PUBLISHED_PORT
-from weave.nft.routing import (
-    FIRST_REPLY_TABLE,
-    FORMER_REPLY_PRIORITIES,
-    OVERLAY_PRIORITY,
-    REPLY_FALLBACK_PRIORITY,
-    REPLY_PRIORITY,
-)
+from weave.nft.routing import FIRST_REPLY_TABLE, OVERLAY_PRIORITY, REPLY_FALLBACK_PRIORITY, REPLY_PRIORITY
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
-PRIORITIES = (OVERLAY_PRIORITY, REPLY_PRIORITY, REPLY_FALLBACK_PRIORITY, *FORMER_REPLY_PRIORITIES)
+PRIORITIES = (OVERLAY_PRIORITY, REPLY_PRIORITY, REPLY_FALLBACK_PRIORITY)
 _ICMP = {4: 1, 6: 58}
 
 TargetPorts = tuple[str, int, int]
