@@ -1,7 +1,6 @@
 """An IPv6 zone identifier is almost arbitrary text, and must never reach an nftables ruleset."""
 
 from collections.abc import Callable
-from ipaddress import IPv6Interface
 
 import pytest
 
@@ -12,7 +11,6 @@ from weave.controllers.containers.endpoints import decode_endpoint
 from weave.controllers.networks.registry import NETWORKS
 from weave.dns.resolv_conf import parse_name_servers
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.runtimes.docker.reattach import SPECS
 from weave.features.traffic.services.gossip import decode_definition
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
 from weave.model import addresses
@@ -96,13 +94,6 @@ def test_only_an_operator_may_name_the_interface_of_a_link_local_peer() -> None:
     assert normalize_gossiped_address("[fe80::1%eth0]:6783") is None
     with pytest.raises(LocalError):
         normalize_address("fe80::1%a;b", 6783)
-
-
-def test_a_stored_request_loses_its_zone() -> None:
-    spec = SPECS.decode(
-        pack({"container": "web", "interface": "ethwe", "fqdns": [], "labels": {}, "addresses": ["fd00::50%eth0/64"]})
-    )
-    assert spec.address_requests == tuple(parse_address_requests([str(IPv6Interface("fd00::50/64"))]))
 
 
 def test_a_link_local_name_server_is_usable() -> None:

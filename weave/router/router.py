@@ -56,6 +56,7 @@ from weave.router.components import RouterComponents
 from weave.router.control import RouterControl
 from weave.router.host_lock import HostLock, host_lock
 from weave.router.http_servers import start_http_servers
+from weave.router.state_migration import migrate_state
 from weave.router.takeover import take_over_from_weave_net
 from weave.system.commands import run_program
 from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
@@ -198,6 +199,7 @@ class Router:
         reserve.release_disk_reserve(self._settings.database_path)
         try:
             async with open_store(self._settings.database_path, contents=CONTENTS) as store, host_lock() as lock:
+                await migrate_state(store)
                 await take_over_from_weave_net(self._settings, store)
                 await self._run_with_store(store, psks, lock)
         except StoreError as exc:
@@ -211,6 +213,7 @@ class Router:
         containers = list[ContainerAttachment]()
         try:
             async with open_store(self._settings.database_path, contents=CONTENTS) as store:
+                await migrate_state(store)
                 me = (await load_local_peer_state(store)).identity.public.name
                 containers = await read_attachments(store)
         except StoreLocked as exc:

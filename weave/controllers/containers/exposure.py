@@ -36,7 +36,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.hooks import Hook, QueryHook
 from weave.ipam.service import Reservation
 from weave.logs import fields
-from weave.model.addresses import IPInterface, IPNetwork, parse_ip_interface, strip_zone_id
+from weave.model.addresses import IPInterface, IPNetwork, parse_ip_interface
 from weave.net.datapath import Datapath
 from weave.net.model import Endpoint
 from weave.wire import expect_bool, expect_map, pack, unpack
@@ -52,7 +52,7 @@ REPLACE_TIMEOUT_S = 10.0
 """How long to wait for another host to grant the IP that replaces a conflicting IP of the bridge."""
 EXPOSED = StoredTable[IPInterface, bool](
     TABLE,
-    (lambda address: str(address).encode(), lambda key: parse_ip_interface(strip_zone_id(key.decode()))),
+    (lambda address: str(address).encode(), lambda key: parse_ip_interface(key.decode())),
     lambda masquerade: pack({"masquerade": masquerade}),
     lambda row: expect_bool(expect_map(unpack(row), "an exposed address").get("masquerade"), "masquerade"),
     InvalidRow.FAIL,
@@ -151,11 +151,8 @@ class HostExposure:
 
     async def restore_addresses(self) -> None:
         """Restore the addresses from `weave expose` and the bridge's own address after a restart."""
-        rows = await self._store.read(TABLE)
-        for address, masquerade in EXPOSED.decode_rows(rows).items():
+        for address, masquerade in (await EXPOSED.read(self._store)).items():
             self._exposed_addresses[address] = _ExposedAddress(address, masquerade)
-        for key in [key for key in rows if b"%" in key]:  # an older version stored a zone identifier
-            await self._store.commit([Delete(TABLE, key), Put(TABLE, strip_zone_id(key.decode()).encode(), rows[key])])
         self._snat_gateways = {parse_ip_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
         allocated = self._address_manager.lookup(EXPOSE_OWNER_ID, None)
         stored = {parse_ip_interface(key.decode()): value for key, value in (await self._store.read(VIP_TABLE)).items()}

@@ -8,27 +8,23 @@ from pathlib import Path
 import trio
 
 from store import Store
-from store.changes import Change, Put
+from store.changes import Change
 from weave import schema
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
-from weave.model.addresses import parse_address, parse_ip_interface, strip_zone_id
+from weave.model.addresses import parse_address, parse_ip_interface
 from weave.model.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.model.withheld_labels import withhold_labels
 from weave.net.model import AssignedAddresses, Endpoint
 from weave.schema import TEXT, Record, lenient, list_of, map_of
-from weave.wire import expect_map, unpack
 
 TABLE = "router.containers"
-UPGRADED = Put("router.containers_format", b"copied", b"")
-"""Marks a state file whose attachment records have all been rewritten by a release that keeps runtime copies."""
 Key = tuple[str, str]
 """The container ID and the interface name."""
 
-STORED_ADDRESSES = list_of(TEXT.convert(strip_zone_id, str).convert(parse_ip_interface, str))
-"""Earlier releases have stored zone identifiers."""
+STORED_ADDRESSES = list_of(TEXT.convert(parse_ip_interface, str))
 _NETNS = lenient(str, None).convert(lambda path: None if path is None else Path(path), lambda path: path and str(path))
 _GATEWAY = lenient(str, None).convert(lambda ip: None if ip is None else parse_address(ip), lambda ip: ip and str(ip))
 _ATTACHMENT = Record(
@@ -113,14 +109,8 @@ class AttachmentRecords:
 
     async def read_latest_records(self) -> dict[Key, ContainerAttachment]:
         """Return the latest record of each attachment. A record whose labels may be wrong has them marked unknown."""
-        copies = await _read_tmpfs_copies(self._store, self._tmpfs_store)
+        copies = {attachment_key(copy): copy for copy in self._tmpfs_store.read()}
         stored = await self.read_from_state_file()
-        if (
-            not self._is_state_outdated
-        ):  # at an upgrade, a copy without labels does not erase the earlier release's record
-            for key, row in (await _read_legacy_attachments(self._store)).items():
-                if key in copies and not copies[key].labels and set(copies[key].addresses) == set(row.addresses):
-                    del copies[key]
         return {
             key: row if self._are_stored_labels_current(row) else mark_labels_unknown(row)
             for key, row in stored.items()
@@ -128,8 +118,6 @@ class AttachmentRecords:
 
     def _are_stored_labels_current(self, row: ContainerAttachment) -> bool:
         """Return whether the labels in the state file are those of the running container."""
-        if row.netns is None and not row.labels:  # an earlier release found the container without a record
-            return False
         # A runtime sets the labels once for each container ID, but `weave attach` can change them, and reuses IDs.
         return row.network is not None or not self._is_state_outdated
 
@@ -175,15 +163,14 @@ class AttachmentRecords:
                 self.announce(attachment)
 
     async def sync_tmpfs_copies(self, running: Collection[Key]) -> None:
-        """After recovery, keep copies of exactly the running containers, and upgrade the rows of earlier releases."""
+        """After recovery, keep copies of exactly the running containers, and store the changed records."""
         rows = {key: ATTACHMENTS.put(key, attachment) for key, attachment in self.attachments.items()}
         self._tmpfs_store.retain_only(rows[key].key for key in running)
         for key in running:
             self._tmpfs_store.write(rows[key].key, self.attachments[key])
         stored = await self._store.read(TABLE)
-        changes = [row for row in rows.values() if stored.get(row.key) != row.value]
-        if changes or not await self._store.read(UPGRADED.table):
-            await self._store.commit([*changes, UPGRADED])
+        if changes := [row for row in rows.values() if stored.get(row.key) != row.value]:
+            await self._store.commit(changes)
 
 
 def attachment_copies(control_socket: Path) -> RuntimeTable[ContainerAttachment]:
@@ -198,31 +185,11 @@ def mark_labels_unknown(attachment: ContainerAttachment) -> ContainerAttachment:
     return replace(attachment, labels={LABELS_UNKNOWN: "true"}, withheld_labels={})
 
 
-async def _read_tmpfs_copies(store: Store, copies: RuntimeTable[ContainerAttachment]) -> dict[Key, ContainerAttachment]:
-    """Return the runtime copies, except those that became outdated during a rollback.
-
-    An earlier release updates only the state file, so its row in an upgraded file is newer than the copy. In a file
-    that was never upgraded, its row is from a backup.
-    """
-    current = {attachment_key(attachment): attachment for attachment in copies.read()}
-    if await store.read(UPGRADED.table):
-        for key in await _read_legacy_attachments(store):
-            current.pop(key, None)
-    return current
-
-
-async def _read_legacy_attachments(store: Store) -> dict[Key, ContainerAttachment]:
-    """Return the attachments that were requested from a release without runtime copies; its rows lack `gateway`."""
-    rows = await store.read(TABLE)
-    legacy = {key: row for key, row in rows.items() if "gateway" not in expect_map(unpack(row), "an attachment")}
-    return {key: row for key, row in ATTACHMENTS.decode_rows(legacy).items() if row.netns is not None}
-
-
 async def read_assigned_addresses(
     store: Store, copies: RuntimeTable[ContainerAttachment]
 ) -> dict[Key, AssignedAddresses]:
     """Return the recorded MACs and addresses of all attachments, for the datapath to adopt after a restart."""
-    rows = [*await read_attachments(store), *(await _read_tmpfs_copies(store, copies)).values()]
+    rows = [*await read_attachments(store), *copies.read()]
     return {attachment_key(row): AssignedAddresses(row.mac, row.addresses) for row in rows}
 
 

@@ -22,7 +22,7 @@ from weave.api.errors import Conflict
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
-from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, strip_zone_id
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface
 from weave.wire import expect_list, expect_str, pack, unpack
 
 CROWDED_FRACTION = 0.25
@@ -87,7 +87,7 @@ class PreviousAddressStore:
     async def load_stored_addresses(self) -> None:
         """Load the reservations after a restart of the router."""
         self._reservations = {
-            (kind, key.decode()): Reservation(kind, key.decode(), _decode_addresses(row))
+            (kind, key.decode()): Reservation(kind, key.decode(), decode_addresses(row))
             for kind, table in TABLES.items()
             for key, row in (await self._store.read(table)).items()
         }
@@ -240,6 +240,7 @@ class PreviousAddressStore:
             )
 
 
-def _decode_addresses(row: bytes) -> tuple[IPAddress, ...]:
+def decode_addresses(row: bytes) -> tuple[IPAddress, ...]:
+    """Decode the row of a reservation."""
     texts = expect_list(unpack(row), "addresses")
-    return tuple(parse_address(strip_zone_id(expect_str(text, "an address"))) for text in texts)
+    return tuple(parse_address(expect_str(text, "an address")) for text in texts)

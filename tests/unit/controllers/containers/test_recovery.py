@@ -13,10 +13,11 @@ from weave.api.severity import BROKEN
 from weave.controllers.containers import names, records
 from weave.controllers.containers.records import attachment_copies
 from weave.model.labels import LABELS_UNKNOWN
+from weave.router.state_migration import migrate_state
 from weave.wire import pack, unpack
 
 UNKNOWN = {LABELS_UNKNOWN: "true"}
-TABLES = (records.TABLE, records.UPGRADED.table, names.TABLE, "ipam.ring", "ipam.used", "ipam.seed")
+TABLES = (records.TABLE, names.TABLE, "ipam.ring", "ipam.used", "ipam.seed")
 
 
 @pytest.fixture
@@ -40,6 +41,7 @@ async def write_as_earlier_release(store, **changes):
     for key, value in (await store.read(records.TABLE)).items():
         row = {name: field for name, field in unpack(value).items() if name != "gateway"}
         await store.commit([Put(records.TABLE, key, pack(row | changes))])
+    await migrate_state(store)
 
 
 def labels_of(host):
@@ -96,32 +98,12 @@ async def test_an_upgrade_copies_the_records_of_an_earlier_release(start):
         await host.containers.attach(labelled("blue", "db"))
     host.copies.wipe()
     await write_as_earlier_release(host.store)
-    earlier = set(TABLES) - {records.UPGRADED.table}
-    backup = await backup_of(host.store, earlier)
-    async with start(await backup_of(host.store, earlier)) as host:
+    backup = await backup_of(host.store)
+    async with start(host.store) as host:
         assert labels_of(host) == [{"app": "db"}]
         await host.containers.attach(labelled("blue", "web"))
     async with start(backup) as host:
         assert labels_of(host) == [{"app": "web"}]
-
-
-@pytest.mark.parametrize(("is_outdated", "labels"), [(False, {"app": "db"}), (True, {})])
-async def test_a_copy_without_labels_overrides_an_earlier_release_only_after_a_restore(start, is_outdated, labels):
-    async with start(SlowStore()) as host:
-        await host.containers.attach(spec("blue"))
-    await write_as_earlier_release(host.store, labels={"app": "db"})
-    backup = await backup_of(host.store, set(TABLES) - {records.UPGRADED.table})
-    async with start(backup, is_outdated=is_outdated) as host:
-        assert labels_of(host) == [labels]
-
-
-async def test_labels_that_changed_during_a_rollback_override_the_copy(start):
-    async with start(SlowStore()) as host:
-        await host.containers.attach(labelled("blue", "db"))
-    await write_as_earlier_release(host.store, labels={"app": "web"})
-    for store in (host.store, SlowStore()):
-        async with start(store) as host:
-            assert labels_of(host) == [{"app": "web"}]
 
 
 async def test_labels_that_an_earlier_release_lost_are_unknown(start):
