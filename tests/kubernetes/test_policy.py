@@ -232,7 +232,7 @@ def test_09_a_change_that_denies_existing_traffic_is_rolled_back(colors: Workloa
             )
         return str(failed.value)
 
-    assert "the change would cut" in weave("try", "-")
+    assert "the change would deny" in weave("try", "-")
     with ThreadPoolExecutor() as pool:
         applied = pool.submit(weave, "apply", "-", "--watch", "1m")
         while not applied.done():

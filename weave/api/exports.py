@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TypedDict
 
-from weave.api.text.formatting import align_columns
+from weave.api.text.formatting import align_columns, format_port
 
 CLUSTERSET_DOMAIN = "clusterset.local"
 MAX_SERVICES = 1000
@@ -71,7 +71,7 @@ def render_service_imports(services: Sequence[ServiceImportReport]) -> str:
     """Return the table of `weave cluster services`."""
 
     def port(row: ServiceImportPortReport) -> str:
-        return f"{row['Port']}-{row['Last']}/{row['Protocol']}" if row["Last"] else f"{row['Port']}/{row['Protocol']}"
+        return format_port(row["Protocol"], row["Port"]) + (f"-{row['Last']}" if row["Last"] else "")
 
     rows = [
         (

@@ -14,14 +14,7 @@ import click
 from weave.api.client import Unreachable
 from weave.api.clusters import CONFLICT, ClusterReport
 from weave.api.report import Report
-from weave.cli.common import (
-    GroupWithSuggestions,
-    format_ports_for_output,
-    print_json,
-    print_token,
-    router_client,
-    with_output_options,
-)
+from weave.cli.common import GroupWithSuggestions, print_json, print_token, router_client, with_output_options
 from weave.cli.host.install import check_host, read_invitation_token, refuse_revoked_password, validate_peer_arguments
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.install import clusters, files, validation
@@ -267,7 +260,7 @@ def services(as_json: bool) -> None:
     if as_json:
         print_json(router_client().request_json("GET", "imports"))
     else:
-        click.echo(format_ports_for_output(router_client().request_or_raise("GET", "imports").text), nl=False)
+        click.echo(router_client().request_or_raise("GET", "imports").text, nl=False)
 
 
 @cluster.command(epilog="Example: weave cluster leave")

@@ -12,7 +12,6 @@ from typing import Any
 import click
 
 from weave.api.client import Client, Refused
-from weave.api.text.formatting import put_protocol_first
 from weave.cli.tables import Terminal
 from weave.config.advice import config_command_hint
 
@@ -71,11 +70,6 @@ def detect_terminal() -> Terminal | None:
         return None
     is_coloured = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
     return Terminal(max(MIN_COLUMNS, shutil.get_terminal_size().columns), is_coloured)
-
-
-def format_ports_for_output(text: str) -> str:
-    """Return a text with its ports as `tcp/80` on a terminal. Scripts get the released form, `80/tcp`."""
-    return text if detect_terminal() is None else put_protocol_first(text)
 
 
 def print_token(instruction: str, token: str) -> None:

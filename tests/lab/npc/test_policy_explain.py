@@ -206,7 +206,7 @@ def test_a_policy_that_denies_an_existing_connection_is_rolled_back(serving: Con
             "the policy is not taken back",
         )
         assert command.stderr is not None
-        assert "shop → web 82/tcp was denied by default/shut (ingress)" in command.stderr.read()
+        assert "shop → web tcp/82 was denied by default/shut (ingress)" in command.stderr.read()
     assert files(serving) == before
 
 

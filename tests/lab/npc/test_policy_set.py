@@ -91,7 +91,7 @@ def test_a_denied_flow_on_another_host_rolls_back_all_hosts(net: World, tmp_path
     with probes.run_in_background(net.lab, "h1", "weave", "policy", "apply", change) as command:
         net.until(lambda: (net.lab.execute("web", *connect), command.poll())[1], bool, "no rollback", SILENCE_S)
         assert command.stderr is not None
-        assert "web → db 53/udp was denied by default/db" in command.stderr.read()
+        assert "web → db udp/53 was denied by default/db" in command.stderr.read()
     assert admitted(net) == ["web"]
 
 

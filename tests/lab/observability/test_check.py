@@ -295,7 +295,8 @@ def test_check_reports_the_root_cause(place: Place, what: Break) -> None:
         (
             policy("typo", "db", ingress=[from_app("wep")]),
             "db",
-            "? selector on h1: ingress from pods app=wep of its namespace in policy default/typo matches no container",
+            "? selector on h1: ingress from pods app=wep in the policy's namespace in policy default/typo "
+            "matches no container",
         ),
         (
             policy("nobody", "dp", ingress=[]),

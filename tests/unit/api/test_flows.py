@@ -11,8 +11,8 @@ from weave.errors import LocalError
 def test_the_table_has_a_line_for_each_flow_and_reports_missing_data() -> None:
     assert render_flows(merge_flows(FLOWS, {"h3": "is not reachable"}, 4)).splitlines() == [
         "FROM          TO       PORT      CONNECTIONS   BYTES  LAST  VERDICT",
-        "c2            shop/db  5432/tcp         1204  5.4 MB  2 s   allowed",
-        "198.51.100.7  shop/db  53/udp              1       -  2 m   denied by shop/db-only-web (ingress)",
+        "c2            shop/db  tcp/5432         1204  5.4 MB  2 s   allowed",
+        "198.51.100.7  shop/db  udp/53              1       -  2 m   denied by shop/db-only-web (ingress)",
         "4 more are not shown; filter with --from, --to or --port",
         "h3: is not reachable",
     ]

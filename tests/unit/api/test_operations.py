@@ -28,7 +28,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("GET", "/trace?from=c1", None, 400, "cannot trace the path between two endpoints: the request needs to"),
     ("GET", "/check", None, 200, "ok: 2 hosts"),
     ("GET", "/check?from=c1&to=c3&port=tcp/80", None, 200, "BROKEN container on h2: eth0 it is"),
-    ("GET", "/flows?to=shop/db&since=60", None, 200, "c2            shop/db  5432/tcp         1204"),
+    ("GET", "/flows?to=shop/db&since=60", None, 200, "c2            shop/db  tcp/5432         1204"),
     ("GET", "/flows?port=x", None, 400, "'x' is not a valid port"),
     ("GET", "/flows?since=999999", None, 400, "'since' should be from 1 to 691200"),
     ("PUT", "/policy/required", None, 200, '{"Required": true}'),

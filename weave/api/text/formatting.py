@@ -27,8 +27,8 @@ def align_columns(rows: Sequence[Sequence[str]], numeric_columns: Collection[int
 
 
 def format_port(protocol: str, port: int) -> str:
-    """Format a port, such as `5432/tcp`. For a protocol without ports, return only the protocol."""
-    return f"{port}/{protocol}" if port else protocol
+    """Format a port, such as `tcp/5432`. For a protocol without ports, return only the protocol."""
+    return f"{protocol}/{port}" if port else protocol
 
 
 def put_protocol_first(text: str) -> str:

@@ -18,7 +18,7 @@ from weave.api.policy_change import PolicyChange, PolicyChangeReport
 from weave.api.policy_set import EnforcementReport
 from weave.api.text.formatting import format_port
 from weave.cli import completion
-from weave.cli.common import format_ports_for_output, print_json, router_client, with_output_options
+from weave.cli.common import print_json, router_client, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends
 from weave.cli.policy.controller import fetch_cluster_snapshot
 from weave.cli.policy.deny_check import verify_deny_assertions
@@ -347,7 +347,7 @@ def _print_policy_change_result(
             "in the last hour"
         )
     if report["State"] != "kept":
-        reason = format_ports_for_output("; ".join(lines) or report["Reason"])
+        reason = "; ".join(lines) or report["Reason"]
         raise LocalError(f"rolled back after {age_s:.1f} s: {reason}")
     if enforcement is not None:
         require_enforcement(enforcement)

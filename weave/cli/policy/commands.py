@@ -15,13 +15,7 @@ from weave.api.client import NotRunning, Refused, Unreachable
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.text.completion import reject_secondary_ips
 from weave.cli import completion
-from weave.cli.common import (
-    GroupWithSuggestions,
-    detect_terminal,
-    fetch_secondary_interfaces,
-    print_json,
-    with_output_options,
-)
+from weave.cli.common import GroupWithSuggestions, fetch_secondary_interfaces, print_json, with_output_options
 from weave.cli.diagnosis.trace import resolve_endpoint_addresses
 from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import (
@@ -48,7 +42,6 @@ from weave.model.addresses import ip_address, split_destination
 from weave.npc.explain import allowed_requests, reachability
 from weave.npc.explain import connection as explain
 from weave.npc.explain.endpoints import UnknownEndpointError, parse_port, resolve_connection_query
-from weave.npc.explain.terminal_wording import reword_for_terminal
 from weave.npc.policy.label_policies import has_internet_entry
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
@@ -120,7 +113,7 @@ def trace(
     lines = [explain.explain_verdicts_text(policies, connections)]
     for connection, verdict in zip(connections, loaded, strict=False):
         lines += _render_kernel_verdict(verdict, f" ({connection.destination.address})" if len(connections) > 1 else "")
-    click.echo("\n".join(lines if detect_terminal() is None else map(reword_for_terminal, lines)))
+    click.echo("\n".join(lines))
 
 
 def _refuse_secondary_network_ips(source: str, destination: str) -> None:
@@ -346,11 +339,11 @@ def _render_kernel_verdict(loaded: dict[str, object] | None, which: str) -> list
     if loaded is None:
         return []
     state = "" if loaded.get("intact") else ", whose rules are being repaired"
-    lines = ["", f"the kernel of this host{state}{which}:"]
+    lines = ["", f"verdict of the nftables rules on this host{state}{which}:"]
     for direction in ("egress", "ingress"):
         decided = loaded.get(direction)
         if not isinstance(decided, dict) or not decided.get("here"):
-            lines.append(f"  {direction}: not decided here, because that endpoint is not a pod on this host")
+            lines.append(f"  {direction}: not enforced by this host, because the endpoint is not a local pod")
             continue
         why = f", {decided['rule']}" if decided.get("rule") else ""
         lines.append(f"  {direction}: {'allowed' if decided.get('allowed') else 'denied'}{why}")

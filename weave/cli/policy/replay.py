@@ -8,7 +8,7 @@ import click
 from weave.api.flows import FlowReport, matches_client_or_server
 from weave.api.text.formatting import format_port
 from weave.cli import completion
-from weave.cli.common import detect_terminal, format_ports_for_output, print_json, with_output_options
+from weave.cli.common import print_json, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
 from weave.cli.policy.flow_history import read_flow_history
 from weave.cli.policy.labels import print_suggested_labels
@@ -66,17 +66,15 @@ def dry_run_policy_change(
     for gap in record.missing_flow_warnings:
         warn(gap)
     opened = newly_allowed_traffic(before, after)
-    for_terminal = detect_terminal() is not None
     if as_json:
         print_json({**replaying.replay_json(replayed), "allows": opened, "missing": list(record.missing_flow_warnings)})
     else:
-        click.echo(format_ports_for_output(replaying.replay_text(replayed, for_terminal=for_terminal)))
+        click.echo(replaying.replay_text(replayed))
         if opened:
             click.echo(f"\n{format_newly_allowed_traffic(opened)}")
     if replayed.newly_denied:
-        verb = "deny" if for_terminal else "cut"
         raise LocalError(
-            f"the change would {verb} {len(replayed.newly_denied)} of {replayed.evaluated_count} recorded flows"
+            f"the change would deny {len(replayed.newly_denied)} of {replayed.evaluated_count} recorded flows"
         )
 
 
@@ -169,4 +167,4 @@ def _name_flows(flows: Sequence[FlowReport]) -> list[str]:
     names = (
         f"{flow['From']['Name']} → {flow['To']['Name']} {format_port(flow['Protocol'], flow['Port'])}" for flow in flows
     )
-    return [*map(format_ports_for_output, dict.fromkeys(names))]
+    return list(dict.fromkeys(names))

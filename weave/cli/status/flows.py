@@ -18,14 +18,7 @@ from weave.api.workloads import (
     workloads_by_address,
 )
 from weave.cli import completion
-from weave.cli.common import (
-    detect_terminal,
-    format_ports_for_output,
-    print_json,
-    router_client,
-    suggest_similar_name,
-    with_output_options,
-)
+from weave.cli.common import detect_terminal, print_json, router_client, suggest_similar_name, with_output_options
 from weave.cli.watch import watch_page
 from weave.errors import LocalError
 from weave.model.domain_names import is_host_name
@@ -90,7 +83,7 @@ def flows(
     render_for_terminal = _render_by_container if by_container else _render_by_workload
     render = render_flows if detect_terminal() is None else render_for_terminal
     if is_watching:
-        watch_page("weave flows", lambda: format_ports_for_output(render(fetch())))
+        watch_page("weave flows", lambda: render(fetch()))
         return
     flows_report = fetch()
     if as_json:
@@ -99,7 +92,7 @@ def flows(
     if not flows_report["Flows"]:
         server = None if is_host_name((destination or "").lower().removesuffix(".")) else destination
         _require_known_endpoints([word for word in (source, server) if word])
-    click.echo(format_ports_for_output(render(flows_report)), nl=False)
+    click.echo(render(flows_report), nl=False)
 
 
 def _fetch_flows(query: dict[str, str], *, hides_weave_dns: bool) -> FlowsReport:

@@ -61,6 +61,11 @@ from weave.npc.policy.selectors import EVERYTHING, format_selector
 
 CLUSTER_STAGES = (EvaluationStage.ADMIN, EvaluationStage.BASELINE)
 PREPOSITIONS = {Direction.EGRESS: "to", Direction.INGRESS: "from"}
+TIER_ACTIONS = {
+    StageVerdict.ACCEPT: "accepts the connection",
+    StageVerdict.DENY: "denies the connection",
+    StageVerdict.NEXT: "skips the rest of the tier (Pass)",
+}
 ORIGIN_HEADINGS = {
     PolicyOrigin.HOST: "the host's policy files",
     PolicyOrigin.LOCAL: "the host's local policies",
@@ -80,7 +85,7 @@ def explain_verdicts_text(policies: PolicyIndex, connections: Sequence[PodConnec
     parts = []
     for first, *others in alike.values():
         also = "".join(
-            f"\nthe same: {_describe_endpoint(other.source)} → {_describe_endpoint(other.destination)}"
+            f"\nsame verdict for: {_describe_endpoint(other.source)} → {_describe_endpoint(other.destination)}"
             for other in others
         )
         parts.append(connection_verdict_text(policies, first) + (f"\n{also}" if also else ""))
@@ -113,10 +118,11 @@ def connection_verdict_text(policies: PolicyIndex, connection: PodConnection) ->
         ]
         lines += [f"  {text}" for text in _decision_lines(policies, decision)]
         lines += [
-            f"  it opens other requests: {text}" for text in _allowed_http_request_lines(policies, connection, decision)
+            f"  only these requests are allowed: {text}"
+            for text in _allowed_http_request_lines(policies, connection, decision)
         ]
     if connection.destination.is_unresolved_name and not verdict.is_allowed:
-        lines += ["", "Rules by address are not considered for a name. To include them, trace to an address."]
+        lines += ["", "CIDR rules are not evaluated for a domain name. To evaluate them, trace to an IP address."]
     if connection.destination.pod is None and has_internet_entry(policies.snapshot, connection.source.pod):
         lines += ["", *_internet_notes(policies.snapshot, connection)]
     return "\n".join(lines)
@@ -241,28 +247,26 @@ def _explain_evaluation_stage(policies: PolicyIndex, direction: Direction, findi
         case StageResult(stage=EvaluationStage.EXEMPT, verdict=StageVerdict.ACCEPT, reason=reason):
             yield f"{reason}"
         case StageResult(stage=EvaluationStage.DEFAULT):
-            yield "no policy decides: everything is allowed"
+            yield "no policy applies, so the connection is allowed by default"
         case StageResult(stage=stage, policy_names=(name,), rule_index=int(number)) if stage in CLUSTER_STAGES:
-            verb = {StageVerdict.ACCEPT: "accepts", StageVerdict.DENY: "denies", StageVerdict.NEXT: "passes"}[
-                finding.verdict
-            ]
+            action = TIER_ACTIONS[finding.verdict]
             title = f" {finding.rule_name!r}" if finding.rule_name else ""
             rule = tier_rules_of(policies.snapshot.cluster_policies[finding.origin.qualify(name)], direction)[number]
             place = rule.field_path or f"{direction.value}[{number}]"
-            yield f"{stage.value}: {cluster_policy_display_name(name)} {verb} it, {place}{title}"
+            yield f"{stage.value}: {cluster_policy_display_name(name)} {action} in rule {place}{title}"
             yield f"  {_describe_rule(rule, direction)}"
         case StageResult(stage=stage) if stage in CLUSTER_STAGES:
             yield f"{stage.value}: no rule matches"
         case StageResult(verdict=StageVerdict.ACCEPT, policy_names=(name,), rule_index=int(number)):
             rules = rules_of(_find_network_policy(policies.snapshot, name, finding.origin), direction)
             assert rules is not None
-            yield f"NetworkPolicy {name} opens it, {rules[number].field_path or f'{direction.value}[{number}]'}"
+            place = rules[number].field_path or f"{direction.value}[{number}]"
+            yield f"NetworkPolicy {name} allows the connection in rule {place}"
             yield f"  {_describe_rule(rules[number], direction)}"
         case StageResult(verdict=StageVerdict.DENY, policy_names=names):
-            whose = "it" if len(names) == 1 else "them"
-            yield f"isolated by NetworkPolicy {', '.join(names)}; no rule of {whose} opens it"
+            yield f"isolated by NetworkPolicy {', '.join(names)}; no rule allows the connection"
         case StageResult(stage=EvaluationStage.POLICY):
-            yield "NetworkPolicy: none selects this pod"
+            yield "NetworkPolicy: no policy isolates this pod in this direction"
 
 
 def cluster_policy_display_name(name: str) -> str:
@@ -281,7 +285,7 @@ def _find_network_policy(cluster: ClusterSnapshot, name: str, origin: PolicyOrig
 
 
 def _describe_rule(rule: PolicyRule | TierRule, direction: Direction) -> str:
-    peers = "everybody" if rule.peers is None else ", or ".join(map(describe_peer, rule.peers))
+    peers = "any peer" if rule.peers is None else ", or ".join(map(describe_peer, rule.peers))
     ports = "every port" if rule.ports is None else ", ".join(map(_describe_port, rule.ports))
     requests = rule.allowed_requests if isinstance(rule, PolicyRule) else None
     only = "" if requests is None else f"; only {', or '.join(map(describe_l7_pattern, requests))}"
@@ -296,7 +300,7 @@ def describe_peer(peer: Peer) -> str:
                 return f"the Compose service {service}"
             which = f"pods {format_selector(pods)}" if pods.requirements else "all pods"
             if namespaces is None:
-                return f"{which} of its namespace"
+                return f"{which} in the policy's namespace"
             return (
                 f"{which} of namespaces {format_selector(namespaces)}"
                 if namespaces.requirements
@@ -313,7 +317,7 @@ def describe_peer(peer: Peer) -> str:
         case ExternalPeer(CidrPeer(block), is_internet=True):
             return f"the IPv{block.version} internet"
         case ExternalPeer(addresses):
-            return f"{describe_peer(addresses)} (outside)"
+            return f"{describe_peer(addresses)} (except pods and nodes)"
         case NodePeer(nodes):
             return f"nodes {format_selector(nodes)}" if nodes.requirements else "all nodes"
         case HostPeer(is_local):
@@ -322,7 +326,7 @@ def describe_peer(peer: Peer) -> str:
             which = f"service {name}" if name else f"services {format_selector(services)}".rstrip()
             return f"the backends of {which} in {f'namespace {namespace}' if namespace else 'any namespace'}"
         case InvalidRuleEntry(reason):
-            return f"something unclear ({reason})"
+            return f"an invalid or unsupported entry ({reason})"
 
 
 def _name_compose_service(selector: Selector) -> str:
@@ -344,7 +348,7 @@ def _describe_port(port: Port | InvalidRuleEntry) -> str:
         case NamedPort(protocol, name):
             return f"the port named {name}" + ("" if protocol is None else f" ({protocol.value})")
         case InvalidRuleEntry(reason):
-            return f"something unclear ({reason})"
+            return f"an invalid or unsupported entry ({reason})"
 
 
 def _policy_errors(policies: PolicyIndex, decision: DirectionDecision) -> Iterator[tuple[str, str]]:
@@ -399,10 +403,8 @@ def _endpoint_json(endpoint: ConnectionEndpoint) -> object:
     if endpoint.is_unknown_client:
         return {"pod": None, "address": None, "unknown_client": True}
     domain = {"domain": endpoint.domain_name} if endpoint.domain_name else {}
-    legacy = {"legacy_pod": endpoint.pod.legacy_name} if endpoint.pod and endpoint.pod.container_id else {}
     return {
         **domain,
-        **legacy,
         "pod": None if endpoint.pod is None else f"{endpoint.pod.namespace}/{endpoint.pod.name}",
         "address": None if endpoint.address is None else str(endpoint.address),
     }

@@ -98,11 +98,7 @@ def find_endpoint_or_service(
 
 def _find_container(policies: PolicyIndex, key: NamespacedName) -> Pod | None:
     """Return the pod whose full container ID is the name in `key`, if exactly one pod has that ID."""
-    pods = [
-        pod
-        for pod in policies.snapshot.pods.values()
-        if key.name and pod.container_id == key.name and key.namespace in pod.namespaces
-    ]
+    pods = [pod for pod in policies.snapshot.pods.values() if pod.has_container_id(key)]
     return pods[0] if len(pods) == 1 else None
 
 

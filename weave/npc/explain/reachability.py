@@ -202,20 +202,13 @@ def reachability_diff_json(changes: Sequence[ReachabilityChange], family: int) -
 
 
 def group_pair_json(source: EndpointGroup, destination: EndpointGroup) -> dict[str, str]:
-    """Return the JSON keys that name a source and a destination. Containers also have their legacy names."""
-    pair = {"from": source, "to": destination}
-    legacy = {f"legacy_{key}": group.legacy_name for key, group in pair.items() if group.legacy_member_names}
-    return {key: str(group) for key, group in pair.items()} | legacy
+    """Return the JSON keys that name a source and a destination."""
+    return {"from": str(source), "to": str(destination)}
 
 
 def _groups_json(groups: Iterator[EndpointGroup]) -> list[object]:
     return [
         {"name": str(group), "kind": group.kind.value, "members": list(group.member_names)}
-        | (
-            {"legacy_name": group.legacy_name, "legacy_members": list(group.legacy_member_names)}
-            if group.legacy_member_names
-            else {}
-        )
         for group in dict.fromkeys(groups)
     ]
 

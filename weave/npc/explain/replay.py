@@ -241,41 +241,23 @@ def unresolved_domains(before: ClusterSnapshot, after: ClusterSnapshot) -> list[
 
 # Output
 
-_FOR_SCRIPTS = {
-    "cuts": "would cut",
-    "opens": "would open",
-    "limits": "would pass only some HTTP requests of",
-    "gone": "{} recorded flows were not judged, because an end is gone.",
-    "harmless": "Nothing would be cut: {} recorded flows were judged.",
-    "empty": "Nothing would be cut, because no connections were recorded.",
-}
-"""The wording of released versions, which scripts may match."""
-_FOR_TERMINALS = {
-    "cuts": "allowed flows that the change would deny",
-    "opens": "denied flows that the change would allow",
-    "limits": "flows that HTTP rules would start to filter",
-    "gone": "{} recorded flows were skipped, because their client or server no longer exists.",
-    "harmless": "The change would deny none of the {} recorded flows.",
-    "empty": "No flows were recorded, so this test cannot show what the change would deny; try `weave policy diff`.",
-}
 
-
-def replay_text(result: ReplayResult, *, for_terminal: bool = False) -> str:
+def replay_text(result: ReplayResult) -> str:
     """Format the effect of a policy change on the recorded flows as text."""
-    words = _FOR_TERMINALS if for_terminal else _FOR_SCRIPTS
-    parts = [
-        _format_table(words[kind], flows)
-        for kind, flows in (
-            ("cuts", result.newly_denied),
-            ("opens", result.newly_allowed),
-            ("limits", result.newly_http_filtered),
+    tables = {
+        "allowed flows that the change would deny": result.newly_denied,
+        "denied flows that the change would allow": result.newly_allowed,
+        "flows that HTTP rules would start to filter": result.newly_http_filtered,
+    }
+    parts = [_format_table(title, flows) for title, flows in tables.items() if flows]
+    if skipped := len(result.unresolved_flows):
+        parts.append(f"{skipped} recorded flows were skipped, because their client or server no longer exists.")
+    if not result.evaluated_count:
+        parts.append(
+            "No flows were recorded, so this test cannot show what the change would deny; try `weave policy diff`."
         )
-        if flows
-    ]
-    if result.unresolved_flows:
-        parts.append(words["gone"].format(len(result.unresolved_flows)))
-    if not result.newly_denied:
-        parts.append(words["harmless" if result.evaluated_count else "empty"].format(result.evaluated_count))
+    elif not result.newly_denied:
+        parts.append(f"The change would deny none of the {result.evaluated_count} recorded flows.")
     return "\n\n".join(parts)
 
 

@@ -242,7 +242,7 @@ def select_pods(
         return [pod for pod in pods if namespace in pod.namespaces and selector_matches(selector, pod.labels)]
     place, slash, name = query.rpartition("/")
     key = NamespacedName(place if slash else namespace, name)
-    matching = [pod for pod in pods if NamespacedName(pod.namespace, pod.name) == key or pod.legacy_name == str(key)]
+    matching = [pod for pod in pods if NamespacedName(pod.namespace, pod.name) == key or pod.has_container_id(key)]
     client = FlowQuery(source=query)
     server = FlowQuery(destination=query)
     matching += [

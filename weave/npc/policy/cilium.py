@@ -59,7 +59,7 @@ _SPEC_FIELDS = frozenset(
 _NO_RULES: Mapping[str, tuple[PolicyRule, ...]] = dict.fromkeys(DIRECTIONS, ())
 _BOTH_DIRECTIONS: Mapping[str, bool] = dict.fromkeys(DIRECTIONS, True)
 _NO_DIRECTION: Mapping[str, bool] = dict.fromkeys(DIRECTIONS, False)
-_ISOLATING = (TierRule("", TierAction.DENY, ALL_PEERS, None, "no rule opens it"),)
+_ISOLATING = (TierRule("", TierAction.DENY, ALL_PEERS, None, "default deny"),)
 
 
 def original_cilium_policy_name(name: str) -> str:

@@ -153,13 +153,13 @@ def _evaluate_exemptions(policies: PolicyIndex, connection: PodConnection, direc
     subject, peer = _subject_and_peer(connection, direction)
     reason = ""
     if subject.pod is None:
-        reason = "it is not a pod"
+        reason = "this endpoint is not a pod, so no policy applies to it"
     elif subject.pod.host_network:
-        reason = "the pod has its host's network, which policy does not concern"
+        reason = "policies do not apply to hostNetwork pods"
     elif peer.pod is not None and _is_same_pod(subject.pod, peer.pod):
-        reason = "a pod may always talk to itself"
+        reason = "traffic from a pod to itself is always allowed"
     elif direction is Direction.INGRESS and _is_node_of(policies, peer, subject.pod):
-        reason = "a node may always talk to its own pods"
+        reason = "traffic from a node to its local pods is always allowed"
     return (
         StageResult(EvaluationStage.EXEMPT, StageVerdict.ACCEPT, reason=reason)
         if reason

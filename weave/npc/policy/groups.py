@@ -59,20 +59,10 @@ class EndpointGroup:
     member_names: tuple[str, ...]
     """The members: `namespace/name` of pods, node names, a CIDR block or a domain name."""
     representative: ConnectionEndpoint = field(compare=False)
-    legacy_member_names: tuple[str, ...] = field(default=(), compare=False)
-    """The sorted `Pod.legacy_name` of the members; empty unless they are containers."""
 
     def __str__(self) -> str:
-        return _name_group(self.member_names)
-
-    @property
-    def legacy_name(self) -> str:
-        """Return the group's name in earlier releases."""
-        return _name_group(self.legacy_member_names or self.member_names)
-
-
-def _name_group(members: Sequence[str]) -> str:
-    return f"{members[0]} and {len(members) - 1} more" if len(members) > 1 else members[0]
+        first, *others = self.member_names
+        return f"{first} and {len(others)} more" if others else first
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,8 +262,7 @@ def _group_pods(
         groups.setdefault(key, []).append(pod)
     made = [(sorted(str(NamespacedName(pod.namespace, pod.name)) for pod in pods), pods) for pods in groups.values()]
     for members, pods in sorted(made, key=lambda group: group[0]):
-        legacy_names = tuple(sorted(pod.legacy_name for pod in pods)) if any(pod.container_id for pod in pods) else ()
-        yield EndpointGroup(EndpointGroupKind.PODS, tuple(members), pod_to_endpoint(pods[0], family), legacy_names)
+        yield EndpointGroup(EndpointGroupKind.PODS, tuple(members), pod_to_endpoint(pods[0], family))
 
 
 def _label_values(labels: Labels, keys: Sequence[str]) -> tuple[str | None, ...]:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from weave.api.destinations import ServiceFrontend
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.bridge_services import BridgeServices
-from weave.model.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels, compose_service_of, namespace_and_pod_name
+from weave.model.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels
 
 Labels = Mapping[str, str]
 SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"
@@ -130,12 +130,9 @@ class Pod:
         """Return the namespaces that the pod is in."""
         return (self.namespace, DEFAULT_NAMESPACE) if self.is_also_in_default else (self.namespace,)
 
-    @property
-    def legacy_name(self) -> str:
-        """Return the `NAMESPACE/NAME` of earlier releases, which named a container by its full ID."""
-        if len(self.container_id) == RUNTIME_ID_CHARACTERS or (self.container_id and compose_service_of(self.labels)):
-            return "/".join(namespace_and_pod_name(self.labels, self.container_id))
-        return f"{self.namespace}/{self.name}"
+    def has_container_id(self, key: NamespacedName) -> bool:
+        """Return whether `key` is the full ID of the pod's container, in one of the pod's namespaces."""
+        return bool(key.name) and key.name == self.container_id and key.namespace in self.namespaces
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,7 +60,7 @@ def test_prints_json_for_programs(router: FakeControl, npc_socket: Path, run: Ru
     ("policies", "words", "code"),
     [
         ([], "ok      policy      tcp/5432 is allowed; `weave policy trace` shows why", 0),
-        ([SHUT], "isolated by NetworkPolicy shop/shut; no rule of it opens it", 1),
+        ([SHUT], "isolated by NetworkPolicy shop/shut; no rule allows the connection", 1),
     ],
 )
 def test_policy_is_evaluated_if_a_controller_runs(

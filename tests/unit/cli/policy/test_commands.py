@@ -66,7 +66,7 @@ def test_trace_evaluates_an_http_request(directory):
     assert "tcp/80 GET /a: allowed" in run(*ends, "GET", "/a", "--policy-dir", directory)
     denied = run(*ends, "tcp/80", "POST", "/a", "--policy-dir", directory)
     assert "tcp/80 POST /a: denied" in denied
-    assert "it opens other requests: GET" in denied
+    assert "only these requests are allowed: GET" in denied
     assert "only GET any path" in run(*ends, "--policy-dir", directory)
     assert "METHOD and PATH" in run(*ends, "tcp/80", "GET", "--policy-dir", directory, code=2)
 
@@ -200,7 +200,7 @@ def test_running_controller_is_asked(tmp_path):
         printed = run("--npc-socket", tmp_path / "npc.sock", "trace", "shop/web", "shop/db", "udp/53")
     assert asked == ["/policy/state", "/policy/kernel?src=10.32.0.9&dst=10.40.0.1&proto=UDP&port=53"]
     assert "udp/53: allowed" in printed
-    assert "  egress: allowed\n  ingress: not decided here" in printed
+    assert "  egress: allowed\n  ingress: not enforced by this host" in printed
 
 
 def test_policy_is_asked_about_a_container_of_a_service_and_its_port(tmp_path, router):

@@ -27,9 +27,9 @@ def test_a_policy_that_cuts_ends_with_1_and_names_who_is_cut(
     change.write_text(SHUT)
     done = run("policy", "try", str(change), "--policy-dir", str(directory))
     assert done.exit_code == 1
-    assert "c2    shop/db  5432/tcp         1204  2 s   shop/shut (ingress)" in done.stdout
+    assert "c2    shop/db  tcp/5432         1204  2 s   shop/shut (ingress)" in done.stdout
     assert "! h3: is not reachable" in done.stderr
-    assert "weave: the change would cut 1 of 1 recorded flows" in done.stderr
+    assert "weave: the change would deny 1 of 1 recorded flows" in done.stderr
     printed = run("policy", "try", str(change), "--policy-dir", str(directory), "-o", "json").stdout
     assert all(key == key.lower() and key.isidentifier() for key in json_keys(printed))
     [cut] = json.loads(printed)["cuts"]
@@ -39,8 +39,8 @@ def test_a_policy_that_cuts_ends_with_1_and_names_who_is_cut(
 def test_the_removal_of_a_policy_can_be_tried(router: FakeControl, run: Run, directory: Path) -> None:
     (directory / "shut.yaml").write_text(SHUT)
     done = run("policy", "try", "--remove", "shop/shut", "--policy-dir", str(directory))
-    assert (done.exit_code, "Nothing would be cut" in done.stdout) == (0, True)
-    assert "198.51.100.7" in done.stdout.partition("would open")[2]
+    assert (done.exit_code, "The change would deny none" in done.stdout) == (0, True)
+    assert "198.51.100.7" in done.stdout.partition("would allow")[2]
 
 
 def test_try_without_arguments_is_a_usage_error(run: Run, directory: Path) -> None:
@@ -74,7 +74,7 @@ def test_a_suggested_policy_cuts_nothing(router: FakeControl, run: Run, director
         assert (done.exit_code, "! h3: is not reachable" in done.stderr) == (0, True)
         change.write_text(done.stdout)
         tried = run("policy", "try", str(change), "--policy-dir", str(directory))
-        assert (tried.exit_code, "Nothing would be cut: 1 recorded" in tried.stdout) == (0, True)
+        assert (tried.exit_code, "would deny none of the 1 recorded" in tried.stdout) == (0, True)
 
 
 def test_a_denied_client_is_allowed_on_request(router: FakeControl, run: Run, directory: Path) -> None:

@@ -16,7 +16,7 @@ from weave.cli.tables import Terminal
 def test_flows_are_shown_as_a_table(router: FakeControl, run: Run) -> None:
     result = run("flows")
     assert result.exit_code == 0
-    assert "c2            shop/db  5432/tcp         1204  5.4 MB  2 s" in result.stdout
+    assert "c2            shop/db  tcp/5432         1204  5.4 MB  2 s" in result.stdout
     assert "h3: is not reachable" in result.stdout
 
 
@@ -61,7 +61,7 @@ def test_only_a_terminal_groups_flows_by_workload(
     assert len(for_scripts.splitlines()) == 81
     monkeypatch.setattr("weave.cli.status.flows.detect_terminal", Terminal)
     lines = [" ".join(line.split()) for line in run("flows").stdout.splitlines()]
-    assert "web (9) on 3 hosts api (8) on 3 hosts 8080/tcp 144 8.1 MB 1 s allowed" in lines
+    assert "web (9) on 3 hosts api (8) on 3 hosts tcp/8080 144 8.1 MB 1 s allowed" in lines
     assert lines[-1] == "Grouped by workload. To list all 80 flows, add --containers."
     assert len(lines) == 24
     by_container = run("flows", "--containers").stdout
@@ -71,7 +71,7 @@ def test_only_a_terminal_groups_flows_by_workload(
 def test_only_a_terminal_gets_the_protocol_first(
     router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "5432/tcp" in run("flows").stdout
+    assert "tcp/5432" in run("flows").stdout
     monkeypatch.setattr("weave.cli.common.detect_terminal", Terminal)
     assert "shop/db  tcp/5432" in run("flows").stdout
 
@@ -88,13 +88,13 @@ def named_flows(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("router", "named_flows")
 def test_a_terminal_merges_the_ips_of_a_name_and_hides_weave_dns(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert [run("flows").stdout.count(text) for text in (" a.example,b.example ", "53/udp")] == [2, 1]
+    assert [run("flows").stdout.count(text) for text in (" a.example,b.example ", "udp/53")] == [2, 1]
     monkeypatch.setattr("weave.cli.status.flows.detect_terminal", Terminal)
-    assert [run("flows").stdout.count(text) for text in (" a.example,b.example ", "53/udp")] == [1, 0]
-    assert "53/udp" in run("flows", "--port", "53").stdout
+    assert [run("flows").stdout.count(text) for text in (" a.example,b.example ", "udp/53")] == [1, 0]
+    assert "udp/53" in run("flows", "--port", "53").stdout
 
 
 @pytest.mark.usefixtures("router", "named_flows")
 def test_a_domain_name_selects_flows(run: Run) -> None:
-    assert run("flows", "--to", "b.example").stdout.count("80/tcp") == 2
+    assert run("flows", "--to", "b.example").stdout.count("tcp/80") == 2
     assert run("flows", "--to", "c.example").stdout.startswith("no connections")

@@ -13,7 +13,6 @@ from weave.model.addresses import ip_address
 from weave.npc.explain.change_effects import newly_allowed_traffic
 from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.explain.suggestion import suggest_policies
-from weave.npc.explain.terminal_wording import reword_for_terminal
 from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, Pod, Protocol
@@ -105,8 +104,6 @@ def test_deny_must_take_effect(word: str, others: Any, reason: str, monkeypatch:
         ("web", "from a pod to itself is always allowed"),
     ],
 )
-def test_a_trace_on_a_terminal_names_the_connection(client: str, words: str) -> None:
+def test_a_trace_names_the_connection(client: str, words: str) -> None:
     connection = PodConnection(pod_to_endpoint(PODS[client], 4), pod_to_endpoint(PODS["web"], 4), Protocol.TCP, 80)
-    assert words in reword_for_terminal(
-        connection_verdict_text(PolicyIndex(cluster(policy("old", "client"))), connection)
-    )
+    assert words in (connection_verdict_text(PolicyIndex(cluster(policy("old", "client"))), connection))

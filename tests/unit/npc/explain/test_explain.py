@@ -35,14 +35,14 @@ def test_nothing_decides():
         "x/a (10.0.0.1) → default/b (10.0.0.2), tcp/80: allowed\n\n"
         "egress of x/a (10.0.0.1): allowed\n"
         "  tier Admin: no rule matches\n"
-        "  NetworkPolicy: none selects this pod\n"
+        "  NetworkPolicy: no policy isolates this pod in this direction\n"
         "  tier Baseline: no rule matches\n"
-        "  no policy decides: everything is allowed\n\n"
+        "  no policy applies, so the connection is allowed by default\n\n"
         "ingress of default/b (10.0.0.2): allowed\n"
         "  tier Admin: no rule matches\n"
-        "  NetworkPolicy: none selects this pod\n"
+        "  NetworkPolicy: no policy isolates this pod in this direction\n"
         "  tier Baseline: no rule matches\n"
-        "  no policy decides: everything is allowed"
+        "  no policy applies, so the connection is allowed by default"
     )
 
 
@@ -61,7 +61,7 @@ def test_trace_describes_the_allowing_rule():
         ],
     )
     assert (
-        "  NetworkPolicy default/web opens it, ingress[1]\n"
+        "  NetworkPolicy default/web allows the connection in rule ingress[1]\n"
         "    from all pods of namespaces team=red, or 10.0.0.0/8 except 10.1.0.0/16; tcp/80-90, "
         "the port named dns (UDP)"
     ) in text(opens)
@@ -69,7 +69,7 @@ def test_trace_describes_the_allowing_rule():
 
 def test_policies_that_isolate_are_named():
     words = text(policy("shut"), policy("also"))
-    assert "isolated by NetworkPolicy default/also, default/shut; no rule of them opens it" in words
+    assert "isolated by NetworkPolicy default/also, default/shut; no rule allows the connection" in words
     assert "tcp/80: denied" in words
 
 
@@ -77,10 +77,10 @@ def test_trace_lists_tiers_in_order():
     passes = tier("first", ingress=[{"name": "leave it", "action": "Pass", "from": [{"namespaces": {}}]}])
     denies = tier("last", "Baseline", ingress=[{"action": "Deny", "from": [{"pods": {"podSelector": {}}}]}])
     assert (
-        "  tier Admin: ClusterNetworkPolicy first passes it, ingress[0] 'leave it'\n"
+        "  tier Admin: ClusterNetworkPolicy first skips the rest of the tier (Pass) in rule ingress[0] 'leave it'\n"
         "    from all pods of all namespaces; every port\n"
-        "  NetworkPolicy: none selects this pod\n"
-        "  tier Baseline: ClusterNetworkPolicy last denies it, ingress[0]\n"
+        "  NetworkPolicy: no policy isolates this pod in this direction\n"
+        "  tier Baseline: ClusterNetworkPolicy last denies the connection in rule ingress[0]\n"
     ) in text(passes, denies)
 
 
@@ -90,8 +90,8 @@ def test_trace_shows_errors_of_the_relevant_policies():
 
 
 def test_trace_explains_an_exemption():
-    assert "a pod may always talk to itself" in text(policy("shut"), source="b")
-    assert "it is not a pod" in text(source="192.0.2.1")
+    assert "traffic from a pod to itself is always allowed" in text(policy("shut"), source="b")
+    assert "this endpoint is not a pod" in text(source="192.0.2.1")
 
 
 def test_json_trace_matches_the_text():
@@ -208,5 +208,7 @@ def test_a_domain_name_is_a_destination():
     )
     words = connection_verdict_text(known, found)
     assert "→ api.example.org, tcp/443: allowed" in words
-    assert "ClusterNetworkPolicy names accepts it, egress[0]\n    to *.example.org; every port" in words
+    assert (
+        "ClusterNetworkPolicy names accepts the connection in rule egress[0]\n    to *.example.org; every port" in words
+    )
     assert not evaluate(known, resolve_connection_query(known, "x/a", "example.org")[0]).is_allowed

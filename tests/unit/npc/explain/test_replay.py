@@ -77,7 +77,7 @@ def test_replay_lists_only_recorded_flows_as_cut() -> None:
         [],
         2,
     )
-    assert "  shop/b  shop/db  80/tcp            3  50 m  shop/shut (ingress)" in replay_text(found)
+    assert "  shop/b  shop/db  tcp/80            3  50 m  shop/shut (ingress)" in replay_text(found)
 
 
 @pytest.mark.parametrize(
@@ -125,13 +125,13 @@ def test_connections_that_would_get_http_rules_are_named() -> None:
     assert [(one.source, one.denying_policies) for one in found.newly_http_filtered] == [
         ("shop/a", ("shop/cilium:read",))
     ]
-    assert "would pass only some HTTP requests of:\n" in replay_text(found)
+    assert "flows that HTTP rules would start to filter:\n" in replay_text(found)
     assert not replay_flows(limited, limited, flows, OWNERS).newly_http_filtered
 
 
 def test_a_change_that_denies_no_flow_is_reported_as_such() -> None:
     found = replay_flows(CLUSTER, CLUSTER, [flow(client("a"), DB)], OWNERS)
-    assert replay_text(found) == "Nothing would be cut: 1 recorded flows were judged."
+    assert replay_text(found) == "The change would deny none of the 1 recorded flows."
     assert replay_json(found) == {"cuts": [], "opens": [], "limits": [], "gone": [], "judged": 1}
 
 

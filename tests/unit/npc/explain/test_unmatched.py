@@ -23,7 +23,7 @@ def selecting(**labels):
         (policy("subject", podSelector=selecting(app="a"), ingress=[]), [("default/subject", "podSelector app=a")]),
         (
             policy("peer", podSelector={}, ingress=[{"from": [{"podSelector": selecting(app="a")}]}]),
-            [("default/peer", "ingress from pods app=a of its namespace")],
+            [("default/peer", "ingress from pods app=a in the policy's namespace")],
         ),
         (
             policy(

@@ -169,7 +169,7 @@ def test_trace_names_the_entry() -> None:
     assert text.splitlines()[-4:] == [
         "ingress of shop/db (10.32.0.1): allowed",
         "  [the container's labels]",
-        "  NetworkPolicy shop/label:db opens it, weave.allow=web:6379",
+        "  NetworkPolicy shop/label:db allows the connection in rule weave.allow=web:6379",
         "    from the Compose service shop/web; tcp/6379",
     ]
 

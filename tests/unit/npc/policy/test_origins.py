@@ -103,11 +103,11 @@ def test_trace_shows_each_origin_up_to_the_denial() -> None:
     assert text.splitlines()[-7:] == [
         "  [the host's policy files]",
         "  tier Admin: no rule matches",
-        "  NetworkPolicy shop/p opens it, ingress[0]",
-        "    from pods app=job of its namespace; every port",
+        "  NetworkPolicy shop/p allows the connection in rule ingress[0]",
+        "    from pods app=job in the policy's namespace; every port",
         "  [the network's policy set]",
         "  tier Admin: no rule matches",
-        "  isolated by NetworkPolicy shop/p; no rule of it opens it",
+        "  isolated by NetworkPolicy shop/p; no rule allows the connection",
     ]
 
 
