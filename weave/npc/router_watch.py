@@ -17,7 +17,8 @@ from typing import Literal
 
 import trio
 
-from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
+from weave.api.http1 import HttpResponse, encode_request, request_path
+from weave.api.http_client import fetch_response
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.hooks import Hook
 from weave.logs import fields
@@ -38,7 +39,6 @@ log = logging.getLogger("weave.npc")
 RESPONSE_DEADLINE_S = 40.0
 """The router responds within 25 s even if nothing changed."""
 RETRY_S = 0.5
-CHUNK = 1 << 18
 
 
 @dataclass(slots=True)
@@ -170,17 +170,12 @@ async def set_router_flag(socket: Path, flag: Literal["required", "wiped"], *, i
 
 async def request_router_api(socket: Path, method: str, path: str, body: bytes = b"") -> HttpResponse:
     """Send a request on a unix socket; raise `EnvironmentFailure` if there is no response."""
-    reader = ResponseReader()
     content_type = "application/json" if body else None
     request = encode_request(method, path, accept="application/json", content_type=content_type, body=body)
     try:
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             async with await trio.open_unix_socket(str(socket)) as stream:
-                await stream.send_all(request)
-                while True:
-                    response = reader.feed(await stream.receive_some(CHUNK))
-                    if response is not None:
-                        return response
+                return await fetch_response(stream, request)
     except (OSError, trio.BrokenResourceError) as exc:
         raise EnvironmentFailure(
             f"cannot connect to the router at {socket} ({exc}); start it with "

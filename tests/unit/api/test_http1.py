@@ -70,10 +70,9 @@ def test_refuses_what_is_no_response(octets: bytes) -> None:
         read(octets, 100_000)
 
 
-def test_refuses_a_body_above_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.api.http1.MAX_BODY", 4)
+def test_refuses_a_body_above_the_limit() -> None:
     with pytest.raises(RemoteError, match="exceeds the limit of 4 bytes"):
-        ResponseReader().feed(TO_THE_END)
+        ResponseReader(max_body_bytes=4).feed(TO_THE_END)
 
 
 @given(st.binary(max_size=300), st.integers(1, 50))

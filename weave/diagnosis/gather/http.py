@@ -8,9 +8,10 @@ import ssl
 from dataclasses import replace
 from datetime import UTC, datetime
 
-import h11
 import trio
 
+from weave.api.http1 import InvalidResponseError, NoResponseError, encode_request
+from weave.api.http_client import fetch_head
 from weave.diagnosis.findings.site_responses import HttpResponse, covers_host_name
 from weave.diagnosis.gather.probes import set_probe_ttl
 from weave.features.traffic.services.backends.health_checks import describe_error, tls_context
@@ -51,7 +52,7 @@ async def send_request(
             try:
                 request = _request_with_tls if uses_tls else _request
                 return await request(trio.SocketStream(connection), host_name, method)
-            except h11.RemoteProtocolError:
+            except InvalidResponseError:
                 return HttpResponse(error="no HTTP response")
             except trio.BrokenResourceError as exc:
                 return _describe_failure(exc, uses_tls=uses_tls)
@@ -59,16 +60,11 @@ async def send_request(
 
 
 async def _request(stream: trio.abc.Stream, host_name: str, method: str) -> HttpResponse:
-    http = h11.Connection(h11.CLIENT)
-    headers = [("Host", host_name), ("User-Agent", "weave-check"), ("Connection", "close")]
-    await stream.send_all(http.send(h11.Request(method=method, target="/", headers=headers)))
-    if not (first := await stream.receive_some()):
-        return HttpResponse(error="the connection was closed without a response", is_closed_by_server=True)
-    http.receive_data(bytes(first))
-    while not isinstance(event := http.next_event(), h11.Response):
-        if not isinstance(event, h11.InformationalResponse):
-            http.receive_data(bytes(await stream.receive_some()))
-    return HttpResponse(event.status_code, {name.decode(): value.decode("latin-1") for name, value in event.headers})
+    try:
+        head, _ = await fetch_head(stream, encode_request(method, "/", host=host_name, user_agent="weave-check"))
+    except NoResponseError as exc:
+        return HttpResponse(error=str(exc), is_closed_by_server=True)
+    return HttpResponse(head.status, head.headers)
 
 
 async def _request_with_tls(stream: trio.abc.Stream, host_name: str, method: str) -> HttpResponse:

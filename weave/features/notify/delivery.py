@@ -8,10 +8,11 @@ import os
 import socket
 import ssl
 
-import h11
 import trio
 
 from weave import __version__
+from weave.api.http1 import InvalidResponseError, encode_request
+from weave.api.http_client import fetch_head
 from weave.errors import EnvironmentFailure
 from weave.features.notify.messages import Body
 from weave.features.notify.url import ReceiverUrl, require_remote_address
@@ -64,30 +65,27 @@ async def send_request(stream: trio.abc.Stream, url: ReceiverUrl, body: Body | N
         if url.uses_tls:
             context = await trio.to_thread.run_sync(ssl.create_default_context)  # it reads the host's CA certificates
             stream = trio.SSLStream(stream, context, server_hostname=url.host, https_compatible=True)
-        status = await _exchange(stream, url, body)
-    except h11.RemoteProtocolError:
+        head, _ = await fetch_head(stream, _encode_request(url, body))
+    except InvalidResponseError:
         raise EnvironmentFailure("the receiver sent no HTTP response") from None
     except (trio.BrokenResourceError, OSError) as exc:
         raise EnvironmentFailure(_describe(exc)) from None
-    if status // 100 == 3:
-        raise EnvironmentFailure(f"the receiver redirects (HTTP {status}); weave follows no redirect")
-    if status // 100 != 2:
-        raise EnvironmentFailure(f"the receiver responded with HTTP {status}")
+    if head.status // 100 == 3:
+        raise EnvironmentFailure(f"the receiver redirects (HTTP {head.status}); weave follows no redirect")
+    if head.status // 100 != 2:
+        raise EnvironmentFailure(f"the receiver responded with HTTP {head.status}")
 
 
-async def _exchange(stream: trio.abc.Stream, url: ReceiverUrl, body: Body | None) -> int:
-    headers = [("Host", url.host_header), ("User-Agent", f"weave/{__version__}"), ("Connection", "close")]
-    if url.authorization:
-        headers.append(("Authorization", url.authorization))
-    if body is not None:
-        headers += [("Content-Type", body.content_type), ("Content-Length", str(len(body.data)))]
-    connection = h11.Connection(h11.CLIENT)
-    request = h11.Request(method="GET" if body is None else "POST", target=url.target, headers=headers)
-    await stream.send_all(connection.send(request) + (b"" if body is None else body.data))
-    while not isinstance(event := connection.next_event(), h11.Response):
-        if event is h11.NEED_DATA:
-            connection.receive_data(bytes(await stream.receive_some()))
-    return event.status_code
+def _encode_request(url: ReceiverUrl, body: Body | None) -> bytes:
+    return encode_request(
+        "GET" if body is None else "POST",
+        url.target,
+        host=url.host_header,
+        user_agent=f"weave/{__version__}",
+        authorization=url.authorization,
+        content_type=None if body is None else body.content_type,
+        body=b"" if body is None else body.data,
+    )
 
 
 def _describe(error: BaseException) -> str:

@@ -16,13 +16,13 @@ from typing import Any
 
 import trio
 
-from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
+from weave.api.http1 import HttpResponse, encode_request, request_path
+from weave.api.http_client import fetch_response
 from weave.controllers.containers.runtime_labels import with_volume_label
 from weave.errors import EnvironmentFailure, LocalError, RemoteError
 
 DEADLINE_S = 5.0
 START_DEADLINE_S = 60.0
-CHUNK = 64 * 1024
 NOT_FOUND = 404
 BAD_REQUEST = 400
 """The HTTP status for an invalid request, which Docker also returns for an unsupported API version."""
@@ -156,15 +156,11 @@ class DockerApiClient:
         request = encode_request(
             method, path, accept="application/json", body=body, content_type="application/json" if body else None
         )
-        reader = ResponseReader()
         try:
             with trio.fail_after(deadline_s):
                 async with await self.connect() as stream:
                     self.daemon_pid = _socket_peer_pid(stream)
-                    await stream.send_all(request)
-                    while (response := reader.feed(bytes(await stream.receive_some(CHUNK)))) is None:
-                        pass
-                    return response
+                    return await fetch_response(stream, request)
         except trio.TooSlowError as exc:
             raise RequestTimeout(f"cannot reach Docker at {self.socket}: timed out") from exc
         except (OSError, trio.BrokenResourceError, RemoteError) as exc:

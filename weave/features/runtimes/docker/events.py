@@ -11,10 +11,10 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
 
-import h11
 import trio
 
-from weave.api.http1 import request_path
+from weave.api.http1 import InvalidResponseError, encode_request, request_path
+from weave.api.http_client import ResponseBody, fetch_head
 from weave.clock import sleep_aligned_to_second
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.runtimes.docker.engine import DEADLINE_S, DockerApiClient, translate_parse_errors
@@ -35,7 +35,6 @@ STOPPING_S = 1.0
 """The timeout for a response from a daemon that may be shutting down."""
 MAX_LINE = 1 << 20
 """The size limit for one event, which contains all labels of its container."""
-CHUNK = 1 << 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,40 +112,27 @@ async def open_event_stream(engine: DockerApiClient, version: str) -> AsyncItera
     """Open the daemon's event stream. Raise `EnvironmentFailure` when the stream ends."""
     filters = json.dumps({"type": ["container", "network"], "event": list(KINDS)})
     target = request_path(f"v{version}", "events", query={"filters": filters})
-    http = h11.Connection(h11.CLIENT)
-    request = h11.Request(method="GET", target=target, headers=[("Host", "weave"), ("Connection", "close")])
     try:
         async with await engine.connect() as stream:
-            await stream.send_all(http.send(request) + http.send(h11.EndOfMessage()))
             with trio.fail_after(DEADLINE_S):
-                response = await _receive_http_event(stream, http, h11.Response)
-            if response.status_code != HTTPStatus.OK:
-                raise EnvironmentFailure(f"Docker rejected the request for events: HTTP status {response.status_code}")
-            async with aclosing(_read_events(stream, http)) as events:
+                head, body = await fetch_head(stream, encode_request("GET", target))
+            if head.status != HTTPStatus.OK:
+                raise EnvironmentFailure(f"Docker rejected the request for events: HTTP status {head.status}")
+            async with aclosing(_read_events(body)) as events:
                 yield events
-    except (OSError, trio.BrokenResourceError, trio.TooSlowError, h11.RemoteProtocolError) as exc:
+    except (OSError, trio.BrokenResourceError, trio.TooSlowError, InvalidResponseError) as exc:
         raise EnvironmentFailure(f"cannot watch Docker events at {engine.socket}: {str(exc) or 'timed out'}") from exc
 
 
-async def _read_events(stream: trio.SocketStream, http: h11.Connection) -> AsyncGenerator[ContainerEvent]:
+async def _read_events(body: ResponseBody) -> AsyncGenerator[ContainerEvent]:
     buffer = b""
     while len(buffer) < MAX_LINE:
-        buffer += (await _receive_http_event(stream, http, h11.Data)).data
-        *lines, buffer = buffer.split(b"\n")
+        if not (chunk := await body.receive_some()):
+            raise EnvironmentFailure("Docker's event stream ended")
+        *lines, buffer = (buffer + chunk).split(b"\n")
         for line in filter(bytes.strip, lines):
             yield parse_event(line)
     raise EnvironmentFailure(f"a Docker event is larger than {MAX_LINE} bytes, which is the limit")
-
-
-async def _receive_http_event[HttpEvent: (h11.Response, h11.Data)](
-    stream: trio.SocketStream, http: h11.Connection, expected: type[HttpEvent]
-) -> HttpEvent:
-    """Return the next part of the response; raise `EnvironmentFailure` if the response has ended."""
-    while (event := http.next_event()) is h11.NEED_DATA:
-        http.receive_data(await stream.receive_some(CHUNK))
-    if not isinstance(event, expected):
-        raise EnvironmentFailure("Docker's event stream ended")
-    return event
 
 
 def parse_event(line: bytes) -> ContainerEvent:

@@ -16,6 +16,8 @@ from pathlib import Path
 
 import trio
 
+from weave.api.http1 import InvalidResponseError, encode_request
+from weave.api.http_client import fetch_response
 from weave.api.sites import PROVIDER_PORT
 from weave.errors import LocalError
 from weave.hooks import Hook
@@ -34,18 +36,16 @@ MAX_RESPONSE_BYTES = 4096
 
 async def read_revision(netns: Path) -> str:
     """Return the revision that the Caddy in a network namespace has loaded; empty if it does not respond."""
-    response = b""
+    request = encode_request("GET", "/", host="127.0.0.1")
     try:
         with namespace(netns) as descriptor:
             opened = await run_in_netns_async(descriptor, lambda _cleanup: socket.socket())
         with trio.socket.from_stdlib_socket(opened) as client, trio.fail_after(RESPONSE_TIMEOUT_S):
             await client.connect(("127.0.0.1", PROVIDER_PORT))
-            await client.send(b"GET / HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
-            while len(response) < MAX_RESPONSE_BYTES and (data := await client.recv(MAX_RESPONSE_BYTES)):
-                response += data
-    except LocalError, OSError, trio.TooSlowError:
+            response = await fetch_response(trio.SocketStream(client), request, max_body_bytes=MAX_RESPONSE_BYTES)
+    except LocalError, InvalidResponseError, OSError, trio.BrokenResourceError, trio.TooSlowError:
         return ""
-    return response.partition(b"\r\n\r\n")[2].decode(errors="replace")
+    return response.text
 
 
 @dataclass(slots=True)

@@ -11,16 +11,16 @@ server. Any response passes, because the check is for a hung server, whose kerne
 
 import errno
 import os
-import re
 import socket
 import ssl
 from contextlib import ExitStack
 from functools import cache, partial
 
-import h11
 import trio
 
 from weave.api.control import ContainerAttachment
+from weave.api.http1 import InvalidResponseError, encode_request
+from weave.api.http_client import fetch_status
 from weave.api.services import HealthCheck
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.traffic.services.namespaces import require_interface_in_netns
@@ -28,12 +28,6 @@ from weave.model.addresses import IPAddress, join_host_port
 from weave.net.host.namespace import namespace, run_in_each_netns
 from weave.system.resources import OutOfResources, raise_if_out_of_resources
 
-MAX_STATUS_BYTES = 1024
-MAX_RESPONSE_BYTES = 1 << 16
-"""How much a check reads to find the final status line. Early Hints can have many kilobytes of `Link` headers."""
-_INTERIM_STATUS = re.compile(rb"HTTP/\S+ 1(?!01)\d\d")
-"""The status of an interim response (RFC 9110, 15.2). No HTTP response follows `101 Switching Protocols`."""
-_END_OF_HEADERS = re.compile(rb"\n\r?\n")
 NO_NAMESPACE = "no network namespace"
 GOOD_STATUS = range(200, 400)
 DNS_QUERY = b"\x57\x47\0\0\0\1\0\0\0\0\0\0\7version\4bind\0\0\x10\0\3"
@@ -117,39 +111,19 @@ async def _run_health_check(
     if tls is not None:
         stream = trio.SSLStream(stream, tls, server_hostname=spec.host.partition(":")[0] or None, https_compatible=True)
     host = spec.host or join_host_port(str(address), spec.port)
-    headers = [("Host", host), ("User-Agent", "weave"), ("Connection", "close")]
-    request = h11.Request(method="GET", target=spec.path, headers=headers)
-    await stream.send_all(h11.Connection(h11.CLIENT).send(request))
-    return http_status_error(await read_final_status(stream))
+    return await http_check_error(stream, host, spec.path)
+
+
+async def http_check_error(stream: trio.abc.Stream, host: str, path: str) -> str:
+    """Request a path. Return the error, or an empty string on success. Only the status line decides."""
+    try:
+        status = await fetch_status(stream, encode_request("GET", path, host=host, user_agent="weave"))
+    except InvalidResponseError:
+        return "no HTTP response"
+    return "" if status in GOOD_STATUS else f"HTTP status {status}"
 
 
 def dns_response_error(header: bytes) -> str:
     """Check the header of the response to `DNS_QUERY`. Return the error, or an empty string on success."""
     is_response = len(header) == DNS_HEADER_BYTES and header[:2] == DNS_QUERY[:2] and header[2] & DNS_RESPONSE_FLAG
     return "" if is_response else "no DNS response"
-
-
-async def read_final_status(stream: trio.abc.ReceiveStream) -> bytes:
-    """Skip interim responses, and return the start of the final response, with its status line.
-
-    Only the status line decides. A strict parser would fail a working backend for a malformed header.
-    """
-    response = b""
-    remaining = MAX_RESPONSE_BYTES
-    while remaining > 0 and (received := await stream.receive_some(MAX_STATUS_BYTES)):
-        remaining -= len(received)
-        response += received
-        while (is_interim := _INTERIM_STATUS.match(response)) and (end := _END_OF_HEADERS.search(response)):
-            response = response[end.end() :]
-        if not is_interim and (b"\n" in response or len(response) >= MAX_STATUS_BYTES):
-            break
-    return response
-
-
-def http_status_error(response: bytes) -> str:
-    """Check the status line of an HTTP response. Return the error, or an empty string on success."""
-    version, _, rest = response.partition(b"\n")[0].partition(b" ")
-    status = rest[:3].decode(errors="replace")
-    if not version.startswith(b"HTTP/") or not status.isdecimal():
-        return "no HTTP response"
-    return "" if int(status) in GOOD_STATUS else f"HTTP status {status}"

@@ -1,15 +1,15 @@
 """An HTTP health check evaluates the status of the final response."""
 
 import pytest
-from trio.testing import MemoryReceiveStream
+import trio
+from trio.testing import MemoryReceiveStream, MemorySendStream
 
+from weave.api.http_client import MAX_STATUS_SEARCH_BYTES
 from weave.dns.message import encode_error, parse_query
 from weave.features.traffic.services.backends.health_checks import (
     DNS_QUERY,
-    MAX_RESPONSE_BYTES,
     dns_response_error,
-    http_status_error,
-    read_final_status,
+    http_check_error,
     tls_context,
 )
 
@@ -26,10 +26,11 @@ OK = b"HTTP/1.1 200 OK\r\n"
         (HINTS + b"HTTP/1.1 503 Busy\r\n", "HTTP status 503"),
         (b"HTTP/1.1 101 Switching Protocols\r\n\r\n" + OK, "HTTP status 101"),
         (HINTS, "no HTTP response"),
+        (OK + b"bad header\0\r\nContent-Length: x\r\n\r\n", ""),
     ],
-    ids=["plain", "hints", "bare newlines", "failure", "upgrade", "no final response"],
+    ids=["plain", "hints", "bare newlines", "failure", "upgrade", "no final response", "malformed headers"],
 )
-@pytest.mark.parametrize("segment_bytes", [7, MAX_RESPONSE_BYTES])
+@pytest.mark.parametrize("segment_bytes", [7, MAX_STATUS_SEARCH_BYTES])
 async def test_interim_responses_are_skipped(response: bytes, error: str, segment_bytes: int) -> None:
     segments = (response[start : start + segment_bytes] for start in range(0, len(response), segment_bytes))
 
@@ -40,7 +41,7 @@ async def test_interim_responses_are_skipped(response: bytes, error: str, segmen
             stream.put_eof()
 
     stream = MemoryReceiveStream(deliver)
-    assert http_status_error(await read_final_status(stream)) == error
+    assert await http_check_error(trio.StapledStream(MemorySendStream(), stream), "shop", "/") == error
 
 
 async def test_endless_interim_responses_fail_the_check() -> None:
@@ -48,7 +49,7 @@ async def test_endless_interim_responses_fail_the_check() -> None:
         stream.put_data(HINTS)
 
     stream = MemoryReceiveStream(deliver)
-    assert http_status_error(await read_final_status(stream)) == "no HTTP response"
+    assert await http_check_error(trio.StapledStream(MemorySendStream(), stream), "shop", "/") == "no HTTP response"
 
 
 def test_an_https_check_offers_rsa_key_exchange() -> None:
