@@ -7,7 +7,6 @@ from functools import lru_cache
 from math import inf
 from typing import Literal, NotRequired, TypedDict
 
-from weave.api.text.formatting import SECONDS
 from weave.errors import LocalError
 from weave.model.addresses import IPNetwork, ip_address, parse_network
 from weave.model.labels import workload_name_of
@@ -189,14 +188,6 @@ def parse_subnet_or_address(selector: str) -> IPNetwork | None:
         return parse_network(selector)
     except LocalError:
         return None
-
-
-def parse_duration(text: str) -> int:
-    """Parse a duration (`90`, `30s`, `5m`, `1h`, `3d`) into seconds; raise `LocalError` if it is invalid."""
-    number, unit = (text[:-1], text[-1]) if text[-1:] in SECONDS else (text, "s")
-    if not (number.isascii() and number.isdecimal() and 1 <= int(number[:9]) * SECONDS[unit] <= MAX_SINCE_S):
-        raise LocalError(f"{text!r} is not a valid duration; write it like 30s, 5m, 1h or 3d, up to 8d")
-    return int(number) * SECONDS[unit]
 
 
 def merge_flows(

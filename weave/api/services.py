@@ -23,6 +23,7 @@ from weave.api.vip import ANY_OWNER, VipOwnerPolicy, VipReport, check_vip, parse
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.model.addresses import parse_address
+from weave.model.durations import parse_duration
 from weave.model.labels import Labels, parse_labels
 
 MAX_PORTS = 16
@@ -47,7 +48,6 @@ _PORT = re.compile(r"([0-9]{1,5})(?::([0-9]{1,5}))?(?:/([a-z]+))?", re.ASCII)
 _CHECK = re.compile(r"(tcp|dns)(?::([0-9]{1,5}))?|(https?):([0-9]{1,5})?(/[!-~]*)", re.ASCII)
 _RANGE = re.compile(r"([0-9]{1,5})-([0-9]{1,5})(?:/(tcp|udp))?", re.ASCII)
 _HOST = re.compile(r"(?=.{1,253}$)[a-z0-9_][-a-z0-9_]{0,62}(\.[a-z0-9_][-a-z0-9_]{0,62})*(:[0-9]{1,5})?", re.ASCII)
-_SECONDS = re.compile(r"([0-9]{1,5})s?", re.ASCII)
 _CHECK_OPTIONS = ("check-host=", "check-interval=", "check-timeout=")
 _OWNER_OPTIONS = ("prefer-host=", "exclude-host=")
 _MEMBER_LABEL = "label:"
@@ -365,13 +365,9 @@ def apply_health_check_options(
     )
 
 
-def parse_seconds(text: str | None, option: str) -> int | None:
-    """Parse the value of an option in whole seconds, such as `5` or `5s`. Return None for an absent value."""
-    if text is None:
-        return None
-    if (match := _SECONDS.fullmatch(text.strip().lower())) is None:
-        raise LocalError(f"{option} {text[:40]!r} is not a valid duration; use whole seconds, such as 5 or 5s")
-    return int(match[1])
+def parse_check_duration(text: str | None, option: str) -> int | None:
+    """Parse the interval or timeout of a health check, if it is given. `HealthCheck` checks the maximum."""
+    return None if text is None else parse_duration(text, option)
 
 
 def find_service(services: Sequence[ServiceReport], argument: str, domain: str) -> ServiceReport | None:
@@ -455,8 +451,8 @@ def parse_service_label(text: str) -> ServiceSpec:
     check = apply_health_check_options(
         parse_health_check("".join(checks), ports),
         values.get("check-host"),
-        parse_seconds(values.get("check-interval"), "check-interval"),
-        parse_seconds(values.get("check-timeout"), "check-timeout"),
+        parse_check_duration(values.get("check-interval"), "check-interval"),
+        parse_check_duration(values.get("check-timeout"), "check-timeout"),
     )
     preferred, excluded = (
         [word.removeprefix(option) for word in rest if word.startswith(option)] for option in _OWNER_OPTIONS

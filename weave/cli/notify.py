@@ -8,8 +8,8 @@ from typing import cast
 import click
 
 from weave.api.client import Refused
-from weave.api.flows import parse_duration
 from weave.api.notify import (
+    MAX_PAUSE_S,
     MAX_URL_CHARACTERS,
     NO_RECEIVER,
     RECEIVER_NAME,
@@ -21,6 +21,7 @@ from weave.api.notify import (
 from weave.api.text.formatting import align_columns, format_age
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.errors import LocalError
+from weave.model.durations import parse_duration
 from weave.system.text_files import decode_text
 
 MAX_INPUT_BYTES = 8 * MAX_URL_CHARACTERS
@@ -144,5 +145,5 @@ def pause(duration: str) -> None:
 
     Faults that outlast the pause are sent when it ends. Heartbeats continue. The DURATION `off` ends the pause.
     """
-    seconds = 0 if duration in ("off", "0") else parse_duration(duration)
+    seconds = 0 if duration == "off" else parse_duration(duration, "the pause", minimum_s=0, maximum_s=MAX_PAUSE_S)
     router_client().request_or_raise("PUT", "notify", "pause", body={"seconds": seconds})

@@ -5,7 +5,7 @@ from typing import cast
 
 import click
 
-from weave.api.services import ServiceReport, parse_seconds, publish_warnings
+from weave.api.services import ServiceReport, parse_check_duration, publish_warnings
 from weave.api.vip import vip_configuration_warnings
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, detect_terminal, print_json, router_client, with_output_options
@@ -47,8 +47,8 @@ def service() -> None:
     "tcp:9000, http:9000/health, dns:5353.",
 )
 @click.option("--check-host", metavar="NAME", help="The Host header and TLS server name of the health check.")
-@click.option("--check-interval", metavar="SECONDS", help="The time between two health checks (2).")
-@click.option("--check-timeout", metavar="SECONDS", help="The timeout of one health check (1).")
+@click.option("--check-interval", metavar="DURATION", help="The time between two health checks (2s).")
+@click.option("--check-timeout", metavar="DURATION", help="The timeout of one health check (1s).")
 @click.option("--sticky", is_flag=True, help="Keep each client on the same backend while that backend is up.")
 @click.option("--near", is_flag=True, help="Prefer backends on the client's host.")
 @click.option(
@@ -117,8 +117,8 @@ def add(
     lists each change on standard error.
     """
     seconds = {
-        "check_interval": parse_seconds(check_interval, "--check-interval"),
-        "check_timeout": parse_seconds(check_timeout, "--check-timeout"),
+        "check_interval": parse_check_duration(check_interval, "--check-interval"),
+        "check_timeout": parse_check_duration(check_timeout, "--check-timeout"),
     }
     body = {
         "ports": list(ports),

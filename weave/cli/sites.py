@@ -11,6 +11,7 @@ from weave.api.sites import LAN_DNS_PORT, NO_PROXY, BackendState, ProxyReport, P
 from weave.api.text.check import format_finding
 from weave.api.text.formatting import align_columns
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
+from weave.cli.duration_type import Duration
 from weave.diagnosis.findings.sites import listed_site_findings
 from weave.errors import RemoteError
 
@@ -146,10 +147,9 @@ def share(host_name: str, projects: Sequence[str], undo: bool) -> None:
 @click.option(
     "--wait",
     "wait_s",
-    type=click.IntRange(0, 3600),
+    type=Duration(minimum_s=0, maximum_s=3600),
     default=DRAIN_WAIT_S,
-    metavar="SECONDS",
-    help=f"Time for the proxies to apply the drain, and for open requests to finish ({DRAIN_WAIT_S}).",
+    help=f"Time for the proxies to apply the drain, and for open requests to finish; up to 1h ({DRAIN_WAIT_S}s).",
 )
 def drain(container: str, undo: bool, wait_s: int) -> None:
     """Send no more requests to a container of any host, so that it can be stopped."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, parse_address
+from weave.model.durations import parse_duration
 
 PORT = 179
 MAX_ASN = (1 << 32) - 2
@@ -59,11 +60,11 @@ def parse_asn(text: str, option: str) -> int:
 
 
 def parse_hold_time(text: str) -> int:
-    """Parse `--bgp-hold-time`, in whole seconds such as `9` or `9s`."""
-    return _parse_number(text.removesuffix("s"), MAX_HOLD_TIME_S, "value of --bgp-hold-time", MIN_HOLD_TIME_S)
+    """Parse `--bgp-hold-time` into seconds."""
+    return parse_duration(text, "--bgp-hold-time", minimum_s=MIN_HOLD_TIME_S, maximum_s=MAX_HOLD_TIME_S)
 
 
-def _parse_number(text: str, maximum: int, subject: str, minimum: int = 1) -> int:
-    if not (text.isascii() and text.isdecimal() and len(text) <= 10 and minimum <= int(text) <= maximum):
-        raise LocalError(f"the {subject} should be from {minimum} to {maximum}, not {text!r}")
+def _parse_number(text: str, maximum: int, subject: str) -> int:
+    if not (text.isascii() and text.isdecimal() and len(text) <= 10 and 1 <= int(text) <= maximum):
+        raise LocalError(f"the {subject} should be from 1 to {maximum}, not {text!r}")
     return int(text)

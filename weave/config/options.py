@@ -196,7 +196,7 @@ def _add_dns_options(group: argparse._ArgumentGroup) -> None:
         default="",
         help="also serve the Kubernetes service names that `weave-kube agent` reports (cluster.local)",
     )
-    add("--dns-ttl", type=int, default=1, metavar="SECONDS", help="TTL of DNS answers (default: %(default)s)")
+    add("--dns-ttl", default="1s", metavar="DURATION", help="TTL of DNS answers (default: %(default)s)")
     add(
         "--resolv-conf",
         metavar="FILE",
@@ -326,7 +326,7 @@ def _add_external_ip_options(group: argparse._ArgumentGroup) -> None:
     add("--bgp-as", metavar="N", default=str(DEFAULT_BGP_AS), help="local AS number for BGP (default: %(default)s)")
     add(
         "--bgp-hold-time",
-        metavar="SECONDS",
-        default=str(DEFAULT_BGP_HOLD_TIME_S),
-        help="time after which a BGP peer drops the routes of a failed host; at least 3 (default: %(default)s)",
+        metavar="DURATION",
+        default=f"{DEFAULT_BGP_HOLD_TIME_S}s",
+        help="time after which a BGP peer drops the routes of a failed host; at least 3s (default: %(default)s)",
     )

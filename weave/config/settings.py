@@ -29,6 +29,7 @@ from weave.mesh.limits import MAX_ADDRESSES, MAX_OWNERS
 from weave.model.address_ranges import AddressRanges, parse_ranges
 from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.model.clusters import Cluster
+from weave.model.durations import parse_duration
 from weave.model.names import PeerName, parse_peer_name
 from weave.net.crypt.limits import PROBE_PORT_OFFSET
 from weave.net.limits import MAX_MTU, MIN_MTU
@@ -233,7 +234,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         dns_domain=args.dns_domain if args.dns_domain.endswith(".") else args.dns_domain + ".",
         dns_addresses=_parse_dns_addresses(args, (*ranges, *network)),
         dns_cluster_domain=_parse_cluster_domain(args),
-        dns_ttl=_check_bounds(args.dns_ttl, 0, MAX_TTL_S, "--dns-ttl"),
+        dns_ttl=parse_duration(args.dns_ttl, "--dns-ttl", minimum_s=0, maximum_s=MAX_TTL_S),
         resolv_conf=_check_resolv_conf(Path(args.resolv_conf)),
         bridge=_check_bridge_name(args.bridge, args.vxlan_port),
         mtu=None if args.mtu is None else _check_bounds(args.mtu, MIN_MTU, MAX_MTU, "--mtu"),

@@ -9,6 +9,7 @@ from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, MAX_P
 from weave.errors import LocalError
 from weave.install.layout import STATE
 from weave.model.addresses import parse_address
+from weave.model.durations import parse_duration
 from weave.nft.hooks import is_quotable_ifname
 
 DEFAULT_METRICS_ADDRESS = "127.0.0.1:6781"
@@ -117,7 +118,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     add(
         "--domain-min-lifetime",
-        metavar="SECONDS",
+        metavar="DURATION",
         help="keep an IP that was learned for a domain name rule allowed for at least this long, even if its TTL is "
         "shorter (default: WEAVE_NPC_DOMAIN_MIN_LIFETIME or 0)",
     )
@@ -158,21 +159,16 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
         log_level=level,
         log_format=args.log_format,
         http_proxy_mode=args.http_proxy,
-        domain_min_lifetime_s=_parse_domain_min_lifetime(
-            args.domain_min_lifetime or environ.get("WEAVE_NPC_DOMAIN_MIN_LIFETIME") or "0"
+        domain_min_lifetime_s=parse_duration(
+            args.domain_min_lifetime or environ.get("WEAVE_NPC_DOMAIN_MIN_LIFETIME") or "0",
+            "--domain-min-lifetime",
+            minimum_s=0,
+            maximum_s=MAX_MIN_LIFETIME_S,
         ),
         wipe=args.wipe,
         resume=args.resume,
         is_managed=args.managed,
     )
-
-
-def _parse_domain_min_lifetime(text: str) -> int:
-    if not text.isdecimal() or len(text) > len(str(MAX_MIN_LIFETIME_S)) or int(text) > MAX_MIN_LIFETIME_S:
-        raise LocalError(
-            f"invalid --domain-min-lifetime {text[:40]!r}; use a number of seconds from 0 to {MAX_MIN_LIFETIME_S}"
-        )
-    return int(text)
 
 
 def _parse_metrics_address(text: str) -> tuple[str, int] | None:

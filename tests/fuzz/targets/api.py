@@ -13,7 +13,13 @@ from weave.api.server.operations import ArgumentType
 from weave.errors import LocalError, RemoteError
 
 KINDS = (JSON, FORM, "", "text/plain")
-TYPES = {ArgumentType.TEXT: str, ArgumentType.FLAG: bool, ArgumentType.NUMBER: int, ArgumentType.TEXTS: tuple}
+TYPES = {
+    ArgumentType.TEXT: str,
+    ArgumentType.FLAG: bool,
+    ArgumentType.NUMBER: int,
+    ArgumentType.DURATION: int,
+    ArgumentType.TEXTS: tuple,
+}
 MODES = 3
 
 

@@ -23,6 +23,7 @@ OPERATION = Operation(
         ArgumentSpec("name", ArgumentType.TEXT, "", "a"),
         ArgumentSpec("on", ArgumentType.FLAG, "", example=True),
         ArgumentSpec("size", ArgumentType.NUMBER, "", 1, minimum=2, maximum=100),
+        ArgumentSpec("wait", ArgumentType.DURATION, "", 1, minimum=1, maximum=120),
         ArgumentSpec("items", ArgumentType.TEXTS, "", ("a",)),
     ),
 )
@@ -63,7 +64,12 @@ def test_reads(query: bytes, body: bytes, kind: str, expected: dict[str, object]
 @pytest.mark.parametrize(
     ("query", "body", "kind", "complaint"),
     [
-        (b"what=1", b"", JSON, "'what' is not a field of this request; the valid fields are: name, on, size, items"),
+        (
+            b"what=1",
+            b"",
+            JSON,
+            "'what' is not a field of this request; the valid fields are: name, on, size, wait, items",
+        ),
         (b"name=a&name=b", b"", JSON, "'name' is given twice"),
         (b"name=a", b'{"name": "b"}', JSON, "in the query and in the body"),
         (b"on=maybe", b"", JSON, "true or false"),
@@ -110,3 +116,16 @@ def test_refuses_anything_else_in_one_way(query: bytes, body: bytes, kind: str) 
     except LocalError:
         return
     assert set(values) <= {"name", "on", "size", "items"}
+
+
+@pytest.mark.parametrize(
+    ("query", "body"), [(b"wait=120", b""), (b"wait=2m", b""), (b"", b'{"wait": 120}'), (b"", b'{"wait": "2m"}')]
+)
+def test_a_duration_is_seconds_or_has_a_unit(query: bytes, body: bytes) -> None:
+    assert read(query, body) == {"wait": 120}
+
+
+@pytest.mark.parametrize("value", [b"0", b"121", b'"3m"', b"true", b"1.5", b"[1]"])
+def test_an_invalid_duration_is_refused(value: bytes) -> None:
+    with pytest.raises(LocalError, match="wait"):
+        read(body=b'{"wait": %s}' % value)

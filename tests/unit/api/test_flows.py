@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.api.fake import FLOWS
-from weave.api.flows import MAX_FLOWS, FlowQuery, FlowReport, merge_flows, parse_duration
+from weave.api.flows import MAX_FLOWS, FlowQuery, FlowReport, merge_flows
 from weave.api.text.flows import render_flows
 from weave.errors import LocalError
 
@@ -66,14 +66,3 @@ def test_flows_are_filtered_by_endpoint_name(query: FlowQuery, found: list[int])
 def test_what_is_no_port_is_refused(port: str) -> None:
     with pytest.raises(LocalError, match="is not a valid port; write 5432 or tcp/5432"):
         FlowQuery(port=port)
-
-
-@pytest.mark.parametrize(("text", "seconds"), [("90", 90), ("30s", 30), ("5m", 300), ("1h", 3600), ("8d", 691200)])
-def test_times_are_read(text: str, seconds: int) -> None:
-    assert parse_duration(text) == seconds
-
-
-@pytest.mark.parametrize("text", ["", "m", "0", "200h", "-5", "9d", "²", "9" * 5000])
-def test_a_time_that_is_none_is_refused(text: str) -> None:
-    with pytest.raises(LocalError, match="write it like 30s, 5m, 1h or 3d, up to 8d"):
-        parse_duration(text)

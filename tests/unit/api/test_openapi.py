@@ -16,6 +16,7 @@ TYPES = {
     ArgumentType.TEXT: "string",
     ArgumentType.FLAG: "boolean",
     ArgumentType.NUMBER: "integer",
+    ArgumentType.DURATION: ["integer", "string"],
     ArgumentType.TEXTS: "array",
 }
 

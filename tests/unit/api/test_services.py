@@ -127,7 +127,7 @@ def test_a_label_specifies_a_whole_service() -> None:
         "shop 80-90 90-99",
         "shop 80 check-host=a",
         "shop 80 http:/ check-host=a/b",
-        "shop 80 check-interval=1m",
+        "shop 80 check-interval=6m",
         "shop 53/udp check-interval=5",
         "shop 80 check-timeout=0",
     ],
@@ -253,3 +253,7 @@ def test_a_label_can_request_external_ips() -> None:
     assert parse_service_label("shop 80 external-ip=any outside=fd00:0::50").external_ips == ("any", "fd00::50")
     with pytest.raises(LocalError, match="not an IP address"):
         parse_service_label("shop 80 outside=lan")
+
+
+def test_a_label_takes_a_duration_in_minutes() -> None:
+    assert parse_service_label("shop 80 check-interval=1m").health_check.interval_s == 60

@@ -95,7 +95,7 @@ def test_a_drain_shows_the_open_connections_and_waits_for_them(
 
 
 def test_a_drain_fails_if_connections_remain_at_the_timeout(router: FakeControl, run: Run) -> None:
-    result = run("drain", "--wait", "--timeout", "1")
+    result = run("drain", "--wait", "--timeout", "1s")
     assert result.exit_code == 1
     assert "after 1 s open connections still depend on this host: 1 (service shop)" in result.stderr
 

@@ -73,8 +73,8 @@ def test_the_first_division(words, mode):
         (["--dns-address=10.32.0.53"], "in the container range"),
         (["--dns-address=169.254.1.1,fd00::1"], "of one family"),
         (["--dns-address=169.254.1.1,169.254.1.1"], "of one"),
-        (["--dns-ttl=2147483648"], "from 0 to 2147483647"),
-        (["--dns-ttl=-1"], "from 0 to"),
+        (["--dns-ttl=2147483648"], "the maximum is 2147483647s"),
+        (["--dns-ttl=-1"], "the minimum is 0s"),
         (["--vxlan-port=65534"], "from 1 to 65533"),
         (["--vxlan-port=6783"], "UDP ports 6783 to 6785"),
         (["--port=6786"], "UDP ports 6784 to 6786"),
@@ -240,6 +240,16 @@ def test_an_invalid_flow_cache_variable_is_refused():
 
 def test_the_bgp_hold_time_has_the_limits_of_the_protocol():
     assert (parse().bgp_hold_time_s, parse("--bgp-hold-time=3s").bgp_hold_time_s) == (30, 3)
-    for text in ("0", "2", "65536", "soon"):
-        with pytest.raises(LocalError, match="--bgp-hold-time should be from 3 to 65535"):
+    for text, reason in {
+        "0": "minimum is 3s",
+        "2": "minimum is 3s",
+        "65536": "maximum is 65535s",
+        "x": "valid",
+    }.items():
+        with pytest.raises(LocalError, match=f"--bgp-hold-time .*{reason}"):
             parse(f"--bgp-hold-time={text}")
+
+
+def test_durations_take_units():
+    settings = parse("--bgp-hold-time=2m", "--dns-ttl=1h")
+    assert (settings.bgp_hold_time_s, settings.dns_ttl) == (120, 3600)

@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, unquote
 
 from weave.api.server.operations import ArgumentSpec, ArgumentType, Operation, Value
 from weave.errors import LocalError
+from weave.model.durations import parse_duration
 
 MAX_TEXT = 1024
 """The maximum length of a text argument; enough for any valid name, path or address."""
@@ -94,6 +95,8 @@ def _parse_text_value(field: ArgumentSpec, text: str) -> Value:
             if not (text.isascii() and text.isdecimal()) or len(text) > len(str(field.maximum)):
                 raise LocalError(f"{field.name!r} should be a number from {field.minimum} to {field.maximum}")
             return _validate_number(field, int(text))
+        case ArgumentType.DURATION:
+            return parse_duration(text, field.name, minimum_s=field.minimum, maximum_s=field.maximum)
         case _:
             return _validate_text(field.name, text)
 
@@ -133,6 +136,8 @@ def _parse_json_value(field: ArgumentSpec, value: object) -> Value:
             return value
         case (ArgumentType.NUMBER, int()) if not isinstance(value, bool):
             return _validate_number(field, value)
+        case (ArgumentType.DURATION, int() | str()):
+            return _parse_text_value(field, str(value))
         case (ArgumentType.TEXTS, list()) if len(value) <= MAX_FIELDS and all(
             isinstance(element, str) for element in value
         ):
@@ -145,6 +150,7 @@ _JSON_WORDS = {
     ArgumentType.TEXT: "string",
     ArgumentType.FLAG: "flag, true or false",
     ArgumentType.NUMBER: "whole number",
+    ArgumentType.DURATION: 'whole number of seconds, or a string such as "5m"',
     ArgumentType.TEXTS: f"list of up to {MAX_FIELDS} strings",
 }
 

@@ -21,7 +21,8 @@ def build_openapi_document(operations: Iterable[Operation]) -> dict[str, object]
             "title": "weave router",
             "version": __version__,
             "description": "Control API of a router, on a unix socket. Accept application/json to get JSON instead "
-            "of text. The fields of a body may also be given in the query.",
+            "of text. The fields of a body may also be given in the query. "
+            "A duration is a number of seconds, or a string such as 30s, 5m, 1h or 3d.",
         },
         "paths": paths,
         "components": {
@@ -97,6 +98,8 @@ def _field_schema(field: ArgumentSpec) -> dict[str, object]:
             kind = {"type": "boolean"}
         case ArgumentType.NUMBER:
             kind = {"type": "integer", "minimum": field.minimum, "maximum": field.maximum}
+        case ArgumentType.DURATION:
+            kind = {"type": ["integer", "string"], "minimum": field.minimum, "maximum": field.maximum}
         case ArgumentType.TEXTS:
             kind = {"type": "array", "items": {"type": "string"}}
     example = list(field.example) if isinstance(field.example, tuple) else field.example

@@ -27,6 +27,8 @@ class ArgumentType(Enum):
     TEXT = "text"
     FLAG = "flag"
     NUMBER = "number"
+    DURATION = "duration"
+    """A number of seconds, or a text with a unit. The limits and the parsed value are in seconds."""
     TEXTS = "texts"
 
 
@@ -191,7 +193,7 @@ class OperationTable[*Dependencies]:
 
 
 TIMEOUT = ArgumentSpec(
-    "timeout", ArgumentType.NUMBER, "Longest time to wait, in seconds; then 504.", 30, minimum=1, maximum=MAX_WAIT_S
+    "timeout", ArgumentType.DURATION, "Longest time to wait; then 504.", 30, minimum=1, maximum=MAX_WAIT_S
 )
 
 PATH_PARAMETERS = {

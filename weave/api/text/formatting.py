@@ -3,7 +3,8 @@
 import re
 from collections.abc import Collection, Sequence
 
-SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+from weave.model.durations import SECONDS_BY_UNIT
+
 UNITS = ("B", "kB", "MB", "GB", "TB")
 STEP = 1000
 _PORT_OR_COMMAND = re.compile(r"`[^`\n]*`|(?<![\w/:.=-])(\d+(?:[-:]\d+)?)/(tcp|udp|sctp)\b")
@@ -48,8 +49,8 @@ def format_size(count: int) -> str:
 
 def format_age(seconds: float) -> str:
     """Format a duration in the largest unit that fits, such as `5 m` for minutes."""
-    unit = next((unit for unit in ("d", "h", "m") if seconds >= SECONDS[unit]), "s")
-    return f"{seconds / SECONDS[unit]:.0f} {unit}"
+    unit = next((unit for unit in ("d", "h", "m") if seconds >= SECONDS_BY_UNIT[unit]), "s")
+    return f"{seconds / SECONDS_BY_UNIT[unit]:.0f} {unit}"
 
 
 def format_rtt(rtt_ms: float, digits: int) -> str:

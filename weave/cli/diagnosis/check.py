@@ -18,7 +18,6 @@ from weave.api.check import CheckReport, is_healthy
 from weave.api.client import Refused
 from weave.api.codes import advised_router_option
 from weave.api.findings import Qualifier, join_cause_and_fix
-from weave.api.flows import parse_duration
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.severity import WARNING
 from weave.api.text.check import render_check
@@ -34,6 +33,7 @@ from weave.diagnosis.gather.bundle import collect_bundle_files
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.recording import parse_observations
 from weave.errors import LocalError
+from weave.model.durations import parse_duration
 
 DEADLINE_S = 30.0
 WAIT_INTERVAL_S = 1.0
@@ -229,7 +229,7 @@ def _check_until_started(
     source: str | None, destination: str | None, port: str | None, wait: str, *, as_json: bool, is_verbose: bool
 ) -> None:
     """Repeat a check until nothing is starting, and print its last result. At the deadline, exit with status 1."""
-    deadline = time.monotonic() + parse_duration(wait)
+    deadline = time.monotonic() + parse_duration(wait, "--wait")
     with show_progress("waiting"):
         while True:
             time.sleep(WAIT_INTERVAL_S)

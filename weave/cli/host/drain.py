@@ -7,6 +7,7 @@ import click
 
 from weave.api.vip import DrainReport
 from weave.cli.common import print_json, router_client, with_output_options
+from weave.cli.duration_type import Duration
 from weave.errors import EnvironmentFailure, LocalError
 
 DEFAULT_TIMEOUT_S = 300
@@ -16,12 +17,7 @@ POLL_INTERVAL_S = 1.0
 @click.command(epilog="Example: weave drain --wait   (after the maintenance: weave drain --undo)")
 @click.option("--undo", is_flag=True, help="Put this host back into service.")
 @click.option("--wait", is_flag=True, help="Wait until no connection depends on this host.")
-@click.option(
-    "--timeout",
-    type=click.IntRange(min=1),
-    metavar="SECONDS",
-    help=f"With --wait: fail after this time ({DEFAULT_TIMEOUT_S}).",
-)
+@click.option("--timeout", type=Duration(), help=f"With --wait: fail after this time ({DEFAULT_TIMEOUT_S}s).")
 @with_output_options
 def drain(undo: bool, wait: bool, timeout: int | None, as_json: bool) -> None:
     """Move service traffic off this host before maintenance.

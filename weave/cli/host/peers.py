@@ -11,6 +11,7 @@ from weave.api.presence import RMPEER_DEADLINE_S
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_json, print_token, router_client, with_output_options
+from weave.cli.duration_type import Duration
 from weave.errors import LocalError, WeaveError
 from weave.install import environment, files
 from weave.system.router_command import SERVICE, SERVICE_OPTIONS, start_command
@@ -125,7 +126,7 @@ def rmpeer(peers: Sequence[str], as_json: bool) -> None:
 
 
 @click.command(epilog="Example: weave prime --timeout 60 && start-my-containers")
-@click.option("--timeout", type=click.IntRange(min=1), metavar="SECONDS", help="Fail after this time (no timeout).")
+@click.option("--timeout", type=Duration(), help="Fail after this time (no timeout).")
 def prime(timeout: int | None) -> None:
     """Wait until the peers have agreed how to divide the address range."""
     deadline = None if timeout is None else time.monotonic() + timeout

@@ -13,8 +13,8 @@ from typing import cast
 import click
 
 from weave.api.client import Refused, Unreachable
-from weave.api.flows import FlowReport, FlowsReport, matches_client_or_server, parse_duration
-from weave.api.policy_change import PolicyChange, PolicyChangeReport
+from weave.api.flows import FlowReport, FlowsReport, matches_client_or_server
+from weave.api.policy_change import MAX_WATCH_S, PolicyChange, PolicyChangeReport
 from weave.api.policy_set import EnforcementReport
 from weave.api.text.formatting import format_port
 from weave.cli import completion
@@ -54,6 +54,7 @@ from weave.cli.policy.network_set import (
 from weave.cli.policy.options import namespace_option, npc_socket_path
 from weave.cli.policy.pending_change import CONFIRM_S, EnforcementQuery, PendingPolicyChange, start_policy_change
 from weave.errors import LocalError
+from weave.model.durations import parse_duration
 from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
 from weave.npc.explain.replay import flows_denied_by_change
 from weave.npc.explain.unmatched import list_policies_without_subjects
@@ -74,7 +75,7 @@ RECORDED = "1h"
 @click.argument("files", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path))
 @click.option(
     "--watch",
-    metavar="TIME",
+    metavar="DURATION",
     default="5m",
     show_default=True,
     help="How long to watch for denied connections before the policies are kept.",
@@ -119,7 +120,7 @@ def apply(
     allow. The policies are also rolled back if this command exits early. A rollback restores the previous policies
     exactly, and gives exit status 1. A FILE may be a directory, or `-` for standard input.
     """
-    watch_s = parse_duration(watch)
+    watch_s = parse_duration(watch, "--watch", maximum_s=MAX_WATCH_S)
     data = read_manifest_bytes(files)
     if policy_dir is None:
         refuse_oversized_files(data.values())

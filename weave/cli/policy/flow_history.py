@@ -5,9 +5,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import cast
 
-from weave.api.flows import FlowReport, FlowsReport, parse_duration
+from weave.api.flows import MAX_SINCE_S, FlowReport, FlowsReport
 from weave.cli.common import router_client
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
+from weave.model.durations import parse_duration
 from weave.npc.endpoints import parse_router_endpoints
 
 MAX_QUERIES = 100
@@ -30,7 +31,7 @@ class CollectedFlowHistory:
 
 def read_flow_history(since: str) -> CollectedFlowHistory:
     """Fetch the recorded flows of all hosts from the local router."""
-    since_s = parse_duration(since)
+    since_s = parse_duration(since, "--since", maximum_s=MAX_SINCE_S)
     _, endpoints = parse_router_endpoints(router_client().request_json("GET", "endpoints"))
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}
     flows_report = _query_flows(since_s)

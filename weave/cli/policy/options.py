@@ -26,7 +26,11 @@ origin_option = click.option(
     "it is empty.",
 )
 since_option = click.option(
-    "--since", metavar="TIME", default="8d", show_default=True, help="Time range of recorded flows to use, up to 8d."
+    "--since",
+    metavar="DURATION",
+    default="8d",
+    show_default=True,
+    help="Time range of recorded flows to use, up to 8d.",
 )
 
 

@@ -6,7 +6,7 @@ from typing import cast
 
 import click
 
-from weave.api.flows import FlowsReport, parse_duration
+from weave.api.flows import MAX_SINCE_S, FlowsReport
 from weave.api.text.completion import endpoint_names, is_known_endpoint
 from weave.api.text.flows import render_flows
 from weave.api.workloads import (
@@ -22,6 +22,7 @@ from weave.cli.common import detect_terminal, print_json, router_client, suggest
 from weave.cli.watch import watch_page
 from weave.errors import LocalError
 from weave.model.domain_names import is_host_name
+from weave.model.durations import parse_duration
 
 
 @click.command(epilog="Example: weave flows --to db --since 1h")
@@ -42,7 +43,7 @@ from weave.model.domain_names import is_host_name
 )
 @click.option("--port", metavar="[PROTOCOL/]PORT", help="Only this server port.")
 @click.option("--denied", is_flag=True, help="Only connections that network policy denied.")
-@click.option("--since", metavar="TIME", default="5m", show_default=True, help="Time range to show, up to 8d.")
+@click.option("--since", metavar="DURATION", default="5m", show_default=True, help="Time range to show, up to 8d.")
 @click.option(
     "--containers",
     "by_container",
@@ -74,7 +75,7 @@ def flows(
         "from": source,
         "to": destination,
         "port": port,
-        "since": str(parse_duration(since)),
+        "since": str(parse_duration(since, "--since", maximum_s=MAX_SINCE_S)),
         "denied": "true" if denied else None,
     }
     hides_weave_dns = detect_terminal() is not None and not (as_json or port or destination)

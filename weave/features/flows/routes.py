@@ -20,12 +20,7 @@ _api = OperationTable[FlowController]("status")
     ArgumentSpec("port", ArgumentType.TEXT, "Only this port of the server.", "tcp/5432"),
     ArgumentSpec("denied", ArgumentType.FLAG, "Only what network policy denied.", example=True),
     ArgumentSpec(
-        "since",
-        ArgumentType.NUMBER,
-        f"The period in seconds; default {DEFAULT_SINCE_S}.",
-        60,
-        minimum=1,
-        maximum=MAX_SINCE_S,
+        "since", ArgumentType.DURATION, f"The period; default {DEFAULT_SINCE_S}s.", 60, minimum=1, maximum=MAX_SINCE_S
     ),
 )
 async def _list_flows(controller: FlowController, call: ApiCall) -> ApiReply:

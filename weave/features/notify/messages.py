@@ -10,9 +10,10 @@ from typing import NamedTuple
 from weave.api.check import pluralise
 from weave.api.findings import join_cause_and_fix
 from weave.api.notify import ReceiverFormat
-from weave.api.text.formatting import SECONDS, abbreviate_list
+from weave.api.text.formatting import abbreviate_list
 from weave.features.notify.gossip import MAX_MESSAGES_PER_HOUR
 from weave.features.notify.survey import Fault, Outcome
+from weave.model.durations import SECONDS_BY_UNIT
 
 MAX_MESSAGE_BYTES = 2000
 """Discord's limit, which is the lowest."""
@@ -48,11 +49,11 @@ def describe_all_clear(display_name: str, outcome: Outcome, duration_s: float) -
 
 
 def _format_duration(seconds: float) -> str:
-    if seconds >= 2 * SECONDS["d"]:
-        return pluralise(round(seconds / SECONDS["d"]), "day")
-    if seconds >= 2 * SECONDS["h"]:
-        return pluralise(round(seconds / SECONDS["h"]), "hour")
-    return pluralise(max(round(seconds / SECONDS["m"]), 1), "minute")
+    if seconds >= 2 * SECONDS_BY_UNIT["d"]:
+        return pluralise(round(seconds / SECONDS_BY_UNIT["d"]), "day")
+    if seconds >= 2 * SECONDS_BY_UNIT["h"]:
+        return pluralise(round(seconds / SECONDS_BY_UNIT["h"]), "hour")
+    return pluralise(max(round(seconds / SECONDS_BY_UNIT["m"]), 1), "minute")
 
 
 def encode_body(lines: Sequence[str], receiver_format: ReceiverFormat) -> Body | None:

@@ -78,7 +78,7 @@ async def _send_test(notify: Loader, _has_password: bool, call: ApiCall) -> ApiR
     "/notify/pause",
     "Pause notifications",
     "nothing",
-    ArgumentSpec("seconds", ArgumentType.NUMBER, "0 ends the pause.", 7200, required=True, maximum=MAX_PAUSE_S),
+    ArgumentSpec("seconds", ArgumentType.DURATION, "0 ends the pause.", 7200, required=True, maximum=MAX_PAUSE_S),
 )
 async def _pause(notify: Loader, _has_password: bool, call: ApiCall) -> ApiReply:
     await _require_loaded(notify).pause(call.int_argument("seconds") or 0)

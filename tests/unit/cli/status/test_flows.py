@@ -26,7 +26,7 @@ def test_flows_are_chosen(router: FakeControl, run: Run) -> None:
 
 
 def test_invalid_arguments_are_rejected(router: FakeControl, run: Run) -> None:
-    assert "or 3d, up to 8d" in run("flows", "--since", "9d").stderr
+    assert "--since '9d' is too long; the maximum is 8d" in run("flows", "--since", "9d").stderr
     assert "'x' is not a valid port" in run("flows", "--port", "x").stderr
     assert run("flows", "-w", "--json").exit_code == 2
 

@@ -112,11 +112,12 @@ def test_minimum_lifetime_comes_from_the_option_or_the_environment() -> None:
     assert parse_options([], {}).domain_min_lifetime_s == 0
     assert parse_options([], environ).domain_min_lifetime_s == 600
     assert parse_options(["--domain-min-lifetime=0"], environ).domain_min_lifetime_s == 0
+    assert parse_options(["--domain-min-lifetime=1h"], environ).domain_min_lifetime_s == 3600
 
 
-@pytest.mark.parametrize("text", ["-1", "1h", "nan", "604801", "9" * 5000], ids=lambda text: text[:8])
+@pytest.mark.parametrize("text", ["-1", "8d", "nan", "604801", "9" * 5000], ids=lambda text: text[:8])
 def test_invalid_minimum_lifetime_is_refused(text: str) -> None:
-    with pytest.raises(LocalError, match="from 0 to 604800"):
+    with pytest.raises(LocalError, match=r"--domain-min-lifetime .*(minimum is 0s|maximum is 7d|not a valid duration)"):
         parse_options([f"--domain-min-lifetime={text}"], {})
 
 
