@@ -22,7 +22,7 @@ from weave.api.text.formatting import align_columns, format_age
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.errors import LocalError
 from weave.model.durations import parse_duration
-from weave.system.text_files import decode_text
+from weave.system.text_files import TextEncodingError, decode_text
 
 MAX_INPUT_BYTES = 8 * MAX_URL_CHARACTERS
 
@@ -48,8 +48,8 @@ def _read_url() -> str:
     else:
         try:
             text = decode_text(sys.stdin.buffer.read(MAX_INPUT_BYTES))
-        except UnicodeDecodeError:
-            raise LocalError("standard input is not a URL in UTF-8 or UTF-16") from None
+        except TextEncodingError:
+            raise LocalError("standard input is not a URL in UTF-8, or in UTF-16 with a byte order mark") from None
     if not text.strip():
         raise LocalError("no URL was given; enter it at the prompt, or pipe it to this command")
     return text.strip()

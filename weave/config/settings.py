@@ -387,8 +387,6 @@ def _read_password_file(path: str, subject: str = "password") -> str:
         lines = decode_text(read_file(Path(path), MAX_PASSWORD_FILE_BYTES, allow_pipe=True)).splitlines()
     except OSError as exc:
         raise LocalError(f"cannot read the {subject} file {path}: {exc.strerror}") from exc
-    except UnicodeDecodeError as exc:
-        raise LocalError(f"cannot read the {subject} file {path}: {exc}") from exc
     if not lines or not lines[0].strip():
         raise LocalError(f"the {subject} file {path} is empty; its first line should be the {subject}")
     return lines[0].strip()

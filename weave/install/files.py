@@ -36,7 +36,7 @@ from weave.install.layout import (
 )
 from weave.install.requirements import check_platform, check_selinux_allows_exec
 from weave.system import router_command as starting
-from weave.system.text_files import decode_text, read_file, replace_file
+from weave.system.text_files import TextEncodingError, decode_text, read_file, replace_file
 
 if TYPE_CHECKING:
     from weave.mesh.invitations import JoinSettings
@@ -111,7 +111,10 @@ def _password_to_be_overwritten(root: Path, network: JoinSettings | None) -> str
     path = _path_under_root(root, PASSWORD)
     if network is None or not network.password or "--cluster-name" not in network.shared_options or not path.exists():
         return ""
-    current = decode_text(path.read_bytes()).partition("\n")[0].strip()
+    try:
+        current = decode_text(path.read_bytes()).partition("\n")[0].strip()
+    except TextEncodingError as exc:
+        raise LocalError(f"cannot read {PASSWORD}: {exc.strerror}") from exc
     return "" if current == network.password else current
 
 
@@ -264,8 +267,8 @@ def read_repaired_options(root: Path) -> tuple[str, list[str]]:
         data = read_file(_path_under_root(root, ENVIRONMENT), MAX_OPTIONS_BYTES)
     try:
         text = decode_text(data)
-    except UnicodeDecodeError as exc:
-        raise LocalError(f"{ENVIRONMENT} is not valid {exc.encoding.upper()} text; save the file as UTF-8") from exc
+    except TextEncodingError as exc:
+        raise LocalError(f"cannot read {ENVIRONMENT}: {exc.strerror}") from exc
     repaired, messages = environment.repair_systemd_syntax(text)
     if text.encode() != data:
         messages.append(f"{ENVIRONMENT} has a byte order mark or is not UTF-8, so systemd may misread the file")

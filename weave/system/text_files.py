@@ -1,4 +1,4 @@
-"""Read files with a size limit, detect their changes, decode any Unicode encoding, and replace files atomically."""
+"""Read files with a size limit, detect their changes, decode their text, and replace files atomically."""
 
 import codecs
 import errno
@@ -18,19 +18,16 @@ PIPE_DEADLINE_S = 30.0
 """The timeout for the contents of a pipe. The writer may be `kubectl`, or a program that asks for a passphrase."""
 _CHUNK_BYTES = 1 << 16
 _NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb3")
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 
 StatSignature = tuple[int, ...]
 
 
 class FileReadLimitError(OSError):
     """A file is too large, or reading it would block. `strerror` has the reason."""
+
+
+class TextEncodingError(OSError):
+    """A file is not text in a supported encoding. `strerror` has the cause and the fix."""
 
 
 def read_file(path: Path, max_bytes: int, *, allow_pipe: bool = False) -> bytes:
@@ -104,14 +101,18 @@ def _is_network_filesystem(device: int) -> bool:
 
 
 def decode_text(data: bytes) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32 file content, with or without a byte order mark.
-
-    Raise `UnicodeDecodeError`, with the encoding that was tried, for anything else.
-    """
-    encoding = next((name for mark, name in _MARKS if data.startswith(mark)), None)
-    if encoding is None:
-        encoding = {b"\0": "utf-16-be"}.get(data[:1]) or {b"\0": "utf-16-le"}.get(data[1:2]) or "utf-8"
-    return data.decode(encoding)
+    """Decode UTF-8, or UTF-16 after a byte order mark; raise `TextEncodingError` for anything else."""
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as exc:
+        line = exc.object.count(b"\n", 0, exc.start) + 1
+        cause = f"line {line} has a character that is not valid {exc.encoding.upper()}"
+        raise TextEncodingError(errno.EILSEQ, f"{cause}; save the file as UTF-8") from None
+    if "\0" in text:  # other encodings of ASCII text would decode without an error, but to different text
+        cause = "it contains NUL characters, as in UTF-32 or in UTF-16 without a byte order mark"
+        raise TextEncodingError(errno.EILSEQ, f"{cause}; save the file as UTF-8")
+    return text
 
 
 def replace_file(path: Path, parts: Iterable[str], mode: int, *, sync: bool = False) -> None:

@@ -166,6 +166,21 @@ def test_a_password_is_the_same_however_its_file_was_saved(tmp_path, saved):
     assert parse(f"--password-file={tmp_path / 'password'}").passwords == ("sécret",)
 
 
+@pytest.mark.parametrize(
+    ("saved", "cause"),
+    [
+        *[("secret\n".encode(encoding), "NUL characters") for encoding in ("utf-16-le", "utf-16-be", "utf-32")],
+        ("secret\n".encode("utf-16")[:-1], "line 1 has a character that is not valid UTF-16"),
+        ("sécret\n".encode("latin-1"), "line 1 has a character that is not valid UTF-8"),
+        (b"\xef\xbb\xbfa\n\xe9", "line 2 has a character that is not valid UTF-8"),
+    ],
+)
+def test_a_password_file_in_another_encoding_is_refused(tmp_path, saved, cause):
+    (tmp_path / "password").write_bytes(saved)
+    with pytest.raises(LocalError, match=f"cannot read the password file .*{cause}.*save the file as UTF-8"):
+        parse(f"--password-file={tmp_path / 'password'}")
+
+
 def test_a_password_never_shows_in_a_repr():
     assert "secret" not in repr(parse("--password=secret"))
 

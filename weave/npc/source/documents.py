@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import yaml
 
 from weave.npc.policy.fields import MAX_PARTS, ManifestError, quote
-from weave.system.text_files import decode_text
+from weave.system.text_files import TextEncodingError, decode_text
 
 SHOWN_CHARACTERS = 300
 _MERGE = "tag:yaml.org,2002:merge"
@@ -20,14 +20,11 @@ _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]', re.DOTALL)
 
 
 def decode_manifest_text(data: bytes) -> str:
-    """Return the text of a file; raise `ManifestError` if it is not valid Unicode."""
+    """Return the text of a file; raise `ManifestError` if its encoding is not supported."""
     try:
         return decode_text(data)
-    except UnicodeDecodeError as exc:
-        line = data.count(b"\n", 0, exc.start) + 1
-        raise ManifestError(
-            f"line {line} has a character that is not valid {exc.encoding.upper()}; save the file as UTF-8"
-        ) from exc
+    except TextEncodingError as exc:
+        raise ManifestError(str(exc.strerror)) from exc
 
 
 def read_documents(text: str, *, is_json: bool) -> Iterator[object]:

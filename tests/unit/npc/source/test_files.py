@@ -197,10 +197,16 @@ def test_policies_of_the_older_api_are_read_as_the_new_ones(kind, priority, tier
 # YAML and JSON
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("is_json", [False, True])
-def test_unicode_of_every_kind_is_read(encoding, is_json):
-    assert names((ODD % '"é"').encode(encoding), is_json=is_json) == ["Pod default/a"]
+def test_a_byte_order_mark_selects_the_encoding(encoding, is_json):
+    assert names(("\ufeff" + ODD % '"é"').encode(encoding), is_json=is_json) == ["Pod default/a"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
+def test_a_policy_in_another_encoding_is_an_error(encoding):
+    with pytest.raises(ManifestError, match=r"NUL characters.*save the file as UTF-8"):
+        read("kind: NetworkPolicy\n".encode(encoding))
 
 
 def test_json_values_may_follow_each_other_or_form_a_list():

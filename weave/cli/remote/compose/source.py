@@ -117,8 +117,6 @@ def _read_text(path: Path) -> str:
         return decode_text(read_file(path, MAX_FILE_BYTES))
     except OSError as exc:
         raise LocalError(f"cannot read {path}: {exc.strerror}") from exc
-    except UnicodeDecodeError as exc:
-        raise LocalError(f"cannot read {path}: {exc}") from exc
 
 
 def _escape(path: Path) -> str:

@@ -16,7 +16,7 @@ from weave.cli.remote.provision.plan import Action, HostFacts, Release, Step, pa
 from weave.cli.remote.reports import peer_name_of, reached_peers
 from weave.cli.remote.ssh import Host, connect
 from weave.errors import EnvironmentFailure, LocalError
-from weave.system.text_files import decode_text, read_file
+from weave.system.text_files import TextEncodingError, decode_text, read_file
 
 REACH_PEERS_S = 60.0
 """How long a restarted router may take to reach its peers. Hosts behind NAT dial again within about 30 s."""
@@ -119,8 +119,8 @@ def _read_release(directory: Path) -> Release:
     text = _read_release_file(directory / "SHA256SUMS")
     try:
         return parse_release(decode_text(text), str(directory))
-    except UnicodeDecodeError as exc:
-        raise LocalError(f"cannot read {directory}/SHA256SUMS: {exc}") from exc
+    except TextEncodingError as exc:
+        raise LocalError(f"cannot read {directory}/SHA256SUMS: {exc.strerror}") from exc
 
 
 def _read_release_file(path: Path) -> bytes:
