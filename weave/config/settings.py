@@ -13,13 +13,7 @@ from pathlib import Path
 
 from weave.config.bgp import BgpPeerConfig, parse_asn, parse_bgp_peer, parse_hold_time
 from weave.config.clusters import parse_cluster, parse_cluster_peers
-from weave.config.options import (
-    DEFAULT_FLOW_CACHE,
-    DEFAULT_METRICS_ADDRESS,
-    DEFAULT_RANGE,
-    DEFAULT_STATE_DIR,
-    build_parser,
-)
+from weave.config.options import DEFAULT_FLOW_CACHE, DEFAULT_RANGE, DEFAULT_STATE_DIR, build_parser
 from weave.defaults import DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_RESOLV_CONF_BYTES
@@ -27,7 +21,7 @@ from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode, RejoinMode, SeedMode
 from weave.mesh.limits import MAX_ADDRESSES, MAX_OWNERS
 from weave.model.address_ranges import AddressRanges, parse_ranges
-from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_network
+from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_listen_address, parse_network
 from weave.model.clusters import Cluster
 from weave.model.durations import parse_duration
 from weave.model.names import PeerName, parse_peer_name
@@ -255,8 +249,8 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         docker_socket=_find_docker_socket(args.docker, environ),
         state_dir=Path(args.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
         socket=Path(args.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
-        metrics_addr=_parse_metrics_address(args.metrics_addr, "--metrics-addr"),
-        prometheus_addr=_parse_metrics_address(args.prometheus_addr, "--prometheus-addr"),
+        metrics_addr=parse_listen_address(args.metrics_addr, "--metrics-addr"),
+        prometheus_addr=parse_listen_address(args.prometheus_addr, "--prometheus-addr"),
         ui_token=_read_ui_token(args.ui_token_file),
         bgp_peers=_parse_bgp_peers(args.bgp),
         bgp_asn=parse_asn(args.bgp_as, "--bgp-as"),
@@ -542,15 +536,6 @@ def _check_bounds(number: int, low: int, high: int, option: str) -> int:
     if not low <= number <= high:
         raise LocalError(f"{option} {number} should be from {low} to {high}")
     return number
-
-
-def _parse_metrics_address(text: str, option: str) -> tuple[str, int] | None:
-    if text in ("", "off"):
-        return None
-    host, _, port = text.rpartition(":")
-    if not host or not port.isdecimal():
-        raise LocalError(f"{option} {text!r} should look like {DEFAULT_METRICS_ADDRESS}, or be off")
-    return str(parse_address(host.strip("[]"))), _check_port(int(port), option)
 
 
 def strip_password_argument(argv: Sequence[str]) -> tuple[list[str], str | None]:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 
+from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 
 IPAddress = IPv4Address | IPv6Address
@@ -130,6 +131,16 @@ def mac_bytes(mac: str) -> bytes:
 def join_host_port(host: str, port: int) -> str:
     """Return `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def parse_listen_address(text: str, option: str) -> tuple[str, int] | None:
+    """Parse the `ADDRESS:PORT` on which a server listens; return None for `off` or an empty text."""
+    if text in ("", "off"):
+        return None
+    host, _, port = text.rpartition(":")
+    if not host or not port.isdecimal() or len(port) > len(str(MAX_PORT)) or not 0 < int(port) <= MAX_PORT:
+        raise LocalError(f"{option} {text[:80]!r} should be off, or ADDRESS:PORT with a port from 1 to {MAX_PORT}")
+    return str(parse_address(host.strip("[]"))), int(port)
 
 
 def split_destination(text: str, port: str | None) -> tuple[str, str | None]:

@@ -5,10 +5,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT, NPC_ACCEPTED_NAME, NPC_FILES_NAME
+from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, NPC_ACCEPTED_NAME, NPC_FILES_NAME
 from weave.errors import LocalError
 from weave.install.layout import STATE
-from weave.model.addresses import parse_address
+from weave.model.addresses import parse_listen_address
 from weave.model.durations import parse_duration
 from weave.nft.hooks import is_quotable_ifname
 
@@ -153,7 +153,7 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
         socket=Path(args.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
         status_socket=Path(args.status_socket or environ.get("WEAVE_NPC_SOCKET") or DEFAULT_NPC_SOCKET),
         state_dir=Path(environ.get("WEAVE_STATE_DIR") or STATE),
-        metrics_address=_parse_metrics_address(args.metrics_addr),
+        metrics_address=parse_listen_address(args.metrics_addr, "--metrics-addr"),
         allows_multicast=args.allow_multicast,
         bridge=args.bridge,
         log_level=level,
@@ -169,12 +169,3 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
         resume=args.resume,
         is_managed=args.managed,
     )
-
-
-def _parse_metrics_address(text: str) -> tuple[str, int] | None:
-    if text == "off":
-        return None
-    host, colon, port = text.rpartition(":")
-    if not colon or not port.isdecimal() or int(port) > MAX_PORT:
-        raise LocalError(f"invalid --metrics-addr {text!r}; use an address like {DEFAULT_METRICS_ADDRESS}, or off")
-    return str(parse_address(host.strip("[]"))), int(port)
