@@ -12,11 +12,12 @@ from store.changes import Change, Delete
 from weave.api.errors import FeatureDisabled
 from weave.controllers.component import Component
 from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
-from weave.dns.cluster.services import ClusterService, InvalidServiceJson, parse_service, parse_service_changes
+from weave.dns.cluster.services import ClusterService, parse_service, parse_service_changes
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.record_store import RecordStore
 from weave.errors import LocalError
 from weave.logs import fields
+from weave.wire import WireError
 
 log = logging.getLogger("weave.dns")
 
@@ -64,7 +65,7 @@ class KubernetesDnsController:
             )
         try:
             message = parse_service_changes(data)
-        except InvalidServiceJson as exc:
+        except WireError as exc:
             raise LocalError(str(exc)) from exc
         if message.begins_resync:
             self._services_unseen_in_resync = set(self._stored_services)

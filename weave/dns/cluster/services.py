@@ -10,17 +10,13 @@ are checked only here: every name in a `ClusterService` can be written into a DN
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import partial
 
 from weave.defaults import MAX_PORT
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_SERVICE_RECORDS
-from weave.errors import LocalError, RemoteError
+from weave.errors import LocalError
 from weave.model.addresses import IPAddress, parse_address
-
-
-class InvalidServiceJson(RemoteError):  # noqa: N818 - named after the document
-    """The JSON description of a Kubernetes service is invalid."""
+from weave.wire import WireError, expect_list, expect_map
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,21 +68,21 @@ class ServiceChanges:
 
 
 def parse_service_changes(data: bytes) -> ServiceChanges:
-    """Parse a JSON update of Kubernetes services; raise `InvalidServiceJson` for bad JSON or an unnamed service."""
+    """Parse a JSON update of Kubernetes services; raise `WireError` for bad JSON or an unnamed service."""
     try:
-        fields = _expect_map(json.loads(data), "a message about services")
+        fields = expect_map(json.loads(data), "a message about services")
     except (ValueError, RecursionError) as exc:
-        raise InvalidServiceJson(f"the service update is not valid JSON: {exc}") from exc
+        raise WireError(f"the service update is not valid JSON: {exc}") from exc
     changed = {}
     refused = {}
-    for document in _expect_list(fields.get("changed"), "a message about services"):
+    for document in expect_list(fields.get("changed") or [], "the list of changed services", max_len=len(data)):
         key = _service_key(document)
         kept = json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
         try:
             changed[key] = parse_service(document), kept
-        except InvalidServiceJson as exc:
+        except WireError as exc:
             refused[key] = str(exc)
-    gone = tuple(map(str, _expect_list(fields.get("gone"), "a message about services")))
+    gone = tuple(map(str, expect_list(fields.get("gone") or [], "the list of deleted services", max_len=len(data))))
     return ServiceChanges(
         changed, refused, gone, begins_resync=fields.get("begins") is True, ends_resync=fields.get("ends") is True
     )
@@ -94,33 +90,34 @@ def parse_service_changes(data: bytes) -> ServiceChanges:
 
 def _service_key(document: object) -> str:
     """Return NAMESPACE/NAME for a Kubernetes service's JSON; append /PART for a later part of a large service."""
-    fields = _expect_map(document, "a service")
+    fields = expect_map(document, "a service")
     words = [_parse_label(fields.get(name), "a service") for name in ("namespace", "name")]
     part = fields.get("part")
     return "/".join([*words, *([str(part)] if isinstance(part, int) and part else [])])
 
 
 def parse_service(document: object) -> ClusterService:
-    """Parse the JSON description of a Kubernetes service; raise `InvalidServiceJson` if it is invalid."""
-    fields = _expect_map(document, "a service")
+    """Parse the JSON description of a Kubernetes service; raise `WireError` if it is invalid."""
+    fields = expect_map(document, "a service")
     what = f"the service {str(fields.get('namespace'))[:64]}/{str(fields.get('name'))[:64]}"
     external = str(fields.get("external_name") or "").lower().rstrip(".")
+    endpoints = expect_list(fields.get("endpoints") or [], f"the endpoints of {what}", max_len=MAX_SERVICE_RECORDS)
     service = ClusterService(
         namespace=_parse_label(fields.get("namespace"), what),
         name=_parse_label(fields.get("name"), what),
         cluster_ips=_parse_addresses(fields.get("addresses"), what),
         ports=_parse_ports(fields.get("ports"), what),
         external_name=_parse_name(f"{external}.", what) if external else "",
-        endpoints=tuple(map(partial(_parse_endpoint, subject=what), _expect_list(fields.get("endpoints"), what))),
+        endpoints=tuple(_parse_endpoint(endpoint, what) for endpoint in endpoints),
     )
     records = sum(len(endpoint.addresses) + len(endpoint.ports) for endpoint in service.endpoints)
     if records > MAX_SERVICE_RECORDS:
-        raise InvalidServiceJson(f"{what} has {records} DNS records; the limit is {MAX_SERVICE_RECORDS}")
+        raise WireError(f"{what} has {records} DNS records; the limit is {MAX_SERVICE_RECORDS}")
     return service
 
 
 def _parse_endpoint(document: object, subject: str) -> ServiceEndpoint:
-    fields = _expect_map(document, subject)
+    fields = expect_map(document, f"an endpoint of {subject}")
     return ServiceEndpoint(
         _parse_label(fields.get("hostname"), subject),
         _parse_addresses(fields.get("addresses"), subject),
@@ -129,21 +126,21 @@ def _parse_endpoint(document: object, subject: str) -> ServiceEndpoint:
 
 
 def _parse_ports(value: object, subject: str) -> tuple[NamedPort, ...]:
-    return tuple(_parse_port(entry, subject) for entry in _expect_list(value, subject))
+    return tuple(_parse_port(entry, subject) for entry in expect_list(value or [], f"the ports of {subject}"))
 
 
 def _parse_port(value: object, subject: str) -> NamedPort:
     match value:
         case [str(name), str(protocol), int(number)] if 0 < number <= MAX_PORT:
             return NamedPort(_parse_label(name, subject), _parse_label(protocol, subject), number)
-    raise InvalidServiceJson(f"{subject} has the invalid port {str(value)[:80]}; expected [name, protocol, number]")
+    raise WireError(f"{subject} has the invalid port {str(value)[:80]}; expected [name, protocol, number]")
 
 
 def _parse_addresses(value: object, subject: str) -> tuple[IPAddress, ...]:
     try:
-        addresses = {parse_address(str(entry)) for entry in _expect_list(value, subject)}
+        addresses = {parse_address(str(entry)) for entry in expect_list(value or [], f"the addresses of {subject}")}
     except LocalError as exc:
-        raise InvalidServiceJson(f"{subject}: {exc}") from exc
+        raise WireError(f"{subject}: {exc}") from exc
     return sorted_addresses(addresses)
 
 
@@ -154,25 +151,11 @@ def sorted_addresses(addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
 
 def _parse_label(value: object, subject: str) -> str:
     if not isinstance(value, str) or "." in value:
-        raise InvalidServiceJson(f"{subject} has the name {str(value)[:80]!r}, which is not a single DNS label")
+        raise WireError(f"{subject} has the name {str(value)[:80]!r}, which is not a single DNS label")
     return _parse_name(f"{value.lower()}.", subject).removesuffix(".")
 
 
 def _parse_name(text: str, subject: str) -> str:
     if not is_valid_fqdn(text):
-        raise InvalidServiceJson(f"{subject} has the name {text[:80]!r}, which is not a valid host name")
+        raise WireError(f"{subject} has the name {text[:80]!r}, which is not a valid host name")
     return text
-
-
-def _expect_list(value: object, subject: str) -> list[object]:
-    if value is None:
-        return []
-    if not isinstance(value, list):
-        raise InvalidServiceJson(f"{subject} has an invalid field: expected a list, got {str(value)[:80]}")
-    return value
-
-
-def _expect_map(value: object, subject: str) -> Mapping[str, object]:
-    if not isinstance(value, dict):
-        raise InvalidServiceJson(f"{subject} should be a JSON object, not {str(value)[:80]}")
-    return value

@@ -7,10 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.dns.cluster.zone_examples import DOCUMENTS, KUBERNETES, answer
-from weave.dns.cluster.services import InvalidServiceJson, parse_service
+from weave.dns.cluster.services import parse_service
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
+from weave.wire import WireError
 
 HTTP = ["http", "tcp", 80]
 
@@ -99,7 +100,7 @@ JSON = st.recursive(VALUES, lambda inner: st.lists(inner, max_size=4) | st.dicti
 def test_a_document_is_a_service_or_refused(document: object) -> None:
     try:
         service = parse_service(document)
-    except InvalidServiceJson:
+    except WireError:
         return
     ClusterZone("cluster.local", []).set_service_records("x", service)
 
@@ -114,8 +115,10 @@ def test_a_document_is_a_service_or_refused(document: object) -> None:
         {"addresses": ["x"]},
         {"external_name": "a..b"},
         {"endpoints": [{}]},
+        {"endpoints": [7]},
+        {"ports": "80"},
     ],
 )
 def test_a_bad_field_is_named_with_its_service(change: dict[str, object]) -> None:
-    with pytest.raises(InvalidServiceJson, match="the service default/"):
+    with pytest.raises(WireError, match="the service default/"):
         parse_service({**KUBERNETES, **change})
