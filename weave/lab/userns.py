@@ -128,18 +128,13 @@ def _user_namespace_advice() -> str:
     return "run this command with sudo; in a container, start the container with `--privileged`"
 
 
-def _setns(descriptor: int) -> None:
-    if _libc.setns(descriptor, 0):
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    os.close(descriptor)
-
-
 def _join_namespaces(pid: int, kinds: Sequence[str]) -> None:
     """Move this process into namespaces of another process, and keep the working directory."""
     try:
         directory = os.getcwd()
         for descriptor in [os.open(f"/proc/{pid}/ns/{kind}", os.O_RDONLY) for kind in kinds]:
-            _setns(descriptor)
+            os.setns(descriptor)
+            os.close(descriptor)
     except OSError as exc:
         raise EnvironmentFailure(
             f"cannot join the namespaces of the lab (process {pid}): {exc.strerror}; "

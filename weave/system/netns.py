@@ -1,6 +1,5 @@
 """Move a thread to another network namespace. A pooled thread must never be moved, because it is reused."""
 
-import ctypes
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -10,9 +9,6 @@ import outcome
 
 from weave.errors import EnvironmentFailure
 from weave.system.resources import EXHAUSTION_ERRNOS, OutOfResources
-
-CLONE_NEWNET = 0x40000000
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def run_on_new_thread[T](job: Callable[[], T]) -> T:
@@ -39,16 +35,20 @@ def raise_on_thread_limit() -> Iterator[None]:
 
 def setns_and_run[T](descriptor: int | None, job: Callable[[], T]) -> T:
     """Move the calling thread to a network namespace (None: the current namespace), and run a job."""
-    if descriptor is not None and _libc.setns(descriptor, CLONE_NEWNET):
-        raise errno_to_failure("enter a network namespace")
+    if descriptor is not None:
+        with translate_namespace_errors("enter a network namespace"):
+            os.setns(descriptor, os.CLONE_NEWNET)
     return job()
 
 
-def errno_to_failure(subject: str) -> EnvironmentFailure:
-    """Return the error for a failed `setns` or `unshare` call."""
-    code = ctypes.get_errno()
-    if code in EXHAUSTION_ERRNOS:
-        return OutOfResources(f"cannot {subject}: {os.strerror(code)}")
-    return EnvironmentFailure(
-        f"cannot {subject}: {os.strerror(code)}; run the router as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
-    )
+@contextmanager
+def translate_namespace_errors(subject: str) -> Iterator[None]:
+    """Raise `EnvironmentFailure` if the block's `setns` or `unshare` call fails."""
+    try:
+        yield
+    except OSError as exc:
+        if exc.errno in EXHAUSTION_ERRNOS:
+            raise OutOfResources(f"cannot {subject}: {exc.strerror}") from exc
+        raise EnvironmentFailure(
+            f"cannot {subject}: {exc.strerror}; run the router as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
+        ) from exc

@@ -21,11 +21,9 @@ from tests.unit.net.sleeve.fast_relay import Relay
 from tests.unit.net.sleeve.relayed_datagrams import passed_on
 from tests.unit.net.sleeve.sessions import exchange
 from weave.lab import kernel
-from weave.system.datagrams import libc
 
 pytestmark = LAB
 
-CLONE_NEWNET = 0x40000000
 ADDRESSES = {4: ("0.0.0.0", "192.0.2.1", "192.0.2.2"), 6: ("::", "2001:db8::1", "2001:db8::2")}
 """The wildcard address, the IP of the sites, and the floating IP."""
 
@@ -84,7 +82,7 @@ def test_multihomed_host(scenario: Callable[[Clock, End, End, End], None], versi
     wildcard, site_ip, floating_ip = ADDRESSES[version]
 
     def run() -> None:
-        assert libc.unshare(CLONE_NEWNET) == 0
+        os.unshare(os.CLONE_NEWNET)
         ip("link", "set", "lo", "up")
         for address in (site_ip, floating_ip):
             ip("address", "add", address, "dev", "lo", *(("nodad",) if version == 6 else ()))

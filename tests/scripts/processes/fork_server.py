@@ -19,28 +19,22 @@ from importlib import import_module
 from pathlib import Path
 
 MAX_REQUEST_BYTES = 1 << 17
-CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 MS_BIND, MS_REC, MS_SLAVE = 0x1000, 0x4000, 0x80000
 MNT_DETACH = 2
 
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def check(result: int, action: str) -> None:
-    if result:
-        raise OSError(ctypes.get_errno(), f"cannot {action}: {os.strerror(ctypes.get_errno())}")
-
-
 def mount(source: object, target: object, flags: int, kind: bytes = b"none") -> None:
-    result = libc.mount(str(source).encode(), str(target).encode(), kind, ctypes.c_ulong(flags), None)
-    check(result, f"mount {target}")
+    if libc.mount(str(source).encode(), str(target).encode(), kind, ctypes.c_ulong(flags), None):
+        raise OSError(ctypes.get_errno(), f"cannot mount {target}: {os.strerror(ctypes.get_errno())}")
 
 
 def enter_namespace(netns: str) -> None:
     """Enter a network namespace with its own /sys and /etc files, as ip-netns(8) describes for `exec`."""
     with Path("/run/netns", netns).open("rb") as handle:
-        check(libc.setns(handle.fileno(), CLONE_NEWNET), f"enter {netns}")
-    check(libc.unshare(CLONE_NEWNS), "create a mount namespace")
+        os.setns(handle, os.CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNS)
     mount("", "/", MS_SLAVE | MS_REC)
     flags = os.statvfs("/sys").f_flag & os.ST_RDONLY if libc.umount2(b"/sys", MNT_DETACH) else 0
     mount(netns, "/sys", flags, b"sysfs")

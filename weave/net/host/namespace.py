@@ -9,7 +9,6 @@ A job must not start threads, because they would inherit the namespace. Sockets 
 """
 
 import _thread
-import ctypes
 import errno
 import fcntl
 import logging
@@ -24,7 +23,7 @@ import trio
 
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.logs import fields
-from weave.system.netns import CLONE_NEWNET, errno_to_failure, raise_on_thread_limit, run_on_new_thread, setns_and_run
+from weave.system.netns import raise_on_thread_limit, run_on_new_thread, setns_and_run, translate_namespace_errors
 
 log = logging.getLogger("weave.net")
 
@@ -32,7 +31,6 @@ NS_GET_NSTYPE = 0xB703
 OWN = Path("/proc/thread-self/ns/net")
 EX_OSERR = 71
 """The exit status of sysexits.h for a failed system call."""
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 @contextmanager
@@ -55,7 +53,7 @@ def open_namespace(path: Path) -> int:
         kind = LocalError if exc.errno in (errno.ENOENT, errno.ENOTDIR) else EnvironmentFailure
         raise kind(f"cannot open the network namespace {path}: {exc.strerror}; {advice}") from exc
     try:
-        is_network = fcntl.ioctl(descriptor, NS_GET_NSTYPE) == CLONE_NEWNET
+        is_network = fcntl.ioctl(descriptor, NS_GET_NSTYPE) == os.CLONE_NEWNET
     except OSError:
         is_network = False
     if not is_network:
@@ -142,14 +140,14 @@ def run_inline_in_netns[T](descriptor: int, original_namespace: int, job: Callab
 
 def _restore_namespace(original_namespace: int) -> None:
     """Switch the thread back to its original namespace. Exit on failure, to avoid misconfiguring a container."""
-    if _libc.setns(original_namespace, CLONE_NEWNET):
-        log.critical(
-            "cannot leave a container's network namespace", extra=fields(reason=os.strerror(ctypes.get_errno()))
-        )
+    try:
+        os.setns(original_namespace, os.CLONE_NEWNET)
+    except OSError as exc:
+        log.critical("cannot leave a container's network namespace", extra=fields(reason=exc.strerror))
         os._exit(EX_OSERR)
 
 
 def _unshare_and_open() -> int:
-    if _libc.unshare(CLONE_NEWNET):
-        raise errno_to_failure("create a network namespace")
+    with translate_namespace_errors("create a network namespace"):
+        os.unshare(os.CLONE_NEWNET)
     return os.open(OWN, os.O_RDONLY | os.O_CLOEXEC)
