@@ -56,9 +56,11 @@ def test_the_bridge_stays_if_weave_net_has_added_ports_to_it() -> None:
         index = net.inside("h1", "cat", "/sys/class/net/weave/ifindex")
         net.lab.kill("h1", signal.SIGTERM)
         net.inside("h1", "ip", "link", "add", "vethwe-bridge", "master", "weave", "type", "veth")
-        net.inside("h1", "ip", "address", "add", "10.40.0.1/12", "dev", "weave")
+        net.inside("h1", "ip", "address", "add", "10.40.0.99/12", "dev", "weave")
         net.lab.start("h1")
         assert net.inside("h1", "cat", "/sys/class/net/weave/ifindex") == index
         net.until(lambda: net.reaches("client", remote), bool, "the containers do not connect")
         net.until(lambda: net.reaches("remote", exposed), bool, "the host has lost its own IP")
-        assert leftovers(net) == []
+        addresses = net.inside("h1", "ip", "address")
+        assert "vethwe-" not in addresses
+        assert "10.40.0.99/" not in addresses
