@@ -13,6 +13,7 @@ full disk is the exception: SQLite rolls that commit back safely, so later commi
 
 import zlib
 from collections.abc import Sequence
+from itertools import batched
 
 from store.advice import DatabaseFile
 from store.changes import Change, Put
@@ -122,8 +123,8 @@ class SqliteEngine:
             self._write_changes(changes)  # SQLite makes a transaction of each statement outside one
             return
         self._connection.execute("BEGIN IMMEDIATE")
-        for start in range(0, len(changes), ROWS_PER_STATEMENT):
-            self._write_changes(changes[start : start + ROWS_PER_STATEMENT])
+        for batch in batched(changes, ROWS_PER_STATEMENT):
+            self._write_changes(batch)
         self._connection.execute("COMMIT")
 
     def _write_changes(self, changes: Sequence[Change]) -> None:

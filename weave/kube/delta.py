@@ -8,6 +8,7 @@ sync: `begins` marks the first message and `ends` the last, and the router drops
 
 import json
 from collections.abc import Iterator, Mapping
+from itertools import batched
 
 from weave.kube import limits
 
@@ -37,7 +38,7 @@ def build_router_sync_messages(
         changed.append(document)
         size += length
     deleted = sorted(sent.keys() - desired.keys())
-    for start in range(0, len(deleted), MAX_DELETIONS):
-        yield {"gone": deleted[start : start + MAX_DELETIONS]}
+    for batch in batched(deleted, MAX_DELETIONS):
+        yield {"gone": list(batch)}
     if changed or is_full:
         yield {"changed": changed, "begins": begins, "ends": is_full}

@@ -8,6 +8,7 @@ delta is left out and counted, so that the valid ones are still merged.
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import batched
 
 from weave import wire
 from weave.mesh import limits
@@ -83,9 +84,9 @@ def split_delta(delta: GossipDelta) -> Iterator[GossipDelta]:
     """Split a delta into smaller deltas that have the same effect when merged in order."""
     size = limits.MERGE_BATCH_SIZE
     groups = [
-        GossipEntryBatch(group.owner, group.owner_identity, group.entries[start : start + size])
+        GossipEntryBatch(group.owner, group.owner_identity, entries)
         for group in delta.batches
-        for start in range(0, len(group.entries), size)
+        for entries in batched(group.entries, size)
     ]
     chosen: list[GossipEntryBatch] = []
     for group in groups:

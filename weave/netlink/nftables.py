@@ -10,7 +10,7 @@ linux/netfilter/nfnetlink.h, nf_tables.h.
 import errno
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from itertools import groupby
+from itertools import batched, groupby
 from struct import Struct
 from typing import NamedTuple
 
@@ -299,8 +299,8 @@ def _element_list_bodies(elements: Sequence[NftSetElement]) -> Iterator[bytes]:
     for (family, table, name), group in groupby(elements, lambda element: element[:3]):
         packed = [_pack_element(element) for element in group]
         head = _pack_set_header(family, table, name)
-        for start in range(0, len(packed), ELEMENTS_PER_MESSAGE):
-            yield head + nested(NFTA_SET_ELEM_LIST_ELEMENTS, *packed[start : start + ELEMENTS_PER_MESSAGE])
+        for batch in batched(packed, ELEMENTS_PER_MESSAGE):
+            yield head + nested(NFTA_SET_ELEM_LIST_ELEMENTS, *batch)
 
 
 @lru_cache(maxsize=32)

@@ -8,6 +8,7 @@ a long list of peers, and even the addresses of one peer, into several replies. 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv6Address
+from itertools import batched
 from struct import Struct
 
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
@@ -110,12 +111,9 @@ def _peer_messages(family: int, name: str, peers: Sequence[bytes]) -> list[Messa
         _set_device_message(
             family,
             name,
-            codec.nested(
-                WGDEVICE_A_PEERS,
-                *(codec.nested(index, peer) for index, peer in enumerate(peers[start : start + PEERS_IN_MESSAGE])),
-            ),
+            codec.nested(WGDEVICE_A_PEERS, *(codec.nested(index, peer) for index, peer in enumerate(batch))),
         )
-        for start in range(0, len(peers), PEERS_IN_MESSAGE)
+        for batch in batched(peers, PEERS_IN_MESSAGE)
     ]
 
 

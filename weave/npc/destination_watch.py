@@ -8,6 +8,7 @@ import json
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from http import HTTPStatus
+from itertools import batched
 from pathlib import Path
 from typing import NamedTuple
 
@@ -83,10 +84,7 @@ class DestinationWatcher:
         self._learn(self._resolutions)
 
     async def _read_destinations(self, domains: Sequence[str]) -> None:
-        reports = [
-            await self._request({"domains": domains[start : start + MAX_DOMAINS_PER_REQUEST]})
-            for start in range(0, len(domains), MAX_DOMAINS_PER_REQUEST)
-        ]
+        reports = [await self._request({"domains": list(batch)}) for batch in batched(domains, MAX_DOMAINS_PER_REQUEST)]
         first = reports[0] if reports else _Report("", [], [], is_complete=True)
         self._version = first.version
         self._resolutions = [resolution for report in reports for resolution in report.resolutions]

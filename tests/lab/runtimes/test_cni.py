@@ -14,6 +14,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -360,8 +361,8 @@ def test_a_hundred_concurrent_adds_get_the_requested_addresses(plugin: Plugin) -
         results = list(pool.map(Container.add, made))
         assert len({result["ips"][0]["address"] for result in results}) == 100
         assert len({result["interfaces"][2]["mac"] for result in results}) == 100
-        for start in range(0, len(made), 10):  # the kernel deletes one interface at a time, and each DEL has a deadline
-            list(pool.map(lambda each: each.delete().check_success(), made[start : start + 10]))
+        for batch in batched(made, 10):  # the kernel deletes one interface at a time, and each DEL has a deadline
+            list(pool.map(lambda each: each.delete().check_success(), batch))
 
 
 def test_the_plugin_is_available_throughout_a_restart(plugin: Plugin, hosts: World) -> None:

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Mapping, Sequence
+from itertools import batched
 from typing import cast
 
 import click
@@ -107,10 +108,7 @@ def _print_result(report: RevocationReport, operation: str, *, as_json: bool) ->
 
 def _batch_peer_names(hosts: Sequence[RevocationHostReport]) -> list[str]:
     """Join the hosts' peer names into comma-separated batches, because the API limits the length of a list."""
-    return [
-        ",".join(host["Name"] for host in hosts[start : start + NAMES_PER_ITEM])
-        for start in range(0, len(hosts), NAMES_PER_ITEM)
-    ]
+    return [",".join(host["Name"] for host in batch) for batch in batched(hosts, NAMES_PER_ITEM)]
 
 
 def _confirm_plan(plan: RevocationReport, refusal: str) -> None:

@@ -11,6 +11,7 @@ from array import array
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from heapq import nsmallest
+from itertools import batched
 
 from weave.api.flows import COUNTED_S, FlowEndpointReport, FlowQuery, FlowReport, add_dns_names
 from weave.api.services import ServiceReport, backend_addresses, find_service, parse_port
@@ -95,14 +96,8 @@ class CountedFlow:
 
     def connections_and_bytes_since(self, moment: float) -> tuple[int, int]:
         """Return the connection and byte totals of the one-minute buckets from `moment` onwards."""
-        recent = [
-            start
-            for start in range(0, len(self.minute_buckets), WIDTH)
-            if self.minute_buckets[start] >= moment // SLOT_S
-        ]
-        return sum(self.minute_buckets[start + 1] for start in recent), sum(
-            self.minute_buckets[start + 2] for start in recent
-        )
+        recent = [bucket for bucket in batched(self.minute_buckets, WIDTH) if bucket[0] >= moment // SLOT_S]
+        return sum(connections for _, connections, _ in recent), sum(byte_count for _, _, byte_count in recent)
 
     def drop_buckets_before(self, minute: int) -> None:
         """Drop the one-minute buckets that are older than `minute`."""

@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from math import inf
 from pathlib import Path
 from typing import NamedTuple
@@ -391,8 +392,6 @@ def read_counters() -> Totals | None:
 def delete_flow_counters(name: str, keys: Sequence[bytes]) -> None:
     """Delete the counters of these flows from the nftables set `name`, to make room when the set is nearly full."""
     with Netlink(NETLINK_NETFILTER) as netlink:
-        for start in range(0, len(keys), DELETE_BATCH):
-            elements = [
-                NftSetElement(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in keys[start : start + DELETE_BATCH]
-            ]
+        for batch in batched(keys, DELETE_BATCH):
+            elements = [NftSetElement(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in batch]
             netlink.transact(element_transaction(elements, []), "delete the counters of idle flows")

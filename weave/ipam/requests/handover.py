@@ -8,6 +8,7 @@ could retransmit it.
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import batched
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -141,8 +142,7 @@ class RangeHandover:
     def _send_ranges(self, handover: _HandoverState) -> None:
         assert handover.successor is not None
         rest = [range_ for range_ in handover.transferred_ranges if not self._ownership.is_published_by_owner(range_)]
-        for at in range(0, len(rest), limits.MAX_ENTRIES_PER_MESSAGE):
-            part = tuple(rest[at : at + limits.MAX_ENTRIES_PER_MESSAGE])
+        for part in batched(rest, limits.MAX_ENTRIES_PER_MESSAGE):
             self._send(handover.successor, RangeHandoverMessage(handover.nonce, part))
 
     def _finish(self, handover: _HandoverState) -> None:

@@ -8,6 +8,7 @@ kernel's entries are kept until both `set_vteps` and `set_endpoints` have been c
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import batched
 
 from weave.model.addresses import mac_bytes
 from weave.model.names import PeerName
@@ -54,11 +55,11 @@ class DesiredForwarding:
         if endpoints is self._last_endpoint_list:
             return
         current = {id(endpoint): endpoint for endpoint in endpoints}
-        for keys in batches([*(self._endpoints_by_id.keys() - current.keys())]):
+        for keys in batched(self._endpoints_by_id.keys() - current.keys(), COMPARE_BATCH):
             for key in keys:
                 self._remove_endpoint(self._endpoints_by_id.pop(key))
             yield
-        for keys in batches([*(current.keys() - self._endpoints_by_id.keys())]):
+        for keys in batched(current.keys() - self._endpoints_by_id.keys(), COMPARE_BATCH):
             for key in keys:
                 self._add_endpoint(current[key])
                 self._endpoints_by_id[key] = current[key]
@@ -95,7 +96,7 @@ class DesiredForwarding:
                 | actual.neighbours.keys()
                 | self._local_macs_and_ips.container_macs_by_ip.keys()
             )
-        for macs in batches(sorted(self._dirty_macs)):
+        for macs in batched(sorted(self._dirty_macs), COMPARE_BATCH):
             pairs = [(mac, actual.vtep_by_mac.get(mac), self.vtep_for(mac, actual)) for mac in macs]
             yield ForwardingChange(
                 fdb_entries=[(mac, vtep) for mac, current, vtep in pairs if vtep is not None and vtep != current],
@@ -105,7 +106,7 @@ class DesiredForwarding:
                     if current is not None and (vtep is None or len(vtep) != len(current))
                 ],
             )
-        for addresses in batches(sorted(self._dirty_addresses)):
+        for addresses in batched(sorted(self._dirty_addresses), COMPARE_BATCH):
             owners = [(ip, actual.neighbours.get(ip), self.mac_for(ip, actual)) for ip in addresses]
             yield ForwardingChange(
                 neighbours=[(ip, mac) for ip, current, mac in owners if mac is not None and mac != current],
@@ -175,11 +176,6 @@ class DesiredForwarding:
         self._dirty_macs.add(mac)
         for endpoint in self._endpoints_by_mac.get(mac, ()):
             self._dirty_addresses.update(Packed(address.packed) for address in endpoint.addresses)
-
-
-def batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Yield the items in batches that are small enough not to block the event loop."""
-    return (items[start : start + COMPARE_BATCH] for start in range(0, len(items), COMPARE_BATCH))
 
 
 def _mac_of(endpoint: Endpoint) -> Mac:

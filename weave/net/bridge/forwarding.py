@@ -14,6 +14,7 @@ The MAC of a multicast group has an entry for each peer with members. A group wi
 
 import errno
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import batched
 
 from weave.net.bridge.groups import BLACK_HOLE
 from weave.net.limits import PROGRAM_SLICE
@@ -111,7 +112,7 @@ class ForwardingTable:
                 elif vtep is not None or (entry.is_bridge_entry and entry.flags & NTF_EXT_LEARNED):
                     halves.setdefault(mac, []).append(vtep)
             yield len(entries)
-        for batch in _batches([*halves.items()]):
+        for batch in batched([*halves.items()], PROGRAM_SLICE):
             for mac, vteps in batch:
                 known = [vtep for vtep in vteps if vtep is not None]
                 self._vtep_by_mac[mac] = known[0] if len(known) == 1 and len(vteps) == 2 else _INCOMPLETE[version]
@@ -125,38 +126,38 @@ class ForwardingTable:
         The cache is updated after each batch, before another task can read the kernel's notifications for that batch.
         After an error, call `load_from_kernel` before applying the next change.
         """
-        for vteps in _batches(change.flood_vteps):
+        for vteps in batched(change.flood_vteps, PROGRAM_SLICE):
             done = self._add_entries(
                 [messages.append_vxlan_fdb(self._ifindex_by_vtep_length[len(vtep)], FLOOD, vtep) for vtep in vteps]
             )
             self._flood_vteps.update(vteps)
             yield done
-        for copies in _batches(change.multicast_entries):
+        for copies in batched(change.multicast_entries, PROGRAM_SLICE):
             done = self._add_entries([self._add_multicast_message(mac, vtep) for mac, vtep in copies])
             self._multicast_entries.update(copies)
             yield done
-        for copies in _batches(change.stale_multicast_entries):
+        for copies in batched(change.stale_multicast_entries, PROGRAM_SLICE):
             done = self._remove_entries([self._delete_multicast_message(mac, vtep) for mac, vtep in copies])
             self._multicast_entries.difference_update(copies)
             yield done
-        for tunnels in _batches(change.fdb_entries):
+        for tunnels in batched(change.fdb_entries, PROGRAM_SLICE):
             done = self._add_entries(
                 [message for mac, vtep in tunnels for message in self._set_unicast_messages(mac, vtep)]
             )
             self._vtep_by_mac.update(tunnels)
             yield done
-        for neighbours in _batches(change.neighbours):
+        for neighbours in batched(change.neighbours, PROGRAM_SLICE):
             done = self._add_entries([messages.set_neighbour(self._bridge_ifindex, ip, mac) for ip, mac in neighbours])
             self._neighbours.update(neighbours)
             yield done
-        for neighbours in _batches(change.stale_neighbours):
+        for neighbours in batched(change.stale_neighbours, PROGRAM_SLICE):
             done = self._remove_entries(
                 [messages.delete_neighbour(self._bridge_ifindex, ip, mac) for ip, mac in neighbours]
             )
             for ip, _ in neighbours:
                 del self._neighbours[ip]
             yield done
-        for tunnels in _batches(change.stale_fdb_entries):
+        for tunnels in batched(change.stale_fdb_entries, PROGRAM_SLICE):
             done = self._remove_entries(
                 [message for mac, vtep in tunnels for message in self._delete_unicast_messages(mac, vtep)]
             )
@@ -164,7 +165,7 @@ class ForwardingTable:
                 if self._vtep_by_mac.get(mac) == vtep:
                     del self._vtep_by_mac[mac]
             yield done
-        for vteps in _batches(change.stale_flood_vteps):
+        for vteps in batched(change.stale_flood_vteps, PROGRAM_SLICE):
             done = self._remove_entries(
                 [messages.delete_vxlan_fdb(self._ifindex_by_vtep_length[len(vtep)], FLOOD, vtep) for vtep in vteps]
             )
@@ -210,7 +211,3 @@ def _dump_entries(netlink: Netlink, request: Message, subject: str) -> Iterator[
         if is_interrupted:
             raise NetlinkFailure(subject, errno.EAGAIN, "the forwarding table changed during the netlink dump")
         yield [read_raw_neighbour(body) for body in bodies]
-
-
-def _batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
-    return (items[start : start + PROGRAM_SLICE] for start in range(0, len(items), PROGRAM_SLICE))

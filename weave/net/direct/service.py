@@ -7,8 +7,9 @@ Direct packets are accepted for a while after this host stops sending, because t
 import logging
 import secrets
 import socket
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from itertools import batched
 
 import trio
 
@@ -261,8 +262,8 @@ class DirectLinks:
             self._active_direct_peers, self._local_macs_by_ip(), trio.current_time()
         )
         for changes in (
-            *(element_transaction(removed, ()) for removed in split_into_batches(change.removed)),
-            *(element_transaction((), added) for added in split_into_batches(change.added)),
+            *(element_transaction(removed, ()) for removed in batched(change.removed, BATCH)),
+            *(element_transaction((), added) for added in batched(change.added, BATCH)),
         ):
             self._update_nft_elements(changes)
 
@@ -314,11 +315,6 @@ async def remove_stale_direct_links() -> None:
             "cannot remove the unused rules of direct links; retrying at the next router start",
             extra=fields(reason=exc),
         )
-
-
-def split_into_batches(items: Sequence[NftSetElement]) -> Iterator[Sequence[NftSetElement]]:
-    """Yield nftables set elements in batches that fit into one netlink transaction."""
-    return (items[start : start + BATCH] for start in range(0, len(items), BATCH))
 
 
 def _open_receive_socket() -> socket.socket:

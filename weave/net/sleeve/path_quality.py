@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
+from itertools import batched
 
 from weave.net.sleeve import limits
 
@@ -229,8 +230,8 @@ class DirectOrRelaySelector:
         return count == limits.TRIALS_KEPT and bool(is_degraded) and through > limits.RETURN_LOST
 
     def _count_lossy_windows(self, path: PathKind) -> int:
-        latest = list(map(_lost_only_on_path_predicate(path), reversed(self._rtt_samples)))
-        return sum(any(latest[at : at + limits.TRIALS_SPAN]) for at in range(0, len(latest), limits.TRIALS_SPAN))
+        latest = map(_lost_only_on_path_predicate(path), reversed(self._rtt_samples))
+        return sum(any(window) for window in batched(latest, limits.TRIALS_SPAN))
 
     def _is_direct_path_improving(self) -> bool:
         """Return whether the direct path is improving, so that more probes could justify a failback."""

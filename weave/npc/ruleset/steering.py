@@ -34,7 +34,8 @@ Dynamic sets track the proxied connections, so that a rule change does not inter
 device disappears and the packets are dropped. `steering_support` generates the `inet` and `bridge` tables.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import batched
 
 from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import HTTP_PROXY, OWN, STEERING, UNSTEERED, hook_declaration
@@ -144,7 +145,7 @@ def _set_names_by_ip_ranges(collections: Mapping[str, tuple[str, ...]]) -> dict[
     return {ranges: short_hash(ranges) for ranges in sorted(set(collections.values()))}
 
 
-def _bridge_port_base_chains(new: ProxyRedirects) -> Iterator[tuple[str, str, list[str]]]:
+def _bridge_port_base_chains(new: ProxyRedirects) -> Iterator[tuple[str, str, Sequence[str]]]:
     """Yield (kind, name, devices) for each base chain that is attached to container ports or tunnel ports."""
     foreign = sorted(redirect.port for redirect in new.foreign_redirects)
     for kind, ports in (
@@ -152,8 +153,8 @@ def _bridge_port_base_chains(new: ProxyRedirects) -> Iterator[tuple[str, str, li
         ("leaving", new.container_bridge_ports),
         ("leaving_foreign", foreign),
     ):
-        for number, start in enumerate(range(0, len(ports), MAX_PORTS_PER_CHAIN)):
-            yield kind, f"{kind}{number}", ports[start : start + MAX_PORTS_PER_CHAIN]
+        for number, batch in enumerate(batched(ports, MAX_PORTS_PER_CHAIN)):
+            yield kind, f"{kind}{number}", batch
 
 
 def _base_chain_hooks(new: ProxyRedirects) -> dict[str, str]:

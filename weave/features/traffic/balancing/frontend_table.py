@@ -7,6 +7,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import batched
 from struct import Struct
 
 from weave.features.traffic.balancing.pools import PROTOCOL_NUMBERS, PROTOCOLS, Frontend
@@ -141,7 +142,6 @@ def _build_update_steps(
     before = _build_map_elements(frontend, old)
     after = _build_map_elements(frontend, new)
     keys = [key for key in after if after[key] != before.get(key)] + [key for key in before if key not in after]
-    chunks = (keys[start : start + ELEMENTS_PER_STEP] for start in range(0, len(keys), ELEMENTS_PER_STEP))
     return [
         [
             *delete_elements([NftSetElement(NFPROTO_INET, table, *key) for key in chunk if key in before]),
@@ -149,7 +149,7 @@ def _build_update_steps(
                 [NftSetElement(NFPROTO_INET, table, *key, value=after[key]) for key in chunk if key in after]
             ),
         ]
-        for chunk in chunks
+        for chunk in batched(keys, ELEMENTS_PER_STEP)
     ]
 
 

@@ -7,6 +7,7 @@ has the connections that this host DNATs. Only the container's sockets show thos
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence, Set
+from itertools import batched
 
 import trio
 
@@ -117,10 +118,8 @@ class InboundConnectionRestorer:
             elements = await trio.to_thread.run_sync(
                 _read_inbound_set_elements, state, clients, sockets, abandon_on_cancel=True
             )
-            for start in range(0, len(elements), ELEMENTS_PER_TRANSACTION):
-                self._egress_tables.update_elements(
-                    element_transaction([], elements[start : start + ELEMENTS_PER_TRANSACTION])
-                )
+            for batch in batched(elements, ELEMENTS_PER_TRANSACTION):
+                self._egress_tables.update_elements(element_transaction([], batch))
                 await trio.lowlevel.checkpoint()
         except WeaveError:
             self._restored_client_ips -= clients

@@ -7,6 +7,7 @@ import struct
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from itertools import batched
 from pathlib import Path
 
 from weave.api.control import ContainerAttachment
@@ -69,11 +70,10 @@ async def run_in_client_namespaces[T](
 
     The job receives a netfilter netlink socket of that namespace.
     """
-    waiting = list(clients)
     results = dict[ServiceClient, T | WeaveError]()
     batch_size = max_concurrent_operations("namespaces", BATCH_SIZE, descriptors_each=2)
-    for start in range(0, len(waiting), batch_size):
-        results |= await _run_batch_in_namespaces(waiting[start : start + batch_size], job)
+    for batch in batched(list(clients), batch_size):
+        results |= await _run_batch_in_namespaces(batch, job)
     return results
 
 

@@ -6,6 +6,7 @@ entries, and the receiver keeps whichever entry of a client was used last.
 
 import errno
 from collections.abc import Iterable, Sequence
+from itertools import batched
 from struct import Struct
 from typing import NamedTuple
 
@@ -70,8 +71,8 @@ def import_affinity(table: str, entries: Sequence[AffinityEntry]) -> None:
     """Add the entries of another host, unless this host has a more recent entry for a client, or no sticky service."""
     unique = [*{entry.client_hash: entry for entry in entries if entry.expires_in_ms}.values()]
     with Netlink(NETLINK_NETFILTER) as netlink:
-        for start in range(0, len(unique), ENTRIES_PER_TRANSACTION):
-            _import_batch(netlink, table, unique[start : start + ENTRIES_PER_TRANSACTION])
+        for batch in batched(unique, ENTRIES_PER_TRANSACTION):
+            _import_batch(netlink, table, batch)
 
 
 def _import_batch(netlink: Netlink, table: str, entries: Sequence[AffinityEntry]) -> None:

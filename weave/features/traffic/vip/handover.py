@@ -18,6 +18,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched
 from typing import Protocol
 
 import trio
@@ -257,7 +258,7 @@ class ConnectionHandover:
         round_s = min(EXCHANGE_TIMEOUT_S, self._max_round_s)
 
         async def ask(sender: PeerName, _name: str) -> None:
-            for chunk in _chunks([*vips], VIPS_PER_REQUEST):
+            for chunk in batched([*vips], VIPS_PER_REQUEST):
                 request: dict[str, Plain] = {
                     "send": [vip.packed for vip in chunk],
                     "to": [*targets],
@@ -302,7 +303,7 @@ class ConnectionHandover:
 
         async def ask(peer: PeerName, _name: str) -> list[NatEntry]:
             closed = []
-            for batch in _chunks(entries, ENTRIES_PER_REQUEST):
+            for batch in batched(entries, ENTRIES_PER_REQUEST):
                 reply = await self._rpc.call(peer, {"refresh": encode_entries(batch)})
                 results = expect_bytes(reply.get("established"), "the states of connections", size=len(batch))
                 closed += [entry for entry, is_established in zip(batch, results, strict=True) if not is_established]
@@ -356,7 +357,7 @@ class ConnectionHandover:
 
         async def announce_move(peer: PeerName, _name: str) -> None:
             is_complete = progress.has_read_tcp and peer not in progress.errors
-            for vips in _chunks([vip for vip in receivers if peer in receivers[vip]], VIPS_PER_REQUEST):
+            for vips in batched([vip for vip in receivers if peer in receivers[vip]], VIPS_PER_REQUEST):
                 complete: list[Plain] = [vip.packed for vip in vips if is_complete and vip in complete_vips]
                 await self._rpc.call(peer, {"incoming": [vip.packed for vip in vips], "complete": complete})
 
@@ -405,7 +406,7 @@ class ConnectionHandover:
         async def send_to(peer: PeerName) -> None:
             by_key = {(peer, table, entry.client_hash + entry.backend_id): entry for entry in entries}
             unsent = [key for key in by_key if key not in self._sent_affinity_keys]
-            for keys in _chunks(unsent, AFFINITY_ENTRIES_PER_REQUEST):
+            for keys in batched(unsent, AFFINITY_ENTRIES_PER_REQUEST):
                 request: dict[str, Plain] = {"affinity": affinity.encode_affinity(map(by_key.__getitem__, keys))}
                 if await self._try_request(progress, peer, request | {"table": table}):
                     self._sent_affinity_keys.update(keys)
@@ -515,7 +516,3 @@ def _parse_entries(value: object) -> list[NatEntry]:
 
 def _parse_vips(value: object) -> list[IPAddress]:
     return [decode_vip(expect_bytes(vip, "a VIP")) for vip in expect_list(value, "VIPs", max_len=VIPS_PER_REQUEST)]
-
-
-def _chunks[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
-    return (items[start : start + size] for start in range(0, len(items), size))

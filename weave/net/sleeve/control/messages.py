@@ -11,6 +11,7 @@ sleeve -> router   peers, macs   the current configuration, sent before `hello`
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Any
 
 from weave.defaults import MAX_PORT
@@ -193,14 +194,14 @@ def encode_with_length(message: Message) -> bytes:
 
 def build_peer_list_messages(configs: Sequence[PeerConfig]) -> list[Message]:
     """Return the messages that carry a list of peers."""
-    parts = [tuple(configs[at : at + PEERS_PER_MESSAGE]) for at in range(0, len(configs), PEERS_PER_MESSAGE)] or [()]
+    parts = list(batched(configs, PEERS_PER_MESSAGE)) or [()]
     return [PeerListChunk(part, is_last_chunk=number == len(parts) - 1) for number, part in enumerate(parts)]
 
 
 def build_mac_update_messages(macs: Mapping[bytes, str], *, is_full_sync: bool) -> list[Message]:
     """Return the messages that update the MAC-to-peer table."""
     items = sorted(macs.items())
-    parts = [tuple(items[at : at + MACS_PER_MESSAGE]) for at in range(0, len(items), MACS_PER_MESSAGE)]
+    parts = list(batched(items, MACS_PER_MESSAGE))
     if not parts and is_full_sync:
         parts = [()]
     return [MacUpdate(part, is_full_sync=is_full_sync and number == 0) for number, part in enumerate(parts)]
