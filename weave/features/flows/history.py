@@ -6,7 +6,7 @@ that nightly and weekly traffic is also listed. It uses wall-clock times, becaus
 The containers of one workload count as one client or server. Otherwise a frequent job would fill the history.
 Likewise, a server with DNS names has one entry for each name, with its latest IP, so that a CDN cannot fill it.
 
-Routers of 3.0.0 reject a file with further columns. So later additions use the existing columns.
+3.1.0 reads the file after a rollback, and rejects further columns. So additions use the existing columns.
 """
 
 import json
@@ -32,11 +32,11 @@ from weave.features.flows.ruleset import PROTOCOLS, decode_flow_key
 
 FORMAT = "weave flows 1"
 WORKLOAD_ROW = "workload"
-"""The protocol of a row that has only a container's id and workload. Older routers read it as an expired flow."""
+"""The protocol of a row that has only a container's id and workload."""
 WATCHED_ROW = "watched"
 """The protocol of a row that has only a workload and, as its port, the time of its first connection."""
 DNS_NAME_PREFIX = "dns:"
-"""Marks a server's name as a DNS name, in the file and in keys. Older routers keep the name as it is."""
+"""Marks a server's name as a DNS name, in the file and in keys."""
 MAX_NAMES_PER_CLIENT = 2000
 """The maximum number of a client's entries with a DNS name, so that a flood of names evicts only its own entries."""
 MAX_PAIRS = 20_000
