@@ -67,7 +67,6 @@ def bare(image: Path, flavour: Flavour) -> Iterator[Cluster]:
         bed.load_image(image)
         if flavour.release:
             bed.load_image(releases.image(flavour.release))
-            bed.install_reference_plugins(*releases.NODE_PLUGINS)
         yield bed
     finally:
         bed.down()

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.kubernetes import releases
+from tests.lab.releases import LAST_RELEASE
 from tests.programs import MACHINE_PATH, PROJECT
 from tests.testbed.kubernetes.config import NODES, OLDEST, POD_RANGE, WORK, ClusterConfig
 
@@ -76,15 +77,15 @@ CHART = Flavour(
 """The cluster of the modules that name no flavour. CI runs only this cluster."""
 IPVS = Flavour("ipvs", config=ClusterConfig(nodes=NODES[:2], proxy_mode="ipvs"))
 ENCRYPTED = Flavour("encrypted", "encrypted", is_captured=True)
-HELM = Flavour("helm", release="447b88c")
+HELM = Flavour("helm", release=LAST_RELEASE)
 """The modules `test_helm_*` share this cluster. Each module continues from the state that the previous module left."""
-HELM_OPERATIONS = Flavour("helm operations", release="8397dc9", config=ClusterConfig(nodes=NODES[:2]))
+HELM_OPERATIONS = Flavour("helm operations", release=LAST_RELEASE, config=ClusterConfig(nodes=NODES[:2]))
 """Starts with the chart of the last release, and then changes one value after the other."""
 PACKAGED = Flavour("packaged", config=ClusterConfig(nodes=NODES[:2]))
 """Runs the image and the chart that `make release` wrote."""
 MIGRATION = Flavour("migration", config=ClusterConfig(nodes=NODES[:2], pod_ranges=("10.200.0.0/16",)), is_captured=True)
 """Starts with an imitation of Weave Net."""
-JOINED = Flavour("joined", release="447b88c")
+JOINED = Flavour("joined", release=LAST_RELEASE)
 """The modules of `tests/kubernetes/joined` share two clusters. The last module makes one of the clusters leave."""
 
 

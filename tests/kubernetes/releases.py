@@ -1,6 +1,7 @@
 """The manifest, the chart and the image of an earlier release, built from the git history."""
 
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -10,8 +11,6 @@ from tests.programs import MACHINE_PATH, PROJECT
 BUILDS = PROJECT / "build" / "releases"
 BUILD_DEADLINE_S = 900
 REPOSITORY = "weave.local/weave"
-NODE_PLUGINS = ("loopback", "portmap")
-"""The reference CNI plugins that earlier releases expect on a node."""
 
 
 def _git(*words: str) -> bytes:
@@ -30,14 +29,14 @@ def is_in_history(commit: str) -> bool:
 def manifest(commit: str) -> str:
     """Return the manifest of a release, with the commit as the image tag."""
     text = _git("show", f"{commit}:deploy/kubernetes/weave.yaml").decode()
-    return text.replace(f"{REPOSITORY}:3.0.0.dev0", f"{REPOSITORY}:{commit}")
+    return re.sub(rf"{re.escape(REPOSITORY)}:\S+", f"{REPOSITORY}:{commit}", text)
 
 
 def chart(commit: str, directory: Path) -> Path:
     """Write the Helm chart of a release below a directory, with the commit as the image tag."""
     subprocess.run(["tar", "-x", "-C", str(directory)], input=_git("archive", commit, "deploy"), check=True)
     metadata = directory / "deploy" / "helm" / "weave" / "Chart.yaml"
-    metadata.write_text(metadata.read_text().replace("appVersion: 3.0.0.dev0", f'appVersion: "{commit}"'))
+    metadata.write_text(re.sub(r"appVersion: \S+", f'appVersion: "{commit}"', metadata.read_text()))
     return metadata.parent
 
 

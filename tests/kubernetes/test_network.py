@@ -9,7 +9,6 @@ import yaml
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
-from tests.kubernetes.flavour import Flavour
 from tests.kubernetes.test_policy import DENY_ALL, TAKES_EFFECT_S
 from tests.kubernetes.workload import HTTP, Workload, pod
 from tests.programs import PROJECT
@@ -172,10 +171,9 @@ spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080
     cluster.kubectl("delete", "service", "outside", "outside-cluster")
 
 
-def test_09_a_host_port_is_forwarded_to_its_pod(workload: Workload, flavour: Flavour) -> None:
+def test_09_a_host_port_is_forwarded_to_its_pod(workload: Workload) -> None:
     cluster = workload.cluster
-    if not flavour.release:  # the nodes of an earlier release have their own portmap
-        assert "portmap" in cluster.on("n2", "ls", "/opt/cni/bin/weave-plugins")
+    assert "portmap" in cluster.on("n2", "ls", "/opt/cni/bin/weave-plugins")
     cluster.apply(
         pod("hostport", "n2", ("/server",), labels="{app: hostport}", ports="[{containerPort: 8080, hostPort: 9080}]")
     )

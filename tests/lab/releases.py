@@ -1,8 +1,6 @@
 """Other releases: of weave, from git, and of Debian, whose programs scripts/programs.sh unpacks."""
 
 import subprocess
-import sys
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -61,9 +59,3 @@ def weave_release(commit: str, folder: Path) -> Path:
         pytest.skip(f"this checkout lacks the commit {commit}")
     subprocess.run(["tar", "-x", "-C", folder], input=done.stdout, check=True)
     return folder
-
-
-def install_dependencies(source: Path) -> None:
-    """Install the Python packages that an unpacked release requires, beside its source."""
-    requirements = tomllib.loads((source / "pyproject.toml").read_text())["project"]["dependencies"]
-    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", f"--target={source}", *requirements], check=True)

@@ -1,30 +1,36 @@
-"""Podman networks of the last release keep their addresses, names and reachability when the router is upgraded."""
+"""Podman stores its networks. Those that a preview has created keep their addresses, names and reachability."""
 
 import signal
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
 
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB
 from tests.runtimes.hosts import BLOG_LABELS, empty_site, start_server
 from weave.lab.names import SWITCH
 
 pytestmark = [*LAB, pytest.mark.needs("runc", "conmon", "dnsmasq")]
-RELEASE = "8397dc9"
+RELEASE_WITHOUT_VERSION_OPTION = "8397dc9"
+"""Its routers are refused now, so the hosts are upgraded through the last release."""
 
 
-def test_networks_of_the_last_release_keep_working(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(weave_release(RELEASE, tmp_path))  # the lab runs `python -m weave.router`
+def test_networks_without_a_version_option_keep_working(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("preview", "release"):
+        (tmp_path / name).mkdir()
+    release = weave_release(LAST_RELEASE, tmp_path / "release")
+    preview = weave_release(RELEASE_WITHOUT_VERSION_OPTION, tmp_path / "preview")
+    monkeypatch.chdir(preview)  # the lab runs `python -m weave.router`
     with empty_site("podman", "podman") as site:
         monkeypatch.undo()
-        upgraded, old = site.runtimes.values()
-        for runtime in (upgraded, old):
+        first, second = site.runtimes.values()
+        for runtime in (first, second):
             runtime.create_network("blog_default", *BLOG_LABELS)
-        upgraded.create_network("mesh")
-        web = start_server(upgraded, "web", "--network=blog_default", "--publish=8080:80")
-        plain = start_server(upgraded, "plain", "--network=mesh")
-        database = start_server(old, "database", "--network=blog_default", "--network-alias=db")
+        first.create_network("mesh")
+        web = start_server(first, "web", "--network=blog_default", "--publish=8080:80")
+        plain = start_server(first, "plain", "--network=mesh")
+        database = start_server(second, "database", "--network=blog_default", "--network-alias=db")
         assert "/12" in web.execute("ip", "address", "show", "eth0"), "the release did not create the network"
 
         def assert_reachability() -> None:
@@ -35,14 +41,18 @@ def test_networks_of_the_last_release_keep_working(tmp_path: Path, monkeypatch: 
 
         assert_reachability()
         address = web.address("blog_default")
-        site.net.lab.kill("h1", signal.SIGTERM)
-        site.net.lab.start("h1")
-        assert_reachability()
+        for source in (release, Path.cwd()):
+            for host in site.runtimes:
+                site.net.lab.kill(host, signal.SIGTERM)
+                with chdir(source):
+                    site.net.lab.start(host)
+                site.net.connected(*site.runtimes)
+            assert_reachability()
         assert f"{address}/12" in web.execute("ip", "address", "show", "eth0")
         assert site.is_open_to_lan(address, "h1")
         site.net.weave("h1", "hide")
         site.net.until(lambda: not site.is_open_to_lan(address, "h1"), bool, "weave hide closes nothing")
-        upgraded.run("restart", "web")
+        first.run("restart", "web")
         address = web.address("blog_default")
         assert f"{address}/12" in web.execute("ip", "address", "show", "eth0")
         assert_reachability()

@@ -148,17 +148,16 @@ class Deployment:
         self._stack.callback(bird.kill)
         self._expose(OWNER)
         for host in HOSTS[1:]:
-            self.weave(host, "drain", may_fail=source != Path())  # older routers are ineligible until they are exposed
-        self._add_services(is_current=source == Path())
+            self.weave(host, "drain")
+        self._add_services()
         for host in HOSTS[1:]:
             self._expose(host)
-            self.weave(host, "drain", "--undo", may_fail=source != Path())
+            self.weave(host, "drain", "--undo")
         if self.setup.policy or self.setup.http_rules:
             self._start_policy()
         for machine in (*HOSTS, "lan", "remote", "server"):
             self.start_agent(machine, kernel.NETNS_DIR / self.underlay.netns(machine))
-        if source == Path():  # older routers have no --via
-            self._add_via_services()
+        self._add_via_services()
         for name in ("web1", "web2", "c1", "c2"):
             self.attach(name)
         if self.setup.egress:
@@ -340,13 +339,12 @@ class Deployment:
                 *(f"--address={subnet}" for subnet in subnets),
             ).split()
 
-    def _add_services(self, *, is_current: bool) -> None:
-        """Add the services and the egress rules. Earlier releases have neither `--publish` nor `--via`."""
+    def _add_services(self) -> None:
+        """Add the services and the egress rules."""
         may_fail = self.setup.oldest_nft  # the command stores the change, and the cells show what does not work
         owned = LAN.addresses(EGRESS_IP) if self.setup.egress else []
         if owned:
             self.weave(OWNER, "egress", "add", *owned, "--from=label:app=bank", may_fail=may_fail)
-        if owned and is_current:
             self.weave(OWNER, "egress", "add", f"--via={OWNER}", "--from=label:app=mail", may_fail=may_fail)
         for number in (1, 2):
             by_arp, by_bgp = self.underlay.vip_subnet.addresses(ARP_VIP + number), ANNOUNCED.addresses(BGP_VIP + number)
@@ -360,7 +358,7 @@ class Deployment:
                 f"--check=http:{agent.HEALTH_PORT}/health",
                 *(f"--outside={vip}" for vip in by_arp + by_bgp),
                 *(f"--address={subnet}" for subnet in self._subnets(number)),
-                *[f"--publish={PUBLISHING_HOSTS[number]}"] * is_current,
+                f"--publish={PUBLISHING_HOSTS[number]}",
                 may_fail=may_fail,
             )
             owned += by_arp

@@ -43,14 +43,6 @@ class Connection:
     traffic: str
     number: int
 
-    @property
-    def is_routed_by_bgp(self) -> bool:
-        return self.target.endswith("by BGP")
-
-    @property
-    def is_balanced_by_client(self) -> bool:
-        return self.target.startswith("service IP") and not self.is_routed_by_bgp
-
     def probe(self, *, resume: bool) -> dict[str, Any]:
         return {
             "id": str(self),
@@ -197,23 +189,14 @@ class Maintenance:
             self._wait_until_settled()
 
     def _upgrade(self) -> None:
-        """Replace the routers of a release without handovers, the owner last.
-
-        Such a router releases its VIPs and BGP routes when it stops, so only the other connections must survive.
-        """
+        """Replace the routers of the last release, the owner last."""
         for host in sorted(HOSTS, key=OWNER.__eq__):
-            self._servers = {
-                connection: reply
-                for connection, reply in self._servers.items()
-                if connection.is_balanced_by_client or (host != OWNER and not connection.is_routed_by_bgp)
-            }
             self._site.lab.kill(host, signal.SIGTERM)
             self._site.lab.start(host)
             self._wait_until_settled()
             self._wait_for_owner(OWNER)
             broken = self.broken_connections()
             assert not broken, "\n".join([f"after the upgrade of {host}:", *broken])
-        self.open_connections()
 
     def _restart(self, *hosts: str) -> None:
         for host in hosts:

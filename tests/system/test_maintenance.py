@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB
 from tests.system import invariants
 from tests.system.deployment import deployment
@@ -24,7 +24,7 @@ pytestmark = [*LAB, pytest.mark.compat, pytest.mark.timeout(900), pytest.mark.ne
     ],
 )
 def test_open_connections_survive_planned_events(setup: Setup, tmp_path: Path) -> None:
-    with deployment(setup, weave_release("8397dc9", tmp_path)) as site:
+    with deployment(setup, weave_release(LAST_RELEASE, tmp_path)) as site:
         maintenance = Maintenance(site)
         maintenance.prepare()
         maintenance.open_connections()

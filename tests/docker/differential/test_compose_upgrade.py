@@ -1,6 +1,5 @@
-"""Running Compose containers keep their traffic across an upgrade from the previous release, and the rollback."""
+"""Running Compose containers keep their traffic across an upgrade from the last release, and the rollback."""
 
-import re
 import signal
 from collections.abc import Mapping
 from contextlib import ExitStack, chdir
@@ -12,7 +11,7 @@ import pytest
 from tests.docker.differential.deployment import DOCKER_VERSIONS, Deployment, deployment
 from tests.docker.differential.survey import FAILS, SETTLE_S, Survey
 from tests.lab.dockerd import HOSTS
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB
 
 pytestmark = [
@@ -22,11 +21,6 @@ pytestmark = [
     pytest.mark.needs("dockerd", "docker", "dnsmasq"),
     pytest.mark.timeout(1200),
 ]
-RELEASE = "da07c15"
-IPV6_DNAT = {"lan tcp published 8200 IPv6", "host tcp published 8200 IPv6"}
-"""The older release has no DNAT for these clients of a newer network, so they must reconnect after the rollback."""
-FOREIGN_PTR = re.compile(r"shop/proxy reverse \S+@(?!front$)\S+")
-"""The older release names the containers of other isolated networks, which the bridge driver does not."""
 
 
 def wait_until_working(weave: Deployment, keys: set[str], step: str) -> None:
@@ -72,17 +66,16 @@ def replace_routers(weave: Deployment, source: Path, keys: set[str], step: str) 
 @pytest.mark.parametrize("version", DOCKER_VERSIONS)
 def test_containers_keep_their_traffic_across_an_upgrade_and_the_rollback(version: str, tmp_path: Path) -> None:
     with ExitStack() as stack:
-        with chdir(weave_release(RELEASE, tmp_path)):
+        with chdir(weave_release(LAST_RELEASE, tmp_path)):
             weave = stack.enter_context(deployment("composeupgrade", "weave", version))
         weave.start(is_split=True)
         weave.restart("blog")  # its containers may now have their previous IPs too
         across_hosts = {"shop/proxy tcp api:7000", "shop/api tcp db:7000", "blog/web tcp db:7000"}
         wait_until_working(weave, across_hosts, "the start")
         working = across_hosts | select_working(Survey(weave).observe())
-        working = {key for key in working if not FOREIGN_PTR.fullmatch(key)}
         assert replace_routers(weave, Path.cwd(), working, "the upgrade") == set()
 
         weave.remove("blog")  # the older release must also serve the networks and containers of this release
         weave.start(is_split=True)
         wait_until_working(weave, working, "the recreation")
-        assert replace_routers(weave, tmp_path, working, "the rollback") <= IPV6_DNAT
+        assert replace_routers(weave, tmp_path, working, "the rollback") == set()

@@ -220,7 +220,6 @@ class Sites:
         kernel.run(*kernel.inside(cluster.config.name, "nft", "-f", "-"), stdin=GATEWAY)
         for image in images:
             cluster.load_image(image)
-        cluster.install_reference_plugins(*releases.NODE_PLUGINS)
         cluster.apply(cluster_dns.CONFIGURATION)
         cluster.kubectl(
             "-n", "kube-system", "create", "secret", "generic", secret, f"--from-literal=password={password}"

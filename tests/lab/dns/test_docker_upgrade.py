@@ -1,4 +1,4 @@
-"""A Docker container loses no lookup in the upgrade from 3.0.0, in the rollback, or in a crash of its router."""
+"""A Docker container loses no lookup in an upgrade, in a rollback, or in a crash of its router."""
 
 import json
 import signal
@@ -10,7 +10,7 @@ import pytest
 
 from tests.lab.datapath.sleeves import command_of
 from tests.lab.dockerd import HOSTS, IMAGE, docker_hosts
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB, World
 from tests.scripts import read_script
 from weave.lab import kernel, probes
@@ -19,27 +19,26 @@ from weave.lab.names import namespace
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker"), pytest.mark.timeout(600)]
 
 
-def list_dns_processes(net: World) -> list[str]:
-    commands = [command_of(pid).decode() for pid in kernel.pids_in(namespace(net.lab.name, "h1"))]
-    return [module for command in commands for module in ("dns_standby", "dns_process") if module in command]
+def count_dns_processes(net: World) -> int:
+    return sum(b"dns_process" in command_of(pid) for pid in kernel.pids_in(namespace(net.lab.name, "h1")))
 
 
-def replace_router(net: World, signal_number: int, source: Path, processes: list[str]) -> None:
+def replace_router(net: World, signal_number: int, source: Path) -> None:
     net.lab.kill("h1", signal_number)
-    assert list_dns_processes(net)
+    assert count_dns_processes(net)
     with chdir(source):  # `python -m` imports from the working directory first
         net.lab.start("h1")
     net.connected(*HOSTS)
     markers = net.lab.socket("h1").parent
     net.until(
-        lambda: (list_dns_processes(net), len([*markers.glob("*-dns-standby.*")])),
-        (processes, len(processes)).__eq__,
+        lambda: (count_dns_processes(net), len([*markers.glob("*-dns-standby.*")])),
+        (1, 1).__eq__,
         "the router does not take over",
     )
 
 
 def test_no_lookup_is_lost_and_no_process_is_left(tmp_path: Path, monkeypatch) -> None:
-    release, checkout, end = weave_release("80f6454", tmp_path), Path.cwd(), tmp_path / "end"
+    release, checkout, end = weave_release(LAST_RELEASE, tmp_path), Path.cwd(), tmp_path / "end"
     with docker_hosts("dnsupgrade") as hosts:
         net = hosts.net
         for docker, name in zip(hosts.docker.values(), ("web", "db"), strict=True):
@@ -50,18 +49,16 @@ def test_no_lookup_is_lost_and_no_process_is_left(tmp_path: Path, monkeypatch) -
         client = ("nsenter", netns, sys.executable, "-ISc", read_script("dns/resolve_until"), "db", address, str(end))
         with probes.run_in_background(net.lab, "h1", *client) as lookups:
             assert lookups.stdout.readline() == "ready\n"
-            replace_router(net, signal.SIGKILL, checkout, ["dns_process"])
-            replace_router(net, signal.SIGTERM, release, [])
-            replace_router(net, signal.SIGTERM, checkout, ["dns_process"])  # 3.0.0 starts the upgraded `dns_standby`
+            replace_router(net, signal.SIGKILL, checkout)
             with monkeypatch.context() as patched:
-                patched.setenv("PYTHONPATH", str(release))
-                replace_router(net, signal.SIGTERM, release, [])
-            replace_router(net, signal.SIGTERM, checkout, ["dns_process"])  # 3.0.0 starts its own standby
+                patched.setenv("PYTHONPATH", str(release))  # the DNS process ignores the working directory
+                replace_router(net, signal.SIGTERM, release)
+            replace_router(net, signal.SIGTERM, checkout)
             end.touch()
             outcomes = json.loads(lookups.communicate(timeout=60)[0])
         print(outcomes)
         assert list(outcomes) == ["right"]
         net.weave("h1", "stop")
-        assert list_dns_processes(net) == []
+        assert count_dns_processes(net) == 0
         assert list(net.lab.socket("h1").parent.glob("*-dns*")) == []
         assert "Traceback" not in net.log("h1")

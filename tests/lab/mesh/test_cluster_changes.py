@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB, World, fresh
 from weave.lab.names import underlay_address
 
@@ -64,26 +64,22 @@ def test_one_command_names_all_hosts_of_a_running_network() -> None:
             )
 
 
-def test_routers_of_8397dc9_stay_joined_during_a_rolling_upgrade(tmp_path: Path) -> None:
+def test_clusters_stay_joined_during_a_rolling_upgrade(tmp_path: Path) -> None:
     def assert_joined() -> None:
         for host in ("h1", "h2", "h3", "h4"):
             wait_for_clusters(net, host, west=2, east=2)
         wait_until_reaches(net, "h2", "web", "db.east")
         wait_until_reaches(net, "h4", "db", "web.west")
 
-    def has_cluster_id(host: str) -> bool:
-        return "ID" in net.report(host)["Clusters"][0]
-
     with fresh("joinedupgrade") as net:
-        with chdir(weave_release("8397dc9", tmp_path)):  # `python -m` imports from the working directory first
+        with chdir(weave_release(LAST_RELEASE, tmp_path)):  # `python -m` imports from the working directory first
             net.lab.up(2, options=WEST)
             net.lab.up(4, options=EAST)
         net.container("h2", "web")
         net.container("h4", "db")
         assert_joined()
         for host in ("h4", "h1", "h2", "h3"):
-            assert not has_cluster_id(host), f"{host} does not run the earlier release"
+            assert Path(f"/proc/{net.pid(host)}/cwd").samefile(tmp_path)
             net.lab.kill(host, signal.SIGTERM)
             net.lab.start(host)
-            assert has_cluster_id(host)
             assert_joined()

@@ -1,8 +1,8 @@
-"""Two existing sites behind NAT join through a relay. One host keeps the router of release 447b88c.
+"""Two existing sites behind NAT join through a relay. One host, h3, keeps its options.
 
     west 10.32.0.0/12                          hub                         east 10.48.0.0/13
     h2 192.168.1.2 ─┬─ NAT ─────────── h1 198.51.100.1 ─────────── NAT ─── h4 192.168.1.2
-    h3 192.168.1.3 ─┘ (447b88c)
+    h3 192.168.1.3 ─┘
 
 The NAT gateways forward no ports and choose random source ports, so the sites have no direct path.
 """
@@ -10,7 +10,6 @@ The NAT gateways forward no ports and choose random source ports, so the sites h
 import json
 import signal
 import sys
-from contextlib import chdir
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -19,7 +18,6 @@ import pytest
 
 from tests.lab.forking import ForkingLab
 from tests.lab.policy import Controllers
-from tests.lab.releases import weave_release
 from tests.lab.world import LAB, World, fresh
 from tests.scripts import read_script
 from weave.lab import kernel, probes
@@ -48,8 +46,6 @@ EXPORT = read_script("router/post_exports")
 class SitesLab(ForkingLab):
     """A lab whose hosts are behind the NAT gateway of their site, and connect only to the peers in their options."""
 
-    release = Path()
-
     def _add_host(self, state: LabState, name: str, number: int, options: list[str]) -> None:
         if name not in SITES:
             super()._add_host(state, name, number, OPTIONS[name])
@@ -75,9 +71,7 @@ class SitesLab(ForkingLab):
         state.hosts[name] = LabHost(number, OPTIONS[name])
 
     def _start_router(self, state: LabState, name: str, *, initial_peers: int) -> None:
-        is_old = name == "h3" or (name == "h2" and initial_peers)
-        with chdir(self.release if is_old else Path.cwd()):  # `python -m` imports from the working directory first
-            super()._start_router(replace(state, hosts={name: state.hosts[name]}), name, initial_peers=0)
+        super()._start_router(replace(state, hosts={name: state.hosts[name]}), name, initial_peers=0)
 
 
 def join(net: World, host: str, token: str, *words: str) -> tuple[int, str]:
@@ -108,9 +102,9 @@ def cluster_routes(net: World, place: str) -> set[str]:
 def test_two_sites_behind_nat_join_through_a_relay_and_leave_again(tmp_path: Path) -> None:
     with fresh("clusters") as made:
         lab = SitesLab(made.lab.name)
-        lab.release, net = weave_release("447b88c", tmp_path), World(lab)
+        net = World(lab)
         lab.up(4)
-        web, old, db = (lab.run(host, name) for host, name in (("h2", "web"), ("h3", "old"), ("h4", "db")))
+        web, other, db = (lab.run(host, name) for host, name in (("h2", "web"), ("h3", "other"), ("h4", "db")))
         net.weave("h4", "dns-add", db[0], "-h", "web")
         net.weave("h4", "expose")
         token = net.weave("h1", "cluster", "invite").split()[-1]
@@ -135,7 +129,7 @@ def test_two_sites_behind_nat_join_through_a_relay_and_leave_again(tmp_path: Pat
 
         check_joined(net, web, db)
         check_services(net, web, db)
-        check_old_router(net, web[0], old[0])
+        check_unchanged_host(net, web[0], other[0])
         controllers = Controllers(net, tmp_path / "policies")
         try:
             require_policy_enforced(net, controllers)
@@ -208,13 +202,12 @@ def check_services(net: World, web: list[str], db: list[str]) -> None:
     assert "2 in east" in net.weave("h2", "cluster", "services")
 
 
-def check_old_router(net: World, web: str, old: str) -> None:
-    """The router of the earlier release allocates and forwards as before, and knows only its own cluster."""
-    net.until(lambda: net.reaches("web", old), bool, "the old host is not reached")
+def check_unchanged_host(net: World, web: str, other: str) -> None:
+    """The host that keeps its options allocates and forwards as before, and has only the peers of its own cluster."""
+    net.until(lambda: net.reaches("web", other), bool, "h3 is not reached")
     net.container("h3", "later")
-    net.until(lambda: net.reaches("later", web), bool, "a new container on the old host reaches nothing")
+    net.until(lambda: net.reaches("later", web), bool, "a new container on h3 reaches nothing")
     report = net.report("h3")
-    assert "Clusters" not in report, "h3 does not run the earlier release"
     assert (report["IPAM"]["Status"], report["IPAM"]["Conflicts"]) == ("ready", [])
     assert {row["NickName"] for row in report["Router"]["Peers"]} == {"h2", "h3"}
 

@@ -1,11 +1,7 @@
 """The network survives the loss of its first host, or of that host's state."""
 
-from contextlib import chdir
-from pathlib import Path
-
 import pytest
 
-from tests.lab.releases import weave_release
 from tests.lab.world import LAB, TRUSTED, World, names_of, world
 from weave.lab.names import underlay_address
 from weave.lab.state import LabState
@@ -111,12 +107,10 @@ def test_rebuilt_first_host_joins_its_network_and_the_old_peer_is_removed() -> N
 
 
 @pytest.mark.usefixtures("first_host")
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_network_refuses_a_configured_peer_of_another_network(is_older: bool, tmp_path: Path) -> None:
+def test_a_network_refuses_a_configured_peer_of_another_network() -> None:
     with world("twonets", 2) as net:
         net.container("h2", "db")
-        with chdir(weave_release("66ec85b", tmp_path) if is_older else Path.cwd()):
-            rebuild(net, "h1")
+        rebuild(net, "h1")
         net.lab.up(3, options=TRUSTED)
         net.container("h3", "web")
 

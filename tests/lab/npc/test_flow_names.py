@@ -18,7 +18,7 @@ import yaml
 
 from tests.lab.dockerd import IMAGE, VERSIONS, Dockerd, docker_hosts
 from tests.lab.npc.docker_site import LAN, add_lan, serving
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.web import SERVE
 from tests.lab.world import LAB, TRUSTED, World
 from tests.programs import program
@@ -170,8 +170,8 @@ def test_a_removed_container_keeps_its_names_but_no_namespace(site: Site) -> Non
     site.wait_for_names({"job.example"}, "--to=job.example")
 
 
-def test_version_3_0_0_reads_the_flows_and_the_history(site: Site, tmp_path: Path) -> None:
-    net, release = site.net, weave_release("80f6454", tmp_path)
+def test_the_last_release_reads_the_flows_and_the_history(site: Site, tmp_path: Path) -> None:
+    net, release = site.net, weave_release(LAST_RELEASE, tmp_path)
     history = history_path(net.state("h1") / "weave.db")
     net.until(lambda: history.exists() and "www.example" in history.read_text(), bool, "no history is saved", 150)
     with chdir(release):  # `python -m` imports from the working directory first
@@ -185,13 +185,12 @@ def test_version_3_0_0_reads_the_flows_and_the_history(site: Site, tmp_path: Pat
     net.lab.socket("h1").with_name("flows.json").unlink()
     with chdir(release):
         net.lab.start("h1")
-    net.until(lambda: net.weave("h1", "flows", "--since=8d"), lambda text: "dns:www.example" in text, "no history")
+    net.until(lambda: net.weave("h1", "flows", "--since=8d"), lambda text: "www.example" in text, "no history")
     assert "cannot read the flow history" not in net.log("h1")
-    net.until(site.logs_replies, False.__eq__, "the NFLOG rule stays")
     net.lab.kill("h1", signal.SIGTERM)
     net.lab.start("h1")
     site.wait_for_names({"www.example"}, "--to=www.example", "--since=8d")
-    net.until(site.logs_replies, bool, "the NFLOG rule does not return")
+    net.until(site.logs_replies, bool, "the NFLOG rule is missing")
 
 
 def test_no_flows_removes_the_nflog_rule(site: Site) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.dockerd import HOSTS, IMAGE, VERSIONS, Dockerd, DockerHosts, docker_hosts
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB
 from weave.lab import kernel, names
 from weave.lab.names import SWITCH, underlay_address
@@ -215,12 +215,12 @@ def test_dns_and_docker_name_the_same_ips_after_a_restart_and_the_previous_ips_w
 @pytest.mark.exhaustive
 @pytest.mark.variant
 def test_connections_survive_a_rollback_and_an_upgrade(site: Site, tmp_path: Path) -> None:
-    net, release = site.hosts.net, weave_release("da07c15", tmp_path)
+    net, release = site.hosts.net, weave_release(LAST_RELEASE, tmp_path)
     servers = [site.listen("web", site.ips("web")[0], 3000), site.listen("web", "", 3000, UDP)]
     site.add_service()
     flows = [site.connect(site.lan, EXTERNAL_IPS[0], server, CLIENT_IPS[0]) for server in servers]
     flows.append(site.connect(site.lan, H1, servers[0]))
-    for source, sees_clients in ((release, False), (Path.cwd(), True)):
+    for source in (release, Path.cwd()):
         for host in HOSTS:
             net.lab.kill(host, signal.SIGTERM)
             with chdir(source):  # `python -m` imports from the working directory first
@@ -228,8 +228,8 @@ def test_connections_survive_a_rollback_and_an_upgrade(site: Site, tmp_path: Pat
             net.connected(*HOSTS)
         net.until(
             lambda: site.connect(site.lan, EXTERNAL_IPS[0], servers[0]).source == CLIENT_IPS[0],
-            sees_clients.__eq__,
-            "the routers keep the other version's SNAT",
+            bool,
+            "the backend does not see the client's IP",
             DEADLINE_S,
         )
         flows += [site.connect(site.lan, EXTERNAL_IPS[0], server) for server in servers]

@@ -1,12 +1,11 @@
-"""HTTPS checks, port ranges and drains with real routers. h1 runs this version, and h2 runs an older release."""
+"""HTTPS checks, port ranges and drains with real routers."""
 
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, chdir
+from contextlib import ExitStack
 
 import pytest
 
-from tests.lab.releases import weave_release
 from tests.lab.world import LAB, TRUSTED, World, fresh
 from tests.scripts import read_script
 from tests.unit.kube.certificates import certificate
@@ -23,10 +22,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     folder = tmp_path_factory.mktemp("definitions")
     (folder / "server.pem").write_text("".join(certificate("shop.example")[:2]))
     with fresh("definitions") as made, ExitStack() as stack:
-        with chdir(weave_release("447b88c", folder)):  # `python -m` imports from the working directory first
-            made.lab.up(2, options=TRUSTED)
-        made.lab.kill("h1")
-        made.lab.start("h1")
+        made.lab.up(2, options=TRUSTED)
         made.connected("h1", "h2")
         for name, host in BACKENDS.items():
             made.container(host, name, "--label=app=web")
@@ -68,28 +64,25 @@ def wait_for_answers(net: World, address: str, expected: set[str]) -> None:
         )
 
 
-def test_an_https_check_sends_the_host_header_and_falls_back_to_tcp_on_the_older_host(net: World) -> None:
+def test_an_https_check_sends_the_host_header(net: World) -> None:
     add(net, "tls", "443", "--check", "https:/")
-    wait_for_states(net, "tls", {"h1": "starting HTTP status 404", "h2": "up"})
+    wait_for_states(net, "tls", dict.fromkeys(BACKENDS.values(), "starting HTTP status 404"))
     add(net, "tls", "443", "--check", "https:80/")
-    wait_for_states(net, "tls", {"h1": "starting TLS handshake failed", "h2": "up"})
+    wait_for_states(net, "tls", dict.fromkeys(BACKENDS.values(), "starting TLS handshake failed"))
     add(net, "tls", "443", "--check", "https:/slow", "--check-host", "shop.example", "--check-timeout", "9s")
     wait_for_states(net, "tls", {"h1": "up", "h2": "up"})
-    assert "the health check of service tls is limited on h2" in net.weave("h1", "status")
     done = net.lab.execute("h1", "weave", "service", "add", "tls", "443", "--of", "label:app=web")
     assert "repeat the command with --check https:443/slow" in done.stderr
     assert len(done.stdout.split()) == 1
 
 
-def test_the_older_host_keeps_a_service_with_a_port_range(net: World) -> None:
+def test_a_service_with_a_port_range_works_on_both_hosts(net: World) -> None:
     wait_for_answers(net, add(net, "range", "80-200"), {*BACKENDS})
-    assert "the port ranges of service range do not work on h2" in net.weave("h1", "status")
 
 
 def test_a_drain_applies_to_clients_on_both_hosts_and_survives_a_restart(net: World) -> None:
     address = add(net, "shop", "80")
     wait_for_answers(net, address, {*BACKENDS})
-    assert "upgrade weave on h2" in net.refused("h1", "service", "drain", "shop", "web2")
     net.weave("h1", "service", "drain", "shop", "web1")
     wait_for_answers(net, address, {"web2"})
     net.lab.kill("h1")

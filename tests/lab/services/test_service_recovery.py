@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.outside import ASK, CLIENT, HOSTS, SEND, SERVE, Outside, machine_outside
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB, TRUSTED, Box, World, fresh, world
 from tests.scripts import read_script
 from weave.lab import probes
@@ -34,7 +34,6 @@ TABLES = {
     "inet weave_egress",
     "bridge weave_egress",
 }
-OLD_CHAINS = {"choose", "refuse", "retry", "arriving", "passing", "answers", "entering", "steer", "judge", "astray"}
 STREAM = read_script("tcp/timestamp_client")
 
 
@@ -56,10 +55,6 @@ def objects(net: World, place: str, kind: str) -> list[dict[str, str]]:
 
 def tables(net: World) -> set[str]:
     return {f"{table['family']} {table['name']}" for table in objects(net, "h1", "table")}
-
-
-def chains(net: World, place: str) -> set[str]:
-    return {chain["name"] for chain in objects(net, place, "chain") if f"{chain['family']} {chain['table']}" in TABLES}
 
 
 def test_the_tables_return_after_a_flush(net: World) -> None:
@@ -119,7 +114,7 @@ def test_a_failed_load_is_reported_and_retried(net: World, tmp_path: Path, monke
 
 @contextmanager
 def released_network(source: Path) -> Iterator[Outside]:
-    """Run three routers of an older release, each with one backend, and a server outside."""
+    """Run three routers of a release, each with one backend, and a server outside."""
     with fresh("upgrade") as net, ExitStack() as stack:
         with chdir(source):  # `python -m` imports from the working directory first
             net.lab.up(len(HOSTS), options=TRUSTED)
@@ -171,21 +166,11 @@ def outbound_stream(client: Outside) -> Iterator[None]:
 
 
 def upgrade(net: World, after_each: Callable[[], None]) -> None:
-    """Replace the routers one at a time, and wait until each host has only the new chains."""
+    """Replace the routers one at a time."""
     for host in HOSTS:
-        assert chains(net, host) & OLD_CHAINS
-        net.lab.kill(host)
-        for vip in (EXTERNAL_IP, EGRESS_IP):  # a loaded machine may not restart a router within the VIP's 6 s
-            if vip in net.inside(host, "ip", "address"):
-                net.inside(host, *f"ip address change {vip}/32 dev eth0 valid_lft 120 preferred_lft 0".split())
+        net.lab.kill(host, signal.SIGTERM)
         net.lab.start(host)
         net.connected(*HOSTS, deadline_s=60)
-        net.until(
-            lambda host=host: chains(net, host),
-            lambda seen: seen and not seen & OLD_CHAINS,
-            f"{host} keeps old chains",
-            30,
-        )
         assert "open connections may be reset" not in net.log(host)
         after_each()
 
@@ -201,48 +186,18 @@ def test_a_rolling_upgrade_keeps_connections_to_services_and_the_owner_of_a_vip(
                 30,
             )
 
-    with released_network(weave_release("447b88c", tmp_path)) as lan:
+    with released_network(weave_release(LAST_RELEASE, tmp_path)) as lan:
         net = lan.net
         net.container("h1", "client")
         client = Outside(net, namespace(net.lab.name, "h1", "client"))
         service_ip = net.weave("h1", *ADD_SERVICE).split()[0]
         wait_for_all_backends()
-        assert chains(net, "client") & OLD_CHAINS
         owner = lan.holder(EXTERNAL_IP, "h1")
         with client.hearing(service_ip, ""), lan.hearing(EXTERNAL_IP, ""), lan.judging(EXTERNAL_IP):
             upgrade(net, after_each=wait_for_all_backends)
-            net.until(
-                lambda: chains(net, "client"),
-                lambda seen: seen and not seen & OLD_CHAINS,
-                "the container keeps old chains",
-                45,
-            )
         wait_for_all_backends()
         assert {lan.holder(EXTERNAL_IP, host) for host in HOSTS} == {owner}
         assert EXTERNAL_IP not in net.inside(owner, "ip", "address")
-
-
-@pytest.mark.compat
-def test_a_vip_has_one_owner_while_routers_with_and_without_handovers_mix(tmp_path: Path) -> None:
-    def wait_for_one_owner() -> None:
-        net.until(
-            lambda: {lan.holder(EXTERNAL_IP, host) for host in HOSTS},
-            lambda owners: len(owners) == 1 and "" not in owners,
-            "the hosts do not agree on one owner",
-            60,
-        )
-        net.until(partial(ask, lan, EXTERNAL_IP), lambda seen: len(seen) == len(HOSTS), "a backend is not used", 60)
-
-    with released_network(weave_release("8397dc9", tmp_path)) as lan:
-        net = lan.net
-        net.weave("h1", *ADD_SERVICE)
-        wait_for_one_owner()
-        with lan.judging(EXTERNAL_IP):
-            for host in HOSTS:
-                net.lab.kill(host, signal.SIGTERM)
-                net.lab.start(host)
-                net.connected(*HOSTS, deadline_s=60)
-                wait_for_one_owner()
 
 
 @pytest.mark.compat
@@ -250,7 +205,7 @@ def test_a_rolling_upgrade_keeps_egress_connections(tmp_path: Path) -> None:
     def wait_for_snat() -> None:
         net.until(lambda: ask(client, CLIENT[4]), lambda seen: seen == {f"outside {EGRESS_IP}"}, "no SNAT", 30)
 
-    with released_network(weave_release("447b88c", tmp_path)) as lan:
+    with released_network(weave_release(LAST_RELEASE, tmp_path)) as lan:
         net = lan.net
         net.container("h1", "client", "--label=egress=yes", "--default-route")
         client = Outside(net, namespace(net.lab.name, "h1", "client"))

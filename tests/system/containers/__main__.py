@@ -3,7 +3,7 @@
 python -m tests.system.containers --seed 7                             all setups, with all events in a random order
 python -m tests.system.containers --runtime podman --events reboot     one setup, with these events
 python -m tests.system.containers --runtime docker --docker 28         another version of Docker
-python -m tests.system.containers --release 66ec85b                    the routers and weave-npc of another commit
+python -m tests.system.containers --release 7845a60                    the routers and weave-npc of another commit
 """
 
 import argparse

@@ -2,7 +2,7 @@
 
 python -m tests.system.properties --seeds 20                    both properties, with the seeds 1 to 20
 python -m tests.system.properties restart --seed 7 --verbose    one seed; print its history, and the logs if it fails
-python -m tests.system.properties history --release 8397dc9     run the routers and weave-npc of another commit
+python -m tests.system.properties history --release 7845a60     run the routers and weave-npc of another commit
 """
 
 import argparse
