@@ -1,5 +1,7 @@
-# Every target works on a fresh Debian machine with Python 3.11 or newer: `setup` installs what is missing.
+# Every target works on a fresh Debian machine: `setup` installs what is missing, including Python.
 PY := .venv/bin/python
+PYTHON_VERSION := $(file < .python-version)
+FUZZ_PYTHON_VERSION := 3.14
 # The tests start thousands of processes. Without cached bytecode, each one would compile the package first.
 unexport PYTHONDONTWRITEBYTECODE
 IS_ROOT := $(filter 0,$(shell id -u))
@@ -36,7 +38,7 @@ LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/te
 	$(addprefix netlink/test_,codec.py messages.py nftables.py replies.py wireguard.py xfrm.py) system/test_pidfd.py \
 	features/flows/cache/test_state.py features/traffic/services/backends/test_sockets.py)
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
-LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.15 --generate-hashes --no-header --no-annotate --no-emit-index-url
+LOCK := uv pip compile --quiet --upgrade --universal --generate-hashes --no-header --no-annotate --no-emit-index-url
 CLUSTER_OPTIONS := --timeout=900 --timeout-method=thread
 CLUSTER_PYTEST = $(PY) -m pytest $(CLUSTER_OPTIONS)
 STOCK = $(PY) -m tests.testbed.vm
@@ -107,10 +109,10 @@ lint-fast: setup-check
 	@$(PY) -m mypy
 	@.venv/bin/lint-imports --no-logo
 
-lint-web:        ## lint and type-check the web UI's script (installs npm)
+lint-web:        ## lint and type-check the web UI's script (installs Node.js)
 	@scripts/lint-web.sh
 
-manifests:       ## render the manifests in deploy/ from the Helm chart (needs micromamba)
+manifests:       ## render the manifests in deploy/ from the Helm chart
 	@scripts/helm.sh
 	@deploy/render.sh
 
@@ -118,11 +120,14 @@ bytecode: setup  ## compile the eBPF programs of the flow cache, after a change 
 	@scripts/programs.sh bytecode
 	@$(PY) scripts/bytecode.py
 
-lock: setup      ## pin the newest dependencies (needs uv)
-	$(LOCK) pyproject.toml -o requirements/runtime.txt
-	$(LOCK) --group build -o requirements/build.txt
-	$(LOCK) --group docs -o requirements/docs.txt
-	$(LOCK) --extra dev pyproject.toml -o requirements/dev.txt
+lock:            ## pin the newest dependencies (needs uv)
+	$(LOCK) --python-version $(PYTHON_VERSION) pyproject.toml -o requirements/runtime.txt
+	$(LOCK) --python-version $(PYTHON_VERSION) --group build -o requirements/build.txt
+	$(LOCK) --python-version $(PYTHON_VERSION) --group docs -o requirements/docs.txt
+	$(LOCK) --python-version $(PYTHON_VERSION) --extra dev pyproject.toml -o requirements/dev.txt
+	$(LOCK) --python-version $(FUZZ_PYTHON_VERSION) --extra dev --group fuzz pyproject.toml -o requirements/fuzz.txt
+	$(LOCK) --python-version 3.11 --group rattler -o requirements/rattler.txt
+	scripts/rattler.sh lock $(PYTHON_VERSION):x86_64 $(PYTHON_VERSION):aarch64 $(FUZZ_PYTHON_VERSION):x86_64
 
 bench:           ## list the benches; run one with: .venv/bin/python -m bench NAME
 	@scripts/setup.sh bench
@@ -175,13 +180,13 @@ test-without-root: setup-check
 test-without-labs: setup
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS)" -n 2 --dist worksteal
 
-ci:              ## what CI runs; PART=NAME runs one part. A test that cannot run fails (needs root and micromamba, and 40 minutes)
+ci:              ## what CI runs; PART=NAME runs one part. A test that cannot run fails (needs root, and 40 minutes)
 	@.ci/run $(PART)
 
 ci-parts:        ## list the parts of `make ci`
 	@.ci/run --list
 
-nightly: setup   ## what CI leaves out; PART=NAME runs one part, and DAY=mon the parts of one night (needs root and micromamba, and up to 45 minutes per part)
+nightly: setup   ## what CI leaves out; PART=NAME runs one part, and DAY=mon the parts of one night (needs root, and up to 45 minutes per part)
 	@.ci/run --nightly $(PART) $(addprefix --day=,$(DAY))
 
 nightly-parts:   ## list the parts of `make nightly`
@@ -197,7 +202,7 @@ test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with
 	@scripts/programs.sh podman-5
 	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP) $(SCENARIOS)
 
-test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts; the tutorial (needs root and micromamba)
+test-sites: proxies  ## Traefik, Caddy and dnsmasq on three hosts; the tutorial (needs root)
 	@scripts/programs.sh docker-28
 	@$(PY) -m pytest tests/sites -m "not variant" -n 2 $(BY_GROUP) $(SCENARIOS)
 
@@ -206,7 +211,7 @@ proxies: setup
 	@scripts/conda.sh build/traefik2 traefik=2.11.2
 	@scripts/conda.sh build/caddy caddy=2.11.2
 
-test-nomad: setup  ## names and policies with a real Nomad on two hosts (needs root and micromamba)
+test-nomad: setup  ## names and policies with a real Nomad on two hosts (needs root)
 	@scripts/conda.sh build/nomad nomad=1.11.3
 	@$(PY) -m pytest tests/nomad
 
@@ -214,12 +219,12 @@ test-docker: setup  ## networks of DOCKER_VERSIONS on two hosts (needs root, and
 	@scripts/programs.sh $(addprefix docker-,$(DOCKER_VERSIONS))
 	@DOCKER_VERSIONS="$(DOCKER_VERSIONS)" $(PY) -m pytest $(DOCKER_TESTS)
 
-test-chart: setup-check  ## lint and render the Helm chart (needs micromamba, which installs Helm)
+test-chart: setup-check  ## lint and render the Helm chart
 	@scripts/helm.sh
 	@build/helm/bin/helm lint --strict deploy/helm/weave
 	@$(PY) -m pytest -q tests/chart
 
-test-kubernetes: setup  ## a real cluster with our manifests (needs root and micromamba)
+test-kubernetes: setup  ## a real cluster with our manifests (needs root)
 	@scripts/programs.sh kubernetes
 	@$(CLUSTER_PYTEST) tests/kubernetes --ignore=tests/kubernetes/test_release.py $(SCENARIOS)
 
@@ -237,7 +242,7 @@ test-bytecode: setup  ## rebuild the eBPF programs, and compare them with the sh
 test-tunnels: setup  ## WireGuard and ESP between two hosts, on a stock kernel (needs root)
 	@$(STOCK) $(PY) -m tests.vm.tunnels
 
-test-wan: proxies  ## the recipes for a VPS, over WireGuard and NAT, on a stock kernel (needs root and micromamba)
+test-wan: proxies  ## the recipes for a VPS, over WireGuard and NAT, on a stock kernel (needs root)
 	@scripts/programs.sh docker-28
 	@$(STOCK) $(PY) -m pytest tests/lab/wan $(SCENARIOS)
 
@@ -263,7 +268,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m tests.system.memory_soak
 
-test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)
+test-sites-all: proxies  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root)
 	@scripts/programs.sh docker-28 podman-5
 	@SITES_CHECK_TIMES=1 $(PY) -m pytest tests/sites
 
@@ -283,7 +288,8 @@ coverage: setup  ## branch coverage per package of the demo and COVERAGE_TESTS, 
 fuzz: setup      ## fuzz every decoder, in C and in Python, for FUZZ_SECONDS each
 	@scripts/programs.sh fuzz
 	@tests/fuzz/native/run.sh $(FUZZ_SECONDS)
-	@$(PY) -m tests.fuzz all --seconds $(FUZZ_SECONDS)
+	@python=$$(scripts/python.sh $(FUZZ_PYTHON_VERSION)) && scripts/venv.sh build/fuzz-venv "$$python" requirements/fuzz.txt
+	@build/fuzz-venv/bin/python -m tests.fuzz all --seconds $(FUZZ_SECONDS)
 
 test-vm: setup   ## WireGuard and ESP with complete routers, relays and missing modules, on Debian 12's kernel in QEMU
 	@$(STOCK) --suite bookworm $(PY) -m tests.vm.routers
@@ -307,7 +313,7 @@ test-haproxy: setup  ## HTTP rules with the haproxy of Debian 13 (needs root)
 	@scripts/programs.sh haproxy
 	@HAPROXY_SUITE=trixie+haproxy $(PY) -m pytest tests/lab/npc/test_policy_http.py
 
-test-home-lab: proxies build/home-lab  ## the reference test: examples/home-lab through day two (needs root and micromamba, and 15 minutes)
+test-home-lab: proxies build/home-lab  ## the reference test: examples/home-lab through day two (needs root, and 15 minutes)
 	@PARTS="debs installer" ARCHES=$$(dpkg --print-architecture) deploy/release.sh
 	@$(PY) -m pytest -xs --timeout=900 tests/home_lab $(SCENARIOS)
 
@@ -322,11 +328,11 @@ test-install: release  ## install in each way that docs/install.md has, in fresh
 	@scripts/programs.sh image
 	@deploy/image.sh build/weave.tar && tests/install/containers.sh build/weave.tar
 
-test-release: setup  ## run the files of `make release` on two fresh hosts, in a cluster, and on emulated arm64 (needs root and micromamba)
+test-release: setup  ## run the files of `make release` on two fresh hosts, in a cluster, and on emulated arm64 (needs root)
 	@scripts/programs.sh release docker-26 podman-5
 	@lintian --fail-on error,warning dist/*.deb
 	@tests/install/publish.sh
-	@scripts/fresh.sh trixie tests/install/readme.sh
+	@scripts/fresh.sh bookworm tests/install/readme.sh
 	@tests/install/docker-container.sh dist/weave-image-*-amd64.docker.tar.gz build/programs/trixie/usr/sbin/dockerd
 	@for runtime in docker podman; do tests/install/wrapper.sh $$runtime dist/weave-image-*-amd64.docker.tar.gz || exit 1; done
 	@tests/install/arm64.sh
@@ -340,13 +346,13 @@ test-fresh:      ## demo and tests in fresh, minimal systems of SUITES (needs ro
 release:         ## build all files of a release in dist/, for x86-64 and arm64 (needs root; ARCHES=amd64 builds one)
 	@deploy/release.sh
 
-publish:         ## push the image and the chart in dist/ to the REGISTRY of `make release` (needs micromamba)
+publish:         ## push the image and the chart in dist/ to the REGISTRY of `make release`
 	@deploy/publish.sh
 
 wheel:           ## build the Python package in dist/, with its compiled part
 	@deploy/wheel.sh
 
-deb:             ## build the Debian package in dist/, for Debian 12 and 13 and Ubuntu 24.04
+deb:             ## build the Debian package in dist/, for Debian 12 and Ubuntu 22.04 and newer
 	@deploy/deb.sh
 
 image:           ## build the image of a node without a registry (needs root)

@@ -7,11 +7,7 @@ prefix=$(realpath -m "$1")
 shift
 
 [ "$(cat "$prefix/.packages" 2>/dev/null)" != "$*" ] || exit 0
-command -v micromamba >/dev/null || {
-    echo "cannot install $* from conda-forge: micromamba is not installed; see https://mamba.readthedocs.io" >&2
-    exit 1
-}
 echo "installing $* into $prefix"
 rm -rf "$prefix"
-micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$@" >/dev/null
+"$(dirname "$0")/rattler.sh" install "$prefix" "$@"
 echo "$*" > "$prefix/.packages"

@@ -5,11 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 venv=build/docs-venv
-if ! cmp -s requirements/docs.txt $venv/installed.txt; then
-    "${PYTHON:-python3}" -m venv --clear $venv
-    $venv/bin/pip install --quiet --disable-pip-version-check --require-hashes -r requirements/docs.txt
-    cp requirements/docs.txt $venv/installed.txt
-fi
+python=$(scripts/python.sh)
+scripts/venv.sh $venv "$python" requirements/docs.txt
 rm -rf build/site
 $venv/bin/sphinx-build --quiet --fail-on-warning --conf-dir docs --doctree-dir build/site/.doctrees . build/site
 rm -r build/site/.doctrees

@@ -5,8 +5,12 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 tools=build/web-lint
+NODE_VERSION=26
+if [[ $(node --version 2>/dev/null) != v$NODE_VERSION.* ]]; then
+    scripts/conda.sh build/node "nodejs=$NODE_VERSION"
+    PATH=$PWD/build/node/bin:$PATH
+fi
 if ! cmp -s requirements/web-lint/package-lock.json "$tools/installed.json"; then
-    scripts/programs.sh web-lint
     mkdir -p "$tools"
     cp requirements/web-lint/package{,-lock}.json "$tools"
     (cd "$tools" && npm ci --ignore-scripts --no-audit --no-fund --prefer-offline --loglevel=error)

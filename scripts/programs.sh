@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Provide the programs that requirements/programs.txt declares for some purposes: scripts/programs.sh PURPOSE...
-# PROGRAM:PACKAGE pairs after `--` are installed in the same run of apt.
 #
 # Only installing needs root (scripts/need.sh). Unpacking writes nothing outside build/programs:
 #
@@ -119,14 +118,12 @@ unpack_suite() {
     rm -rf "$APT"
 }
 
-requested=()
-while [ $# -gt 0 ] && [ "$1" != -- ]; do requested+=("$1"); shift; done
-installed=("${@:2}") wrapped=() required=()
+installed=() wrapped=() required=()
 declare -A unpacked=() suites=()
 while read -r purposes source package names; do
     [[ $purposes && $purposes != \#* ]] || continue
     is_needed=
-    for purpose in "${requested[@]}"; do if [[ ,$purposes, = *,$purpose,* ]]; then is_needed=yes; fi; done
+    for purpose; do if [[ ,$purposes, = *,$purpose,* ]]; then is_needed=yes; fi; done
     [ "$is_needed" ] || continue
     case $source in install|unpack) ;; *) suites[$source]+=" $package" ;; esac
     for name in $names; do

@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
 # Install what the project needs for one purpose: scripts/setup.sh [demo|build|check|test|test-all|bench].
-# First the missing programs of requirements/programs.txt, then the pinned Python packages into .venv. A second run
+# First Python and the missing programs of requirements/programs.txt, then the pinned Python packages into .venv. A second run
 # takes well under a second.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 purpose=${1:-test-all}
-python="${PYTHON:-python3}"
 case "$purpose" in
     demo) purposes=(demo); pins=(requirements/runtime.txt requirements/build.txt) ;;
     build) purposes=(build); pins=(requirements/runtime.txt requirements/build.txt) ;;
@@ -17,23 +16,10 @@ case "$purpose" in
     *) echo "usage: $0 [demo|build|check|test|test-all|bench]" >&2; exit 2 ;;
 esac
 
-# Without root the demo needs a user namespace. If the system forbids that, fail before anything is installed.
-if [ "$purpose" = demo ] && "$python" -c 'import ctypes, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-    "$python" -B -m weave.lab.userns true
-fi
-
-needed=()
-if ! command -v "$python" >/dev/null; then
-    needed+=("$python:python3" "$python:python3-venv")
-elif ! "$python" -c 'import ensurepip' 2>/dev/null; then
-    needed+=("the module ensurepip:python3-venv")
-fi
-scripts/programs.sh "${purposes[@]}" -- "${needed[@]}"
-
-"$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
-    echo "setup: Python 3.11 or newer is needed, $python is $("$python" --version); set PYTHON=..." >&2
-    exit 1
-}
+python=$(scripts/python.sh)
+# Without root the demo needs a user namespace. If the system forbids that, fail before the programs are installed.
+if [ "$purpose" = demo ]; then "$python" -B -m weave.lab.userns true; fi
+scripts/programs.sh "${purposes[@]}"
 
 # .venv/.installed holds what is there: the hash of the pins and of what is compiled, one line for each file of pins
 wanted() { cat "$@" pyproject.toml weave/net/sleeve/io/*.[ch] weave/dns/*.[ch] | sha256sum | cut -d' ' -f1; }
@@ -43,7 +29,7 @@ for files in "${pins[*]}" requirements/dev.txt; do  # what the tests need is eno
     if [ -f "$stamp" ] && grep -qx "$(wanted $files)" "$stamp"; then exit 0; fi
 done
 echo "setup: installing the pinned Python packages into .venv"
-[ -x .venv/bin/python ] || "$python" -m venv .venv
+[ -x ".venv/bin/python$(< .python-version)" ] || "$python" -m venv --clear .venv
 pip() { .venv/bin/python -m pip install --quiet --disable-pip-version-check "$@"; }
 # shellcheck disable=SC2046
 pip --require-hashes $(printf -- '-r %s ' "${pins[@]}")

@@ -33,11 +33,10 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - run: git config --global --add safe.directory '*'
       - uses: actions/checkout@v4
         with: {fetch-depth: 0, persist-credentials: false} # the upgrade tests run released commits
-      - uses: mamba-org/setup-micromamba@v2
       - run: make nightly PART="$PART" SEED="$GITHUB_RUN_NUMBER"
         env:
           PART: ${{ matrix.part }}

@@ -13,11 +13,10 @@ jobs:
       image: debian:12
       options: --privileged --init --volume /lib/modules:/lib/modules:ro --volume /tmp --volume /var/tmp
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - run: git config --global --add safe.directory '*'
       - uses: actions/checkout@v4
         with: {fetch-depth: 0, persist-credentials: false}
-      - uses: mamba-org/setup-micromamba@v2
       - run: make release test-release REGISTRY="$REGISTRY" RELEASE_URL="$RELEASE_URL"
         env:
           REGISTRY: ${{ vars.REGISTRY }}
