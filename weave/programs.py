@@ -10,9 +10,10 @@ INTERRUPTED = 130
 
 def _run_module_main(module: str, *, defers_openssl: bool = True) -> NoReturn:
     try:
-        if defers_openssl:
-            from weave.system.imports import defer_openssl_imports
+        from weave.system.imports import defer_openssl_imports, guard_imports
 
+        guard_imports()
+        if defers_openssl:
             defer_openssl_imports()
         sys.exit(import_module(module).main())
     except KeyboardInterrupt:

@@ -16,7 +16,6 @@ FILES = sorted(path for package in ("weave", "store") for path in (ROOT / packag
 UNUSED = (
     "dnslib",
     "pyroute2",
-    "weave.api.client",
     "weave.features.traffic.bgp.controller",
     "weave.features.traffic.bgp.session",
     "weave.features.clusters.controller",

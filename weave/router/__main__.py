@@ -3,6 +3,7 @@
 try:
     from weave.system import imports
 
+    imports.guard_imports()
     imports.defer_openssl_imports()
     from weave.router.main import main
 except KeyboardInterrupt:  # ctrl-c while modules are loaded

@@ -1,23 +1,57 @@
-"""Detect an upgrade of the package, and keep a daemon from loading OpenSSL twice."""
+"""Keep a daemon from mixing two versions after an upgrade, and from loading OpenSSL twice."""
 
+import os
 import sys
 from importlib import import_module
 from importlib.util import find_spec, module_from_spec
-from pathlib import Path
 from typing import Any
 
 import weave
+from weave.errors import EnvironmentFailure
+
+type _FileIdentity = tuple[int, int] | None
 
 
-def _package_file_identity() -> tuple[int, int] | None:
+class PackageReplacedError(EnvironmentFailure, ImportError):
+    """An import was refused, because the process has loaded other modules of that package from a previous version."""
+
+
+def _file_identity(path: str) -> _FileIdentity:
     try:
-        status = Path(weave.__file__).stat()
+        status = os.stat(path)
     except OSError:
         return None
     return status.st_size, status.st_mtime_ns
 
 
-_PACKAGE_AT_START = _package_file_identity()
+_PACKAGE_AT_START = _file_identity(weave.__file__)
+
+
+class _UpgradeGuard:
+    """The first finder of every import. It finds nothing, but refuses the modules of a package that was replaced.
+
+    Libraries import some modules at their first use, so the call sites of late imports cannot be listed.
+    """
+
+    def __init__(self) -> None:
+        self._identities = {weave.__file__: _PACKAGE_AT_START, os.__file__: _file_identity(os.__file__)}
+
+    def find_spec(self, name: str, *_: object) -> None:
+        package = name.partition(".")[0]
+        root = os if package in sys.stdlib_module_names else sys.modules.get(package)
+        path = getattr(root, "__file__", None)
+        if path is None:  # the process has loaded nothing of the package yet
+            return
+        identity = _file_identity(path)
+        if self._identities.setdefault(path, identity) != identity:
+            raise PackageReplacedError(
+                f"cannot load {name}: weave was upgraded while this process ran; run `weave restart`"
+            )
+
+
+def guard_imports() -> None:
+    """Refuse every later import that would mix two versions of a package. Call this first in each daemon."""
+    sys.meta_path.insert(0, _UpgradeGuard())
 
 
 def package_identity() -> str:
@@ -27,7 +61,7 @@ def package_identity() -> str:
 
 def is_package_replaced() -> bool:
     """Return whether weave was upgraded since this process started, so that an import would mix two versions."""
-    return _package_file_identity() != _PACKAGE_AT_START
+    return _file_identity(weave.__file__) != _PACKAGE_AT_START
 
 
 def use_built_in_hashes() -> None:

@@ -3,9 +3,10 @@
 import sys
 from pathlib import Path
 
-from weave.system.imports import use_built_in_hashes
+from weave.system.imports import guard_imports, use_built_in_hashes
 
 if __name__ == "__main__":
+    guard_imports()
     use_built_in_hashes()
     from weave.controllers.networks.dns_process import main
 

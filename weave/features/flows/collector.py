@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import trio
 
+from weave.api.client import Client, NotRunning, Refused
 from weave.api.control import ContainerAttachment
 from weave.api.flows import (
     COUNTED_S,
@@ -94,8 +95,6 @@ async def fetch_npc_flow_reports(
 
     The result is empty if weave-npc is not running.
     """
-    from weave.api.client import Client, NotRunning, Refused  # imported late: only a flow report needs it
-
     request = partial(
         Client(socket).request_json, "GET", "policy", "denials", query={"since": str(since_s)}, timeout_s=TIMEOUT_S
     )

@@ -15,7 +15,7 @@ from types import FrameType
 from weave.errors import WeaveError
 from weave.logs import configure
 from weave.model.addresses import parse_address
-from weave.system.imports import use_built_in_hashes
+from weave.system.imports import guard_imports, use_built_in_hashes
 
 PRIORITY = -10
 """The nice value of the sleeve. All container traffic waits for this process, so it runs before ordinary ones."""
@@ -23,6 +23,7 @@ PRIORITY = -10
 
 def main() -> int:
     """Run until terminated. Return 0 after a graceful shutdown, and 1 if the host does not meet the requirements."""
+    guard_imports()
     use_built_in_hashes()
     from weave.net.sleeve.process import SleeveProcess  # it imports `hashlib`
 

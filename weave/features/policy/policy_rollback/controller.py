@@ -18,6 +18,7 @@ from typing import Final, Protocol
 
 import trio
 
+from weave.api.client import Client
 from weave.api.errors import Conflict, NotFound
 from weave.api.policy_change import MAX_WATCH_S, PolicyChange, PolicyChangeReport
 from weave.api.text.formatting import abbreviate_list
@@ -319,8 +320,6 @@ class PolicyRollbackController:
         paths = [record.path for record in (*journal.undo_records, *journal.removed_files)]
         if self._npc_socket is None or journal.kubernetes_credentials is not None or not paths:
             return
-        from weave.api.client import Client  # most routers never need the client
-
         query = {"files": "\n".join(paths)}
         client = Client(self._npc_socket)
         with suppress(WeaveError):  # weave-npc also polls the files

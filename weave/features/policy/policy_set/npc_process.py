@@ -14,6 +14,7 @@ from pathlib import Path
 
 import trio
 
+from weave.api.client import Client
 from weave.config.settings import Settings
 from weave.defaults import NPC_SOCKET_NAME, NPC_UNIT
 from weave.errors import EnvironmentFailure, WeaveError
@@ -77,8 +78,6 @@ class NpcProcess:
 
     async def query(self, path: str, body: Mapping[str, object] | None = None) -> Mapping[str, object] | None:
         """Return the response to `GET /policy/PATH`, or to a POST of `body`; None if `weave-npc` does not respond."""
-        from weave.api.client import Client  # most routers never need the client
-
         method = "GET" if body is None else "POST"
         request = partial(
             Client(self._socket).request_json, method, "policy", path, body=body, timeout_s=QUERY_TIMEOUT_S
