@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Build the Debian package for ARCH: deploy/deb.sh [DIRECTORY]  (default: dist)
 #
-# One package serves Debian 12 and 13 and Ubuntu 24.04, and needs no Python package index: it bundles weave's dependencies
-# for all supported Python versions in /usr/lib/weave.
+# One package serves Debian 12 and Ubuntu 22.04 and newer. It has weave's Python and dependencies in /usr/lib/weave.
 cd "$(dirname "$0")/.." && source deploy/common.sh
 
 MAINTAINER="The maintainers of weave <maintainers@localhost>"
@@ -12,17 +11,16 @@ debian_version=$(sed -E 's/^([0-9.]*[0-9])\.?(a|b|rc|dev)/\1~\2/' <<< "$version"
 root=build/deb/$arch
 home=$root/usr/lib/weave
 
-scripts/setup.sh build
 rm -rf "$root"
 mkdir -p "$root/DEBIAN" "$root/usr/bin" "$root/usr/lib/systemd/system" "$out"
-write_venv "$home" /usr/lib/weave "$arch" "${PYTHONS[@]}"
-ln -sf ../../../bin/python3 "$home/bin/python3"  # Debian wants relative links within /usr
+ARCH=$arch deploy/bundle.sh "$home" /usr/lib/weave
 mv "$home/share" "$root/usr/share"
 for program in weave weave-npc weave-sleeve; do ln -s "../lib/weave/bin/$program" "$root/usr/bin/$program"; done
 for unit in weave weave-npc; do
     sed 's|/opt/weave/bin/|/usr/bin/|' "weave/install/systemd/$unit.service" > "$root/usr/lib/systemd/system/$unit.service"
 done
 install -D -m 755 weave/cni/weave-net "$root/usr/libexec/netavark/weave"
+sed -i '1s|/usr/bin/|/usr/lib/weave/bin/|' "$root/usr/libexec/netavark/weave"
 gzip -9n "$root"/usr/share/man/man1/*.1
 install -D -m 644 deploy/debian/copyright "$root/usr/share/doc/weave/copyright"
 install -D -m 644 deploy/debian/lintian-overrides "$root/usr/share/lintian/overrides/weave"
@@ -42,8 +40,8 @@ Version: $debian_version
 Architecture: $arch
 Maintainer: $MAINTAINER
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
-Depends: libc6 (>= 2.$MAX_GLIBC_MINOR), libgcc-s1, python3 (>= 3.11), python3 (<< 3.15), nftables, kmod, ca-certificates
-Suggests: haproxy (>= 2.6), iproute2
+Depends: libc6 (>= 2.$MIN_GLIBC_MINOR), libgcc-s1, libssl3, nftables, kmod, ca-certificates
+Suggests: haproxy (>= 2.6), iproute2, python3
 Section: net
 Priority: optional
 Description: network for containers that needs nothing but the hosts it runs on

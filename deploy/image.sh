@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Build the node image with buildah, from Debian and Python packages only; no image registry is needed.
+# Build the node image with buildah, from packages only; no image registry is needed.
 #
 #   deploy/image.sh [ARCHIVE]      also save the image to a file, for `ctr images import`, `podman load` or `docker load`
 #

@@ -4,11 +4,13 @@
 #   sh install.sh                  on the first host
 #   sh install.sh --join host1     on each other host
 #
-# The script picks the Debian package where it can run, and otherwise the wheel. It takes the file from WEAVE_RELEASE, which
-# is a directory or an https URL, or else from the script's own directory, or else from the URL of the release.
+# The script picks the Debian package on hosts with apt, and otherwise the archive. Both have their own Python. The script
+# takes the file from WEAVE_RELEASE, which is a directory or an https URL, or else from its own directory, or else from the URL
+# of the release.
 set -eu
 RELEASE_URL=
 USE_CONTAINER="run the router in a container (docs/install.md)"
+CA_BUNDLES="/etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem /etc/ssl/cert.pem"
 
 fail() { echo "install.sh: $*" >&2; exit 1; }
 has() { command -v "$1" >/dev/null; }
@@ -67,7 +69,7 @@ install_deb() {
     quietly apt-get -qq update || echo "install.sh: continuing with the old package lists" >&2
     # The version may be lower: development builds are not ordered, and a rollback installs an older release.
     quietly apt-get -q -o DPkg::Lock::Timeout=300 install --yes --allow-downgrades --no-remove --no-install-recommends \
-        "$package" || fail "apt cannot install the package; see above. The package needs Debian 12, Ubuntu 24.04 or newer"
+        "$package" || fail "apt cannot install the package; see above. The package needs Debian 12, Ubuntu 22.04 or newer"
 }
 
 # Print nothing for another C library. A minimal system may lack getconf.
@@ -75,67 +77,44 @@ glibc_minor() {
     { getconf GNU_LIBC_VERSION || ldd --version; } 2>/dev/null | sed -En '1s/.*(glibc|GLIBC|GNU libc).* 2\.([0-9]+)[.0-9]*$/\2/p'
 }
 
-has_glibc_before() { [ "$(glibc_minor)" -lt "$1" ]; }
-
 # can_create DIRECTORY: is the directory, or else its parent, on a writable file system?
 can_create() { if [ -d "$1" ]; then [ -w "$1" ]; else can_create "$(dirname "$1")"; fi; }
 
-# default_python_is CONDITION: is the condition true for `version`? Without Python, apt installs a suitable version.
-default_python_is() {
-    ! has python3 || python3 -c "import sys; version = sys.version_info; sys.exit(not $1)"
-}
-
-# The package needs the glibc of Debian 12, and a default Python within the limits of deb.sh. Ubuntu 22.04 has neither.
-can_run_deb() {
-    has apt-get && has dpkg && can_create /usr/lib/weave && ! has_glibc_before 36 &&
-        default_python_is '(3, 11) <= version < (3, 15)'
-}
-
-# Distributions with an old default Python offer a newer one under a versioned name.
-find_python() {
-    for python in python3 python3.14 python3.13 python3.12 python3.11; do
-        if "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-            echo "$python"
-            return
-        fi
-    done
-    problem="weave needs Python 3.11 or newer with the module venv"
-    if has apt-get; then
-        if ! has_glibc_before 36 && default_python_is 'version >= (3, 11)'; then python=python3; else python=python3.11; fi
-        commands="apt-get update && apt-get install $python-venv nftables"
-    elif has dnf; then
-        commands="dnf install python3.12 nftables"
-    else
-        fail "$problem; install it, or use uv as docs/install.md describes"
-    fi
-    fail "$problem. Install it as root, and run this script again:
-    $commands"
-}
-
-# A new system Python does not find the packages of its predecessor, so they are deleted. The other files stay.
-create_venv() {
-    python=$(find_python)
-    if [ -d /opt/weave/lib ]; then echo "rebuilding /opt/weave for $("$python" --version)"; fi
-    rm -rf /opt/weave/bin/python* /opt/weave/lib/python3* /opt/weave/lib64/python3*
-    "$python" -m venv /opt/weave
-}
-
-# has_wheel FILE: pip records the checksum of the wheel that it has installed.
-has_wheel() {
-    checksum=$(sha256sum < "$1")
-    grep -qs "${checksum%% *}" /opt/weave/lib*/python3*/site-packages/weave_network-*.dist-info/direct_url.json &&
-        /opt/weave/bin/weave router --version >/dev/null 2>&1
-}
-
-install_wheel() {
-    wheel=$(fetch_verified "weave_network-[0-9A-Za-z.+_-]+_$(uname -m)\\.whl")
-    pins=$(fetch_verified 'requirements\.txt')
-    /opt/weave/bin/pip --version >/dev/null 2>&1 || create_venv
-    /opt/weave/bin/pip install --quiet --disable-pip-version-check --require-hashes -r "$pins" </dev/null
-    if has_wheel "$wheel"; then return; fi
+# The archive replaces a virtual environment too. Other files in /opt/weave stay. The checksum is recorded last, so that
+# a run after an interruption installs the archive again.
+install_archive() {
+    archive=$(fetch_verified "weave_[0-9A-Za-z.+]+_$(uname -m)\\.tar\\.gz")
+    checksum=$(sha256sum < "$archive")
+    if [ "$(cat $prefix/lib/archive.sha256 2>/dev/null)" = "$checksum" ]; then return; fi
     is_replaced=true
-    /opt/weave/bin/pip install --quiet --disable-pip-version-check --force-reinstall --no-deps "$wheel" </dev/null
-    if has restorecon; then restorecon -R /opt/weave; fi
+    echo "installing ${archive##*/} in $prefix"
+    staging=$prefix/.new
+    rm -rf $staging && mkdir -p $staging
+    tar -xzf "$archive" -C $staging || fail "cannot extract ${archive##*/} in $staging; the installed version is unchanged"
+    for bundle in $CA_BUNDLES; do
+        if [ -e "$bundle" ]; then ln -sf "$bundle" $staging/ssl/cert.pem; break; fi
+    done
+    quietly $staging/bin/python3 -m compileall -q -s $staging -p $prefix $staging/lib ||
+        fail "the archive's Python does not run; see above. The installed version is unchanged"
+    rm -rf ${prefix:?}/lib $prefix/lib64 $prefix/pyvenv.cfg $prefix/bin/python* $prefix/bin/pip*
+    mv $staging/lib $prefix
+    cp -a --remove-destination $staging/. $prefix
+    rm -r $staging
+    if has restorecon; then restorecon -R $prefix; fi
+    echo "$checksum" > $prefix/lib/archive.sha256
+}
+
+# After the upgrade, the router would refuse its old peers. A command that cannot start does not know the running version.
+refuse_old_router() {
+    if ! running=$($prefix/bin/weave report -f Version </dev/null 2>/dev/null); then
+        systemctl is-active --quiet weave 2>/dev/null || return 0
+        running=$previous
+    fi
+    case $running in
+        [0-2].* | 3.0.* | 3.1.0.dev* | 3.1.0rc*)
+            fail "this host runs weave $running, which does not connect to this release; nothing was changed. Upgrade all" \
+                "hosts to 3.1.0 first; or stop all routers, install this release, and reboot" ;;
+    esac
 }
 
 restart_outdated_services() {
@@ -178,15 +157,15 @@ check_platform() {
         *) fail "weave needs a 64-bit Linux system on x86-64 or arm64" ;;
     esac
     [ -n "$(glibc_minor)" ] || fail "weave needs glibc, and this system has another C library, such as musl; $USE_CONTAINER"
-    ! has_glibc_before 34 || fail "weave needs glibc 2.34 or newer; upgrade this system, or $USE_CONTAINER"
+    [ "$(glibc_minor)" -ge 34 ] || fail "weave needs glibc 2.34 or newer; upgrade this system, or $USE_CONTAINER"
 }
 
 # A host keeps its method, because its systemd units name the programs of that method.
 choose_method() {
-    if [ ! -x /opt/weave/bin/weave ] && { [ -x /usr/lib/weave/bin/weave ] || can_run_deb; }; then
+    if [ ! -x /opt/weave/bin/weave ] && has apt-get && { [ -x /usr/lib/weave/bin/weave ] || can_create /usr/lib/weave; }; then
         method=deb prefix=/usr/lib/weave
     else
-        method=wheel prefix=/opt/weave
+        method=archive prefix=/opt/weave
     fi
     for directory in $prefix /etc/weave; do
         can_create "$directory" || fail "$directory is on a read-only file system; make it writable, or $USE_CONTAINER"
@@ -209,6 +188,7 @@ main() {
     chmod 755 "$work"  # apt reads the package as another user
     fetch SHA256SUMS
     previous=$(installed_version $prefix)
+    refuse_old_router
     is_replaced=false was_configured=false
     if [ -e /etc/weave/weave.env ]; then was_configured=true; fi
     "install_$method"

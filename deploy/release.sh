@@ -28,18 +28,19 @@ enter_source() {
     scripts/setup.sh build
 }
 
-# pack ARCHIVE DIRECTORY PATH...: write a tar file whose bytes depend only on the commit.
+# pack ARCHIVE DIRECTORY [OPTION] PATH...: write a tar file whose bytes depend only on the commit.
 pack() {
-    tar --create --dereference --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner \
-        --directory="$2" "${@:3}" | gzip -9n > "$out/$1"
+    tar --create --sort=name --clamp-mtime --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner \
+        --directory="$2" "${@:3}" | gzip -n > "$out/$1"
 }
 
 build_sdist() { .venv/bin/python -m hatchling build --target sdist --directory "$out" >/dev/null; }
 build_debs() { for arch in $ARCHES; do ARCH=$arch deploy/deb.sh "$out" >/dev/null; done; }
-build_chart() { pack "weave-$(sed -n 's/^version: //p' deploy/helm/weave/Chart.yaml).tgz" deploy/helm weave; }
+build_chart() { pack "weave-$(sed -n 's/^version: //p' deploy/helm/weave/Chart.yaml).tgz" deploy/helm --dereference weave; }
 
 build_wheels() {
     for arch in $ARCHES; do ARCH=$arch deploy/wheel.sh "$out" >/dev/null; done
+    cp requirements/runtime.txt "$out/requirements.txt"
     export WHEEL_DIRECTORY=$out
 }
 
@@ -52,13 +53,17 @@ build_image() {
 
 build_manifests() {
     cp deploy/kubernetes/weave.yaml "$out"
-    pack "weave-manifests-$version.tar.gz" . deploy/{kubernetes,monitoring,overlays,uninstall.yaml}
+    pack "weave-manifests-$version.tar.gz" . --dereference deploy/{kubernetes,monitoring,overlays,uninstall.yaml}
 }
 
+# install.sh takes an archive on hosts that cannot install the Debian package.
 build_installer() {
     sed "s|^RELEASE_URL=\$|RELEASE_URL='$RELEASE_URL'|" deploy/install.sh > "$out/install.sh"
     chmod 755 "$out/install.sh"
-    cp requirements/runtime.txt "$out/requirements.txt"
+    for arch in $ARCHES; do
+        ARCH=$arch deploy/bundle.sh "build/archive/$arch" /opt/weave
+        pack "weave_${version}_$(machine_of "$arch").tar.gz" "build/archive/$arch" bin lib share ssl
+    done
 }
 
 build_notes() { awk '/^## / { sections++ } sections == 1' CHANGELOG.md > "$out/RELEASE-NOTES.md"; }

@@ -8,9 +8,8 @@ cd "$(dirname "$0")/.." && source deploy/common.sh
 root=$1
 arch=${ARCH:-$(native_arch)}
 SUITE=trixie
-PYTHON=3.13
 PACKAGES=(
-    python3 nftables iptables iproute2 kmod haproxy containernetworking-plugins ca-certificates
+    nftables iptables iproute2 kmod haproxy containernetworking-plugins ca-certificates libgcc-s1 libssl3t64
     base-files base-passwd bash coreutils dash findutils grep libc-bin mount sed util-linux
 )
 # Sets created by nft 1.1.2 or newer crash the older nft of a node or of kube-proxy (kubernetes#136786).
@@ -33,13 +32,6 @@ downgrade_nft() {
         cp "$BASES/$NFT_SUITE/$arch/$archives/$package"_*.deb "$root/$archives"
         dpkg-deb --fsys-tarfile "$root/$archives/$package"_*.deb | tar --extract --keep-directory-symlink -C "$root"
     done
-}
-
-# Run the image's Python for this machine's architecture, with the image's C library.
-image_python() {
-    local base; base=$PWD/$BASES/$SUITE/$(native_arch)
-    local libraries=("$base"/usr/lib/*-linux-gnu)
-    "${libraries[0]}"/ld-linux-*.so.? --library-path "${libraries[0]}" "$base/usr/bin/python$PYTHON" "$@"
 }
 
 # Vulnerability scanners and the SBOM read the package list where distroless images have it.
@@ -76,9 +68,7 @@ prune() {
 }
 
 scripts/need.sh mmdebstrap:mmdebstrap musl-gcc:musl-tools || exit 1
-scripts/setup.sh build
 unpack "$SUITE" "$arch" "${PACKAGES[@]}"
-unpack "$SUITE" "$(native_arch)" "${PACKAGES[@]}"
 unpack "$NFT_SUITE" "$arch" nftables
 rm -rf "$root"
 cp -a "$BASES/$SUITE/$arch" "$root"
@@ -88,11 +78,10 @@ configure
 prune
 
 home=$root/opt/weave
-write_venv "$home" /opt/weave "$arch" "$PYTHON"
+ARCH=$arch deploy/bundle.sh "$home" /opt/weave
 install -m 755 deploy/weave-host "$home/bin"
 install -D -m 755 weave/cni/weave-net "$home/cni/weave-net.py"
 if [ "$arch" != "$(native_arch)" ]; then CC=$(compiler_for "$arch") && export CC; fi
 scripts/cni-program.sh "$home/cni/weave-net"
 # Bytecode depends on the Python version, but not on the architecture.
-image_python -I -B -m compileall -q --invalidation-mode unchecked-hash \
-    -s "$root" -p / "$root/usr/lib/python$PYTHON" "$home/lib/python3"
+.venv/bin/python -m compileall -q --invalidation-mode unchecked-hash -s "$root" -p / "$home/lib"

@@ -1,7 +1,7 @@
 """Print a CycloneDX SBOM of a release: sbom.py VERSION ROOTFS...
 
-The image's root file systems hold every package that a file of the release bundles. The Debian package has the same
-Python packages as the image.
+The image's root file systems hold every package that a file of the release bundles. The Debian package and the
+archive have the same /opt/weave as the image.
 """
 
 import json
@@ -12,6 +12,14 @@ from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
+
+CPE_PRODUCTS = {
+    "python": "python:python",
+    "openssl": "openssl:openssl",
+    "libsqlite": "sqlite:sqlite",
+    "libffi": "libffi_project:libffi",
+    "libzlib": "zlib:zlib",
+}
 
 
 def debian_release(root: Path) -> str:
@@ -43,12 +51,21 @@ def source_properties(source: str, binary_version: str) -> list[dict[str, str]]:
 
 def python_packages(root: Path) -> Iterator[dict[str, Any]]:
     """Yield a component for each of weave's Python dependencies."""
-    for package in distributions(path=[str(root / "opt/weave/lib/python3/site-packages")]):
+    for package in distributions(path=[str(site) for site in root.glob("opt/weave/lib/python3*/site-packages")]):
         name = package.name.lower().replace("_", "-")
         expression = package.metadata.get("License-Expression")
         licenses = {"licenses": [{"expression": expression}]} if expression else {}
         if name != "weave-network":
             yield component("pypi", name, package.version) | licenses
+
+
+def interpreter_packages(root: Path) -> Iterator[dict[str, Any]]:
+    """Yield a component for CPython and for each of its libraries. Their advisories identify them by CPE."""
+    for directory in root.glob("opt/weave/lib/licenses/*"):
+        name, _, version = directory.name.rpartition("-")
+        cpe = f"cpe:2.3:a:{CPE_PRODUCTS[name]}:{version}:*:*:*:*:*:*:*"
+        licenses = [{"expression": (directory / "SPDX").read_text().strip()}]
+        yield component("conda", name, version, "?channel=conda-forge") | {"cpe": cpe, "licenses": licenses}
 
 
 def component(kind: str, name: str, version: str, qualifiers: str = "") -> dict[str, Any]:
@@ -62,7 +79,7 @@ def main(version: str, *roots: str) -> None:
     by_purl = {
         package["purl"]: package
         for root in map(Path, roots)
-        for package in (*debian_packages(root), *python_packages(root))
+        for package in (*debian_packages(root), *interpreter_packages(root), *python_packages(root))
     }
     weave = {"type": "application", "name": "weave", "version": version, "licenses": [{"expression": "Apache-2.0"}]}
     debian = {

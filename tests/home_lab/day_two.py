@@ -7,7 +7,7 @@ from functools import partial
 
 from tests.home_lab import incidents
 from tests.home_lab.deployment import DOCKER_HOSTS, HOSTS, in_parallel
-from tests.home_lab.operator import FAILOVER_S, Operator
+from tests.home_lab.operator import FAILOVER_S, LIST_SLEEVES, Operator
 from tests.home_lab.traffic import CONNECTIONS, start_test_containers
 from tests.lab.documented_commands import wait_for_recreations
 
@@ -48,7 +48,9 @@ def move_database(operator: Operator) -> None:
 def upgrade(operator: Operator) -> None:
     operator.on("vps", "sh /srv/repack.sh")
     for host in HOSTS:
+        sleeve = operator.on(host, LIST_SLEEVES)
         assert "replaced weave" in operator.on(host, "sh dist/install.sh")
+        assert operator.on(host, LIST_SLEEVES) == sleeve
 
 
 def reboot(host: str, operator: Operator) -> None:

@@ -11,6 +11,8 @@ from weave.api.severity import BROKEN, WARNING
 
 FAILOVER_S = 15
 """The documented time after which no request goes to a host that has lost power."""
+LIST_SLEEVES = "grep -ls 'weave.net.sleeve.mai[n]' /proc/[0-9]*/cmdline || true"
+"""Prints a path with the PID of each sleeve process."""
 REQUEST_AT_LOCAL_PROXY = """nsenter -n -t "$(docker inspect -f {{.State.Pid}} edge-traefik-1)" python3 -c '
 import http.client, socket, ssl, sys
 proxy = http.client.HTTPConnection("photos.home.example.com")

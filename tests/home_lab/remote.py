@@ -10,6 +10,7 @@ from tempfile import TemporaryDirectory
 
 from tests.home_lab.deployment import EXAMPLE, HOSTS, HomeLab, in_parallel
 from tests.home_lab.host import BASE, ENVIRONMENT
+from tests.lab.releases import LAST_RELEASE
 from tests.lab.wan.underlay import LAN_MACHINES, SITE_PUBLIC_IPS
 from tests.programs import MACHINE_PATH, PROJECT
 from weave.lab import kernel
@@ -17,8 +18,6 @@ from weave.lab import kernel
 LAPTOP = "laptop"
 SUDO_USER, SUDO_PASSWORD = "anna", "a 'password' of $udo"
 """The user on home2. The operator is root on the other hosts."""
-PREVIOUS_RELEASE = "80f6454f6b6a"
-"""The commit of 3.0.0."""
 SSH_CONFIG = f"""
 Host vps
     HostName vps.example.com
@@ -63,14 +62,14 @@ COMMAND_TIMEOUT_S = 900.0
 
 def build_previous_release() -> Path:
     """Return the directory of the previous release's files, which the first call builds."""
-    directory = PROJECT / "build" / f"release-{PREVIOUS_RELEASE}"
+    directory = PROJECT / "build" / f"release-{LAST_RELEASE}"
     if not directory.exists():
         with TemporaryDirectory(dir="/var/tmp") as clone:
             script = (
                 'git clone -q --no-checkout "$1" .; git checkout -q "$2"; '
                 'PARTS="debs installer" ARCHES=$(dpkg --print-architecture) deploy/release.sh; mv dist "$3"'
             )
-            argv = ["env", f"PATH={MACHINE_PATH}", "sh", "-ec", script, "sh", PROJECT, PREVIOUS_RELEASE, directory]
+            argv = ["env", f"PATH={MACHINE_PATH}", "sh", "-ec", script, "sh", PROJECT, LAST_RELEASE, directory]
             subprocess.run(argv, cwd=clone, check=True)
     return directory
 

@@ -3,6 +3,7 @@
 The lab starts with the previous release. At the end, the README's commands run again with the current release.
 """
 
+import shutil
 import time
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
@@ -12,7 +13,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.home_lab.deployment import ALBUM, EXAMPLE, HOSTS, PROXY_HOSTS, in_parallel
-from tests.home_lab.operator import Operator
+from tests.home_lab.operator import LIST_SLEEVES, Operator
 from tests.home_lab.public_dns import DOMAIN
 from tests.home_lab.remote import LAPTOP, SUDO_PASSWORD, SUDO_USER, RemoteLab, build_previous_release
 from tests.home_lab.traffic import (
@@ -40,6 +41,12 @@ BY_HAND = f"/home/{SUDO_USER}/my notes"
 SECRET = "only-for-the-database"
 TOOL = "tool: {image: busybox, command: sleep 1d, init: true, profiles: [tools]}"
 """A service that the operator starts by hand on home2, and that no host lists."""
+ROLL_BACK = """
+apt-get install -qq --yes --allow-downgrades /srv/previous.deb
+weave install
+systemctl try-restart weave weave-npc
+weave check --wait 60s
+"""
 NOTES_WITH_SECRET = """
 services:
   web:
@@ -141,11 +148,21 @@ class TestUnderTraffic:
     ) -> None:
         lab.download(PROJECT / "dist")
         upgrade = f"weave provision {' '.join(HOSTS)}"
+        sleeves = list_on_all_hosts(lab, LIST_SLEEVES)
         with losing_nothing(lab, traffic):
-            assert lab.operate(upgrade).count("upgrade weave 3.0.0") == len(HOSTS)
+            assert lab.operate(upgrade).count("upgrade weave 3.1.0") == len(HOSTS)
+        assert list_on_all_hosts(lab, LIST_SLEEVES) == sleeves
         routers = list_on_all_hosts(lab, "systemctl show --property=MainPID weave")
         assert lab.operate(upgrade).count("already") == len(HOSTS)
         assert list_on_all_hosts(lab, "systemctl show --property=MainPID weave") == routers
+
+    def test_the_documented_rollback_and_a_second_upgrade_lose_nothing(self, lab: RemoteLab, traffic: Traffic) -> None:
+        shutil.copy(next(build_previous_release().glob("*.deb")), lab.shared / "previous.deb")
+        with losing_nothing(lab, traffic):
+            for host in lab.hosts.values():
+                host.succeed(ROLL_BACK)
+                assert host.succeed("weave report -f Version").startswith("3.1.0")
+            assert lab.operate(f"weave provision {' '.join(HOSTS)}").count("upgrade weave 3.1.0") == len(HOSTS)
 
     def test_the_rotation_loses_nothing_and_rewrites_the_password_files(self, lab: RemoteLab, traffic: Traffic) -> None:
         old = lab.hosts["vps"].succeed("weave password")

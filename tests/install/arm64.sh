@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Run the arm64 files of `make release` under qemu-user: tests/install/arm64.sh
-# The image, the wheel and the Debian package each load their C libraries and print their version, with the image's Python.
+# The image, the wheel and the Debian package each load their C libraries and print their version.
 cd "$(dirname "$0")/../.." && source deploy/common.sh
 scripts/need.sh qemu-aarch64-static:qemu-user-static
 install_buildah
@@ -21,7 +21,7 @@ echo
 echo -n "image: "
 emulate /opt/weave/bin/python3 /load_libraries.py /opt/weave
 
-python3 -m zipfile --extract dist/weave_network-*_aarch64.whl "$root/wheel"
+.venv/bin/python -m zipfile --extract dist/weave_network-*_aarch64.whl "$root/wheel"
 echo -n "wheel: "
 emulate -E PYTHONPATH=/wheel /opt/weave/bin/python3 /load_libraries.py /wheel
 

@@ -3,8 +3,8 @@
 # Then use it: the demo, a service made and undone.
 set -eux
 apt-get update -qq
-apt-get install -y -qq --no-install-recommends python3-venv nftables >/dev/null
-python3 -m venv /opt/weave
+apt-get install -y -qq --no-install-recommends nftables >/dev/null
+"$(scripts/python.sh)" -m venv /opt/weave
 /opt/weave/bin/pip install --quiet "git+file://$PWD"
 
 # What the demo needs besides is named at once, with the command that installs it.

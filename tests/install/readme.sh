@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Install two hosts from the files of `make release`, with the README's commands: scripts/fresh.sh SUITE tests/install/readme.sh
 # The script provisions the hosts from this fresh system, repeats the installation with the steps of docs/by-hand.md, and removes
-# weave. Then it installs the wheel on host2, which first has its own network.
+# weave. Then it installs the archive on host2, which first has its own network.
 #
 # A host is a copy of this fresh system with its own systemd and sshd. A veth pair connects the two hosts. They have no other network,
-# so the Debian and Python packages that the installation needs are downloaded first.
+# so the Debian packages that the installation needs are downloaded first.
 set -euo pipefail
 declare -A init
 groups=/sys/fs/cgroup
@@ -130,7 +130,8 @@ remove_package() {  # remove_package HOST, as docs/install.md and docs/tutorial.
 export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq
 apt-get install -y -qq --no-install-recommends systemd systemd-sysv iproute2 iputils-ping openssh-server sudo >/dev/null
-apt-get install -y -qq --no-install-recommends --download-only python3-venv nftables kmod >/dev/null
+apt-get install -y -qq --no-install-recommends --download-only nftables kmod >/dev/null
+if command -v python3; then echo "readme: the hosts must have no Python" >&2; exit 1; fi
 echo 'Acquire::Retries "0";' > /etc/apt/apt.conf.d/offline
 printf '192.0.2.1 host1\n192.0.2.2 host2\n' >> /etc/hosts
 echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";' > /etc/apt/apt.conf.d/unattended
@@ -154,16 +155,13 @@ paste host2 "On each additional host"
 are_one
 remove_package host2
 
-# install.sh upgrades a host that was installed with pip by the wheel.
-on host2 apt-get install -y -qq --no-install-recommends python3-venv >/dev/null
-on host2 python3 -m venv /opt/weave
-enter host2 --ipc sh -c "/opt/weave/bin/pip install --quiet -r dist/requirements.txt &&
-    /opt/weave/bin/pip install --quiet dist/weave_network-*_$(uname -m).whl"
+# install.sh replaces an installation of pip with the archive.
+enter host2 --ipc sh -ec 'mkdir -p /opt/weave/bin /opt/weave/lib/python3.11; touch /opt/weave/pyvenv.cfg
+    install /bin/false /opt/weave/bin/weave'
 paste host2 "On the first host"
-# A new system Python does not find the packages of the old one.
-on host2 sh -c 'mv /opt/weave/lib/python3.* /opt/weave/lib/python3.10'
-enter host2 --ipc sh dist/install.sh
-# A second run restarts nothing, with the package or with the wheel.
+on host2 test ! -e /opt/weave/pyvenv.cfg
+on host2 /opt/weave/bin/python3 -c 'import ssl; assert ssl.create_default_context().get_ca_certs()'
+# A second run restarts nothing, with the package or with the archive.
 for host in host1 host2; do
     router=$(on $host systemctl show --property=MainPID weave)
     enter $host --ipc sh dist/install.sh
@@ -180,4 +178,4 @@ on host2 weave uninstall
 on host2 rm -r /opt/weave
 assert_clean host2
 remove_package host1
-echo "readme: the containers of two hosts reach each other by name, with the Debian package and with the wheel"
+echo "readme: the containers of two hosts reach each other by name, with the Debian package and with the archive"

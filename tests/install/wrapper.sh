@@ -60,9 +60,9 @@ refused "needs the password of its network" weave launch 192.0.2.2
 [ -z "$(containers --all)" ]
 on test ! -e /etc/weave/password
 
-step "the wrapper script of 3.0.0 launches this image"
-git -C "$project" show 80f6454:examples/containers/weave > "$disk/weave-3.0.0"
-name=$(IMAGE=$image on sh "$disk/weave-3.0.0" launch)
+step "the wrapper script of the last release launches this image"
+git -C "$project" show "$(sed -n 's/^LAST_RELEASE = "\(.*\)"/\1/p' "$project/tests/lab/releases.py")":examples/containers/weave > "$disk/weave-released"
+name=$(IMAGE=$image on sh "$disk/weave-released" launch)
 create_network
 run_container web
 

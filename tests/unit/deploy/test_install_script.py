@@ -1,22 +1,22 @@
 """install.sh with a local release, and with stand-ins for the host's package manager."""
 
 import hashlib
-import re
 import shutil
 import subprocess
-import sys
+import tarfile
 
 import pytest
 
-from tests.programs import PROJECT, SEARCH_PATH
+from tests.programs import MACHINE_PATH, PROJECT, SEARCH_PATH
 
-PACKAGE = "weave_3.0.0_arm64.deb"
+PACKAGE = "weave_3.1.0_arm64.deb"
 STAND_INS = {
     "id": "echo 0",
     "uname": 'case $1 in -s) echo Linux ;; *) echo "$MACHINE" ;; esac',
     "dpkg": "echo arm64",
     "dpkg-deb": 'echo "$VERSION"',
     "dpkg-query": 'sed \'s/.*"\\(.*\\)"/installed \\1/\' "$SITE/__init__.py"',
+    "systemctl": "exit 3",
     "apt-get": 'echo "$*" >> "$LOG"; case $* in *install*) exit 1 ;; esac',
 }
 
@@ -25,7 +25,7 @@ STAND_INS = {
 def release(tmp_path):
     directory = tmp_path / "a release"
     directory.mkdir()
-    names = ("weave_3.0.0_amd64.deb", PACKAGE, "weave_network-3.0.0-py3-none-linux_aarch64.whl", "requirements.txt")
+    names = ("weave_3.1.0_amd64.deb", PACKAGE)
     for name in names:
         (directory / name).write_text(name)
     sums = "".join(f"{hashlib.sha256(name.encode()).hexdigest()}  {name}\n" for name in names)
@@ -92,31 +92,18 @@ def test_help_installs_nothing(release, arguments):
     assert (process.stdout.startswith("Usage:"), log.exists()) == (True, False)
 
 
-def install_with_old_python(release, manager, glibc, **programs):
-    """Run the script on a host whose default Python is too old, and that has only these further programs."""
+def path_without_apt(release, **stand_ins):
+    """Return the PATH of a host that has neither apt nor Python."""
     directory = release.parent / "bin"
     directory.mkdir()
-    for name in ("sh", "dirname", "mktemp", "chmod", "cp", "rm", "sed", "tail", "tr", "grep", "cut", "sha256sum"):
-        (directory / name).symlink_to(shutil.which(name))
-    programs |= {name: STAND_INS[name] for name in ("id", "uname", "dpkg")}
-    getconf = f"[ $1 = LONG_BIT ] && echo 64 || echo glibc {glibc}"
-    programs = {"python3": "exit 1", manager: "exit 1", "getconf": getconf} | programs
-    for name, body in programs.items():
+    programs = "sh cat chmod cp dirname grep gzip ln mkdir mktemp mv rm sed sha256sum tail tar tr"
+    for name in programs.split():
+        (directory / name).symlink_to(shutil.which(name, path=MACHINE_PATH))
+    getconf = "[ $1 = LONG_BIT ] && echo 64 || echo glibc 2.34"
+    for name, body in ({name: STAND_INS[name] for name in ("id", "uname")} | {"getconf": getconf} | stand_ins).items():
         (directory / name).write_text(f"#!/bin/sh\n{body}\n")
         (directory / name).chmod(0o755)
-    return install(release, PATH=str(directory))
-
-
-@pytest.mark.parametrize(
-    ("manager", "glibc", "fix"),
-    [
-        ("apt-get", "2.35", "apt-get install python3.11-venv"),
-        ("dnf", "2.34", "dnf install python3.12"),
-        ("apt-get", "2.31", "run the router in a container"),
-    ],
-)
-def test_an_old_system_gets_the_fix_for_its_distribution(release, manager, glibc, fix):
-    assert fix in install_with_old_python(release, manager, glibc)[0]
+    return str(directory)
 
 
 @pytest.mark.parametrize(
@@ -129,27 +116,70 @@ def test_an_old_system_gets_the_fix_for_its_distribution(release, manager, glibc
 )
 def test_an_unsuitable_c_library_is_refused_before_the_release_is_read(release, ldd, reason):
     (release / "SHA256SUMS").unlink()
-    assert reason in install_with_old_python(release, "apk", "", getconf="exit 1", ldd=ldd)[0]
+    assert reason in install(release, PATH=path_without_apt(release, getconf="exit 1", ldd=ldd))[0]
 
 
-@pytest.mark.parametrize(("manager", "python"), [("apt-get", "python3.11"), ("dnf", "python3.12")])
-def test_a_newer_python_of_the_distribution_is_used(release, manager, python):
-    stand_in = '[ "$1" = -c ] || { echo "${0##*/} $1 $2" >> "$LOG"; exit 1; }'
-    assert install_with_old_python(release, manager, "2.35", **{python: stand_in})[1] == f"{python} -m venv\n"
+def write_files(root, files):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+        (root / name).chmod(0o755)
 
 
-@pytest.mark.parametrize("is_too_new", [False, True])
-def test_the_package_is_chosen_only_for_a_python_that_it_accepts(release, is_too_new):
-    [limit] = re.findall(r"python3 \(<< 3\.(\d+)\)", (PROJECT / "deploy/deb.sh").read_text())
-    version = f"import sys; sys.version_info = (3, {int(limit) - (not is_too_new)}, 0)"
-    python = release.parent / "python3"
-    python.write_text(
-        f'#!/bin/sh\n[ "$1" = -c ] && exec {sys.executable} -c "{version}; $2"\necho "$2" >> "$LOG"; exit 1'
+@pytest.fixture
+def install_archive(release, tmp_path):
+    """Return a function that installs an archive with a stand-in for Python, on a host that has a pip installation."""
+    installed = {
+        "bin/weave": "#!/bin/sh\nexit 1",
+        "bin/pip": "",
+        "pyvenv.cfg": "",
+        "lib/python3.11/site-packages/weave/__init__.py": '__version__ = "3.1.0"\n',
+        "notes.txt": "the operator's",
+    }
+    write_files(tmp_path / "opt/weave", installed)
+    environment = {"PATH": path_without_apt(release), "MACHINE": "aarch64"}
+
+    def run(python):
+        files = {
+            "bin/python3": f"#!/bin/sh\n{python}",
+            "bin/weave": '#!/bin/sh\n[ "$1" = install ]',
+            "lib/python3.15/site-packages/weave/__init__.py": '__version__ = "4.0.0"\n',
+            "ssl/cert.pem": "",
+        }
+        archive = release / "weave_4.0.0_aarch64.tar.gz"
+        if not archive.exists():
+            write_files(tmp_path / "tree", files)
+            with tarfile.open(archive, "w:gz") as packed:
+                packed.add(tmp_path / "tree", ".")
+        (release / "SHA256SUMS").write_text(f"{hashlib.sha256(archive.read_bytes()).hexdigest()}  {archive.name}\n")
+        return subprocess.run(
+            ["sh", release / "install.sh"], env=environment, capture_output=True, text=True, check=False
+        )
+
+    return run
+
+
+def test_the_archive_replaces_a_virtual_environment_once_and_keeps_other_files(install_archive, tmp_path):
+    home = tmp_path / "opt/weave"
+    first, second = install_archive("exit 0"), install_archive("exit 0")
+    assert (first.returncode, first.stdout.startswith("installing"), second.returncode, second.stdout) == (
+        0,
+        True,
+        0,
+        "",
     )
-    python.chmod(0o755)
-    assert install(release)[1].endswith("venv\n" if is_too_new else f"/{PACKAGE}\n")
+    names = [str(path.relative_to(home)) for pattern in ("*", "bin/*", "lib/python*") for path in home.glob(pattern)]
+    assert sorted(names) == ["bin", "bin/python3", "bin/weave", "lib", "lib/python3.15", "notes.txt", "ssl"]
+    assert "BEGIN CERTIFICATE" in (home / "ssl/cert.pem").read_text()
 
 
+def test_an_archive_whose_python_does_not_run_replaces_nothing(install_archive, tmp_path):
+    process = install_archive("exit 1")
+    assert (process.returncode, "The installed version is unchanged" in process.stderr) == (1, True)
+    assert [path.name for path in (tmp_path / "opt/weave/lib").iterdir()] == ["python3.11"]
+
+
+REPORT = 'if [ "$1" = report ]; then echo "$RUNNING"; test -n "$RUNNING"; exit; fi'
 WORKING_APT = """echo "chatter of apt"
 case $* in *install*) mkdir -p "$SITE"; echo "__version__ = \\"$VERSION\\"" > "$SITE/__init__.py" ;; esac"""
 
@@ -162,9 +192,9 @@ def host(release, tmp_path):
         (tmp_path / path).mkdir(parents=True)
     for name, body in {
         "apt-get": WORKING_APT,
-        "systemctl": 'echo "systemctl $1"; test "$1" != "$FAILING"',
+        "systemctl": '[ "$1" != is-active ] || exit "${INACTIVE:-0}"; echo "systemctl $1"; test "$1" != "$FAILING"',
         "usr/lib/weave/bin/python3": 'echo "$DIFFERENCE"; test -z "$DIFFERENCE"',
-        "usr/lib/weave/bin/weave": f'echo "mode $WEAVE_INSTALL_SCRIPT"; touch {tmp_path}/etc/weave/weave.env',
+        "usr/lib/weave/bin/weave": f'{REPORT}; echo "mode $WEAVE_INSTALL_SCRIPT"; touch {tmp_path}/etc/weave/weave.env',
     }.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
         (tmp_path / name).chmod(0o755)
@@ -178,44 +208,61 @@ def host(release, tmp_path):
 
 
 def test_a_first_installation_hides_the_output_of_apt(host):
-    process = host("3.0.0")
+    process = host("3.1.0")
     assert (process.returncode, process.stderr) == (0, "")
     assert process.stdout.splitlines()[1:] == [
         "mode 1",
         "systemctl enable",
-        "weave 3.0.0 is running; try: weave status",
+        "weave 3.1.0 is running; try: weave status",
     ]
 
 
 def test_the_output_of_a_failing_apt_is_shown(release):
-    (release.parent / "apt-get").write_text("#!/bin/sh\necho 'weave : Depends: python3'; exit 100\n")
-    assert "weave : Depends: python3\ninstall.sh: apt cannot install" in install(release)[0]
+    (release.parent / "apt-get").write_text("#!/bin/sh\necho 'weave : Depends: nftables'; exit 100\n")
+    assert "weave : Depends: nftables\ninstall.sh: apt cannot install" in install(release)[0]
 
 
 def test_an_upgrade_restarts_the_services_and_prints_both_versions(host):
-    host("3.0.0")
-    lines = host("3.1.0").stdout.splitlines()
+    host("3.1.0")
+    lines = host("4.0.0").stdout.splitlines()
     assert lines[1:5] == [
         "mode upgrade",
         "systemctl try-restart",
         "systemctl enable",
-        "replaced weave 3.0.0 with 3.1.0",
+        "replaced weave 3.1.0 with 4.0.0",
     ]
 
 
 def test_a_second_run_installs_and_restarts_nothing(host):
-    host("3.0.0")
-    assert host("3.0.0").stdout.splitlines()[:-1] == ["mode 1", "systemctl enable"]
+    host("3.1.0")
+    assert host("3.1.0").stdout.splitlines()[:-1] == ["mode 1", "systemctl enable"]
 
 
 def test_a_run_after_an_interrupted_upgrade_restarts_the_router(host):
-    host("3.0.0")
-    host("3.1.0", FAILING="try-restart")
-    output = host("3.1.0", DIFFERENCE="it had the version 3.0.0").stdout
-    assert "restarting the router, because it had the version 3.0.0\nsystemctl try-restart\n" in output
+    host("3.1.0")
+    host("4.0.0", FAILING="try-restart")
+    output = host("4.0.0", DIFFERENCE="it had the version 3.1.0").stdout
+    assert "restarting the router, because it had the version 3.1.0\nsystemctl try-restart\n" in output
 
 
 def test_an_upgrade_fails_if_the_router_does_not_restart(host):
-    host("3.0.0")
-    process = host("3.1.0", FAILING="try-restart")
-    assert (process.returncode, "3.1.0 is installed, but does not start" in process.stderr) == (1, True)
+    host("3.1.0")
+    process = host("4.0.0", FAILING="try-restart")
+    assert (process.returncode, "4.0.0 is installed, but does not start" in process.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("installed", "variables", "is_refused"),
+    [
+        ("3.0.0", {"RUNNING": "3.0.0"}, True),
+        ("3.1.0", {"RUNNING": "3.0.0rc3"}, True),
+        ("3.0.0", {}, True),
+        ("3.0.0", {"INACTIVE": "3"}, False),
+        ("3.1.0", {"RUNNING": "3.1.0+g7845a60ca804"}, False),
+    ],
+)
+def test_a_running_router_older_than_3_1_is_not_upgraded(host, installed, variables, is_refused):
+    host(installed)
+    process = host("4.0.0", **variables)
+    assert (process.returncode, "Upgrade all hosts to 3.1.0 first" in process.stderr) == (is_refused, is_refused)
+    assert ("installing" in process.stdout) != is_refused

@@ -85,9 +85,9 @@ def install(states, own, *arguments):
         time.sleep(0.05)
     if own["install_error"]:
         sys.exit(own["install_error"])
-    (package,) = Path.cwd().glob("*.whl")
-    version = package.name.split("-")[1]
-    for path in ("/opt/weave/lib/python3.11/site-packages/weave/__init__.py", "/opt/weave/bin/weave"):
+    (package,) = Path.cwd().glob("weave_*")
+    version = package.name.split("_")[1]
+    for path in ("/opt/weave/lib/python3.15/site-packages/weave/__init__.py", "/opt/weave/bin/weave"):
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         Path(path).write_text(f'__version__ = "{version}"\n')
         Path(path).chmod(0o755)

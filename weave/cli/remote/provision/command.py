@@ -22,16 +22,15 @@ REACH_PEERS_S = 60.0
 """How long a restarted router may take to reach its peers. Hosts behind NAT dial again within about 30 s."""
 POLL_S = 1.0
 MAX_RELEASE_FILE_BYTES = 256 << 20
-"""Ten times the size of a package."""
+"""About ten times the size of a package."""
 
 _READ_FACTS = """
 echo "machine=$(uname -m)"
-if [ -x /opt/weave/bin/weave ]; then methods=wheel prefix=/opt/weave
-elif [ -x /usr/lib/weave/bin/weave ]; then methods=deb prefix=/usr/lib/weave
-elif command -v apt-get >/dev/null; then methods="deb wheel" prefix=
-else methods=wheel prefix=
+if [ -x /opt/weave/bin/weave ]; then prefix=/opt/weave
+elif [ -x /usr/lib/weave/bin/weave ]; then prefix=/usr/lib/weave; echo apt=
+elif command -v apt-get >/dev/null && [ -w /usr/lib ]; then prefix=; echo apt=
+else prefix=
 fi
-echo "methods=$methods"
 if [ -n "$prefix" ]; then
     echo "version=$(grep -hs ^__version__ $prefix/lib*/python3*/site-packages/weave/__init__.py | tail -n 1)"
 elif command -v weave >/dev/null || [ -S /run/weave/weave.sock ]; then echo foreign=
@@ -150,7 +149,7 @@ def _read_facts(host: Host) -> HostFacts:
     return HostFacts(
         name=host.name,
         machine=facts.get("machine", ""),
-        methods=frozenset(facts.get("methods", "").split()) & {"deb", "wheel"},
+        uses_apt="apt" in facts,
         installed_version=facts.get("version", "").partition("=")[2].strip(' "'),
         has_systemd="systemd" in facts,
         is_configured="configured" in facts,

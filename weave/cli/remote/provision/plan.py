@@ -11,8 +11,10 @@ from weave.errors import LocalError
 from weave.model.addresses import IPNetwork, ip_network
 
 DEBIAN_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+OLDEST_PEER = "3.1.0"
+"""The oldest release to which this release connects."""
 _CHECKSUM_LINE = re.compile(r"([0-9a-f]{64}) [ *]([^/]+)")
-_PACKAGE = re.compile(r"weave_(?P<deb>[0-9A-Za-z.+]+)_\w+\.deb|weave_network-(?P<wheel>[0-9A-Za-z.+]+)-[\w.-]+\.whl")
+_PACKAGE = re.compile(r"weave_([0-9A-Za-z.+]+)_\w+\.(?:deb|tar\.gz)")
 _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc)(\d{1,9}))?(?:\+.*)?")
 _STAGES = ("dev", "a", "b", "rc", None)
 
@@ -33,8 +35,8 @@ class HostFacts:
     name: str
     machine: str
     """The output of `uname -m`."""
-    methods: frozenset[str]
-    """The packages that install.sh may choose on this host: `deb`, `wheel` or both."""
+    uses_apt: bool
+    """Whether install.sh chooses the Debian package on this host, and not the archive."""
     installed_version: str
     """Empty unless the host has a package where install.sh puts it."""
     has_systemd: bool
@@ -68,7 +70,7 @@ def parse_release(checksums_text: str, directory: str) -> Release:
     """Parse SHA256SUMS; raise `LocalError` unless it lists the packages of exactly one version."""
     lines = filter(None, (_CHECKSUM_LINE.fullmatch(line.strip()) for line in checksums_text.splitlines()))
     checksums = {line[2]: line[1] for line in lines}
-    versions = sorted({name["deb"] or name["wheel"] for name in map(_PACKAGE.fullmatch, checksums) if name})
+    versions = sorted({name[1] for name in map(_PACKAGE.fullmatch, checksums) if name})
     if len(versions) != 1:
         raise LocalError(
             f"{directory}/SHA256SUMS should list the packages of one version, but has {', '.join(versions) or 'none'}"
@@ -115,6 +117,19 @@ def _require_installable(host: HostFacts, release: Release) -> None:
             f"{host.name} has weave {host.installed_version}, and the release {release.version} is lower; to roll "
             "back, follow docs/upgrade.md"
         )
+    if host.report is not None:
+        _require_supported_routers(host.name, host.report)
+
+
+def _require_supported_routers(host: str, report: Report) -> None:
+    """Refuse an upgrade that would partition the network, because the new router would not connect to an old one."""
+    peers = (peer for peer in report["Router"]["Peers"] if peer["Reachable"] and peer.get("Release"))
+    for name, version in ((host, report["Version"]), *((peer["NickName"], peer["Release"]) for peer in peers)):
+        if _version_key(version) < _version_key(OLDEST_PEER):
+            raise LocalError(
+                f"{name} runs weave {version}, which does not connect to this release; nothing was changed. Upgrade "
+                f"all hosts to {OLDEST_PEER} first; or stop all routers, install this release, and reboot"
+            )
 
 
 def _version_key(version: str) -> tuple[tuple[int, ...], int, int]:
@@ -151,13 +166,12 @@ def _parse_ranges(text: str) -> set[IPNetwork]:
 
 
 def _select_files(host: HostFacts, release: Release) -> tuple[str, ...]:
-    suffixes = {"deb": f"_{DEBIAN_ARCHITECTURES.get(host.machine)}.deb", "wheel": f"_{host.machine}.whl"}
-    wanted = tuple(suffixes[method] for method in sorted(host.methods))
-    packages = [name for name in release.checksums if _PACKAGE.fullmatch(name) and name.endswith(wanted)]
-    if not packages:
+    kind = "Debian package" if host.uses_apt else "archive"
+    suffix = f"{DEBIAN_ARCHITECTURES.get(host.machine)}.deb" if host.uses_apt else f"{host.machine}.tar.gz"
+    package = f"weave_{release.version}_{suffix}"
+    if package not in release.checksums:
         raise LocalError(
-            f"the release has no {' or '.join(sorted(host.methods))} for {host.name}, whose architecture is "
-            f"{host.machine!r}; weave's packages are for {' and '.join(DEBIAN_ARCHITECTURES)}"
+            f"the release has no {kind} for {host.name}, whose architecture is {host.machine!r}; weave's packages "
+            f"are for {' and '.join(DEBIAN_ARCHITECTURES)}"
         )
-    pins = ["requirements.txt"] if any(name.endswith(".whl") for name in packages) else []
-    return "install.sh", "SHA256SUMS", *pins, *packages
+    return "install.sh", "SHA256SUMS", package
