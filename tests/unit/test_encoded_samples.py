@@ -99,10 +99,7 @@ FORMATS: dict[str, Format] = {
     "trace steps": of_rpc(trace.decode_steps, trace.encode_steps),
     "probe results": of_rpc(trace.decode_probe_results, trace.encode_probe_results),
     "host settings": of_rpc(trace.decode_host_settings, trace.encode_host_settings),
-    "findings": of_rpc(partial(trace.decode_findings, host="h1"), partial(trace.encode_findings, structured=True)),
-    "legacy findings": of_rpc(
-        partial(trace.decode_findings, host="h1"), partial(trace.encode_findings, structured=False)
-    ),
+    "findings": of_rpc(partial(trace.decode_findings, host="h1"), trace.encode_findings),
     "flows": of_rpc(
         lambda body: (flows.decode_flows(body, "h1"), flows.decode_http_request_counts(body, "h1")),
         lambda reply: flows.encode_flows(reply[0][0], reply[0][2], reply[1]),

@@ -1,7 +1,6 @@
 """The report of `weave check`, as the JSON of `GET /check`: a verdict, findings, and probe counters.
 
-`FindingReport` is the JSON of a `weave.api.findings.Finding`. `weave.api.codes` defines all codes, and
-`weave.api.legacy_text` adds what older routers omit.
+`FindingReport` is the JSON of a `weave.api.findings.Finding`. `weave.api.codes` defines all codes.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,7 +11,7 @@ from weave.api.findings import Breakdown, ContainerRef, Finding
 from weave.api.severity import BROKEN, NOTE, OK, WARNING, Severity, as_reported, severity_of
 from weave.api.trace import TraceReport, TraceStepReport
 
-LABELS: Mapping[Severity, str] = {BROKEN: "BROKEN", WARNING: "?", "repaired": "WAS BROKEN", NOTE: "ok", OK: "ok"}
+LABELS: Mapping[Severity, str] = {BROKEN: "BROKEN", WARNING: "?", NOTE: "ok", OK: "ok"}
 """The label of each severity, the most severe first."""
 PACKETS = "packets"
 """The subject of findings about probe packets."""
@@ -48,7 +47,7 @@ class BreakdownReport(TypedDict):
 
 
 class FindingReport(TypedDict):
-    """One finding of `weave check`: an error, a warning, a recent repair, or a note."""
+    """One finding of `weave check`: an error, a warning or a note."""
 
     Code: str
     """The stable identifier of the kind of finding. Programs compare the code, never the text."""

@@ -13,7 +13,7 @@ from enum import StrEnum
 from weave.model.addresses import IPAddress
 
 UNCLASSIFIED = "unclassified"
-"""The code of a message that has no code of its own, such as a finding of an older router."""
+"""The code under which the metrics count a finding whose code this version does not know."""
 THIS_HOST = "this host"
 """The host that a feature gives to a finding about its own host. A finding without a host is about the network."""
 

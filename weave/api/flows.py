@@ -222,7 +222,7 @@ def merge_flows(
 
 
 def collect_workloads(endpoints: Iterable[FlowEndpointReport]) -> dict[str, str]:
-    """Map container ids to workloads. The encoded endpoints have no such field, so that older routers can read them."""
+    """Map container ids to workloads. The encoded endpoints have no such field."""
     return {endpoint["ContainerID"]: endpoint["Workload"] for endpoint in endpoints if "Workload" in endpoint}
 
 

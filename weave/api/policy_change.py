@@ -54,7 +54,7 @@ def encode_policy_change(change: PolicyChange) -> bytes:
     written = {name: text for name, text in change.set_objects.items() if text is not None}
     network: list[object] = [written, change.replaced_files] if change.set_objects else []
     if removed := change.removed_objects:
-        network.append(removed)  # a separate field, so that an older router refuses the change
+        network.append(removed)
     return zlib.compress(json.dumps([contents, change.confirm_timeout_s, change.kube_api_config, *network]).encode())
 
 

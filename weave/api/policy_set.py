@@ -7,7 +7,7 @@ object's manifest as JSON text.
 import json
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import NamedTuple, NotRequired, TypedDict
+from typing import NamedTuple, TypedDict
 
 from weave.errors import LocalError
 
@@ -93,9 +93,9 @@ class PolicySetReport(TypedDict):
     WipedHosts: list[str]
     """The reachable hosts that do not enforce their policies since `weave-npc --wipe`."""
     Objects: list[PolicyObjectReport]
-    LocalPolicies: NotRequired[dict[str, str]]
+    LocalPolicies: dict[str, str]
     """The manifests that only this host enforces, by name."""
-    Replaced: NotRequired[list[ReplacedPolicyReport]]
+    Replaced: list[ReplacedPolicyReport]
     """The policies that `weave-npc` may keep as local policies."""
 
 
@@ -118,7 +118,7 @@ class HostEnforcementReport(TypedDict):
     State: EnforcementState
     Reason: str
     """Why the state is `FAILED`."""
-    LocalPolicies: NotRequired[str]
+    LocalPolicies: str
     """The names of the host's local policies, for display."""
 
 

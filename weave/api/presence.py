@@ -29,17 +29,12 @@ class HostState(StrEnum):
 
 
 def state_of(peer: PeerReport) -> HostState:
-    """Return the state of a host in the report of a router of any version."""
+    """Return the state of a host in a report. A newer router may report a state that this version does not know."""
     with suppress(ValueError):
-        return HostState(peer.get("State", ""))
+        return HostState(peer["State"])
     return HostState.UP if peer["Reachable"] else HostState.UNREACHABLE
-
-
-def is_carrying_traffic(peer: PeerReport) -> bool:
-    """Return whether a host's containers are reachable. An older router reports only the control connection."""
-    return peer.get("CarriesTraffic", peer["Reachable"])
 
 
 def hosts_carrying_traffic(report: Report) -> set[str]:
     """Return the peer names of the hosts whose containers are reachable."""
-    return {peer["Name"] for peer in report["Router"]["Peers"] if is_carrying_traffic(peer)}
+    return {peer["Name"] for peer in report["Router"]["Peers"] if peer["CarriesTraffic"]}

@@ -29,9 +29,6 @@ NOT_DIRECT = "not direct"
 """Added to a link's reason if this host allows direct packets but the link cannot use them."""
 VXLAN_FAILED = "VXLAN does not get through"
 """The prefix of a link's reason after a fallback to the sleeve."""
-
-LARGE_VANISH = "large packets vanish on the way"
-"""Added to the reason if the path MTU between the hosts is too small."""
 BEHIND_NAT = "one of the two hosts is behind a NAT"
 """Added to the reason if NAT is the cause."""
 
@@ -69,7 +66,7 @@ class ConnectionReport(TypedDict):
     Info: str
     """The encryption, link mode and peer of an open connection; otherwise the error and the time of the next retry."""
     Reason: NotRequired[str]
-    """Why an open connection has no data link, or empty. Older routers have the reason in `Info`."""
+    """Why an open connection has no data link, or empty. Only an open connection has this key."""
     Failure: NotRequired[ConnectionFailureReport]
     """The error that `Info` describes."""
     Name: str | None
@@ -95,13 +92,13 @@ class PeerReport(TypedDict):
     NickName: str
     UID: int
     Version: int
-    Release: NotRequired[str]
+    Release: str
     """The version of weave that the peer runs; empty if unknown. `Version` is that of the protocol."""
     Reachable: bool
     """Whether the mesh reaches the peer's router."""
-    State: NotRequired[str]
+    State: str
     """The host's `HostState`."""
-    CarriesTraffic: NotRequired[bool]
+    CarriesTraffic: bool
     """Whether the host's router is connected, or its containers answer through the tunnel."""
     Connections: list[TopologyConnectionReport]
 
@@ -140,12 +137,12 @@ class RouterReport(TypedDict):
     MetricsAddress: str
     """Where status, metrics and the web page are served; empty if they are off."""
     Connections: list[ConnectionReport]
-    ClusterConnections: NotRequired[list[ConnectionReport]]
+    ClusterConnections: list[ConnectionReport]
     """The connections to other clusters, and the `--cluster-peer` addresses that are not connected."""
     Peers: list[PeerReport]
-    Isolated: NotRequired[bool]
+    Isolated: bool
     """Whether this host reaches neither a peer nor its LAN."""
-    SecondsUnreachable: NotRequired[Mapping[str, int]]
+    SecondsUnreachable: Mapping[str, int]
     """The time since this router lost each peer, by peer name. Omits the peers that were down at its start."""
     UnicastRoutes: list[UnicastRouteReport]
     BroadcastRoutes: list[BroadcastRouteReport]
@@ -153,7 +150,7 @@ class RouterReport(TypedDict):
     """Records and handshakes that were refused, by reason."""
     Warnings: list[str]
     """Problems that need an operator, one sentence each."""
-    Findings: NotRequired[list[FindingReport]]
+    Findings: list[FindingReport]
     """The same problems as `Warnings`, each with its code, severity and fix."""
 
 
@@ -201,7 +198,7 @@ class IpamReport(TypedDict):
     """The status of IP address management (IPAM)."""
 
     Status: str
-    Code: NotRequired[str]
+    Code: str
     """`Status` as a code: ready, idle, awaiting-consensus, awaiting-network, syncing, waiting, owners-unreachable,
     conflict or cloned.
     """
@@ -213,11 +210,11 @@ class IpamReport(TypedDict):
     Entries: list[RingEntryReport]
     Owners: list[RangeOwnerReport]
     PendingAllocates: list[str]
-    PendingSubnets: NotRequired[list[str]]
+    PendingSubnets: list[str]
     """The subnet of each entry of `PendingAllocates`."""
     PendingClaims: list[PendingIpClaimReport]
     Conflicts: list[str]
-    AwaitedPeers: NotRequired[list[str]]
+    AwaitedPeers: list[str]
     """The reachable hosts that have not answered a request for address space."""
 
 
@@ -273,7 +270,7 @@ class LinkReport(TypedDict):
     MTU: int
     Reason: str
     """Why the link does not use a better mode; may be empty."""
-    Codes: NotRequired[list[str]]
+    Codes: list[str]
     """The conditions (`LinkCondition`) that `Reason` describes."""
     Quality: LinkQualityReport | None
     """Measurements of an encrypted link; None for plain VXLAN, and until the link has a path."""
@@ -365,5 +362,5 @@ class Report(FeatureRows):
     Endpoints: list[EndpointReport]
     Links: list[LinkReport]
     Bridge: BridgeReport
-    SlowPaths: NotRequired[list[str]]
+    SlowPaths: list[str]
     """The components (`DNS`, `sleeve`) that run in Python because their C library is unavailable."""

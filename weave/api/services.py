@@ -246,10 +246,9 @@ class ServiceReport(TypedDict):
     """Each as PORT[:TARGET_PORT]/PROTOCOL, such as `80:8080/tcp`, or as FIRST-LAST/PROTOCOL."""
     Of: str
     Check: str
-    CheckHost: NotRequired[str]
-    """Older routers omit this key and the next two."""
-    CheckIntervalSeconds: NotRequired[int]
-    CheckTimeoutSeconds: NotRequired[int]
+    CheckHost: str
+    CheckIntervalSeconds: int
+    CheckTimeoutSeconds: int
     Sticky: bool
     Near: bool
     Backends: list[BackendReport]
@@ -524,9 +523,9 @@ def non_default_service_options(service: ServiceReport) -> list[str]:
         "--publish": ",".join(service.get("Publish", ())),
     }
     values = (
-        ("host", service.get("CheckHost", ""), ""),
-        ("interval", service.get("CheckIntervalSeconds", CHECK_INTERVAL_S), CHECK_INTERVAL_S),
-        ("timeout", service.get("CheckTimeoutSeconds", CHECK_TIMEOUT_S), CHECK_TIMEOUT_S),
+        ("host", service["CheckHost"], ""),
+        ("interval", service["CheckIntervalSeconds"], CHECK_INTERVAL_S),
+        ("timeout", service["CheckTimeoutSeconds"], CHECK_TIMEOUT_S),
     )
     return [
         *(arg for option, text in texts.items() if text for arg in (option, text)),

@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 
 from weave.api.findings import Finding, Qualifier
 
-Severity = Literal["broken", "doubt", "repaired", "note", "ok"]
+Severity = Literal["broken", "doubt", "note", "ok"]
 BROKEN: Final = "broken"
 """Something declared stays dead, a probe or real traffic failed, or a policy is not enforced."""
 WARNING: Final = "doubt"
@@ -278,6 +278,7 @@ FAILURES: Final = {
     "router-exited",
     "router-hung",
     "router-not-running",
+    "router-outdated",
     "runtime-interface-lost",
     "server-gone",
     "server-moved",
@@ -412,6 +413,6 @@ def default_severity(code: str) -> Severity:
 def as_reported(finding: Finding, severity: Severity) -> Finding:
     """Return a finding that a router has reported, with a qualifier if the rules would give it another severity.
 
-    Older routers send no qualifiers, or not even codes, and newer routers have codes that this version does not know.
+    A trace step and the JSON of a finding have no qualifiers, and another version may have other codes and rules.
     """
     return finding.qualified_if(severity_of(finding) != severity, _REPORTED_AS.get(severity, Qualifier.REPORTED_NOTE))

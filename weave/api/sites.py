@@ -90,8 +90,8 @@ class DomainReport(TypedDict):
     Name: str
     LAN: list[str]
     """The subnets that may query the domain."""
-    Upstreams: NotRequired[list[str]]
-    """The DNS servers from which the LAN gets the public records. Older routers omit the key."""
+    Upstreams: list[str]
+    """The DNS servers from which the LAN gets the public records."""
 
 
 class SiteFindingReport(TypedDict):

@@ -12,7 +12,7 @@ from weave.api.severity import BROKEN, OK, WARNING, Severity, severity_of
 
 SYMBOLS: Mapping[Severity, str] = {OK: "ok", WARNING: "?", BROKEN: "BROKEN"}
 DIRECTIONS: Final = "Legs"
-"""The JSON key of a trace's forward and return path, kept for compatibility."""
+"""The JSON key of a trace's forward and return path."""
 STEP_WIDTH = 10
 REPAIRED = "repaired"
 """The name of steps that report a problem that was just repaired."""
@@ -30,7 +30,7 @@ class TraceStepReport(TypedDict):
     Text: str
     """The result as a sentence, followed by the fix if the step is broken."""
     Cause: NotRequired[str]
-    """The first part of `Text`, if the step has a fix. Routers of earlier versions send only `Text`."""
+    """The first part of `Text`, if the step has a fix."""
     Remedy: NotRequired[str]
     Command: NotRequired[str]
     """A command for a root shell of the host that reports the step."""

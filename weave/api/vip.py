@@ -38,8 +38,8 @@ class VipCandidateReport(TypedDict):
     """
     Reason: str
     """The reason why the host is ineligible to own the VIP, or empty."""
-    Code: NotRequired[str]
-    """The stable code of `Reason`, or empty. Older routers do not report it."""
+    Code: str
+    """The stable code of `Reason`, or empty."""
 
 
 class VipReport(TypedDict):
@@ -72,10 +72,10 @@ class DrainReport(TypedDict):
     """The VIPs that the host has released."""
     Warnings: list[str]
     """The VIPs and services that no other host can serve."""
-    Connections: NotRequired[list[OpenConnectionCount]]
-    """The connections that still depend on the drained host. Older routers do not report them."""
+    Connections: list[OpenConnectionCount]
+    """The connections that still depend on the drained host."""
     IncompleteHandovers: NotRequired[list[str]]
-    """A message with a count for each host that has not got all connections. Older routers do not report them."""
+    """A message with a count for each host that has not got all connections. Absent from `GET /drain`."""
 
 
 def parse_owner_policy(preferred: Iterable[str], excluded: Iterable[str]) -> VipOwnerPolicy:
@@ -145,7 +145,7 @@ def _unowned_vip_finding(vip: VipReport) -> Finding:
     """Explain why no host can own a VIP. If all hosts report the same address conflict, give that reason once."""
     summary = f"no host is eligible to own the VIP {vip['Address']}"
     reasons = {host["Reason"] for host in vip["Hosts"]}
-    if len(reasons) == 1 and vip["Hosts"][0].get("Code") == ADDRESS_CONFLICT:
+    if len(reasons) == 1 and vip["Hosts"][0]["Code"] == ADDRESS_CONFLICT:
         remedy = "remove the address from that machine, or choose another address"
         conflict = codes.VIP_FAULT.finding(message=f"{summary}: {reasons.pop()} (address conflict)")
         return replace(conflict, remedy=remedy)

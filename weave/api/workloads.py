@@ -86,8 +86,7 @@ def with_compose_labels(names: Collection[str], labels: Labels) -> Labels:
 def _compose_project_and_service(names: Collection[str], labels: Labels) -> tuple[str, str] | None:
     """Return the Compose project and service of a container, or None.
 
-    Older routers gossip no Compose labels. The project and service of their containers are derived from the DNS names,
-    SERVICE and PROJECT-SERVICE-NUMBER.
+    Without Compose labels, both follow from the DNS names, SERVICE and PROJECT-SERVICE-NUMBER.
     """
     if (labelled := compose_service_of(labels)) is not None:
         return labelled

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 import click
 
 from weave.api.client import Client
-from weave.api.legacy_text import ipam_status_code
 from weave.api.report import IpamReport, Report
 from weave.diagnosis.findings.ipam import ipam_findings
 from weave.diagnosis.status import parse_ipam
@@ -52,7 +51,7 @@ def ipam_not_ready_reason(report: Report) -> str:
 def _describe_ipam_wait(ipam: IpamReport) -> str:
     paxos = ipam["Paxos"]
     if paxos is None:
-        status = "" if ipam_status_code(ipam) in ("ready", "idle") else ipam["Status"]
+        status = "" if ipam["Code"] in ("ready", "idle") else ipam["Status"]
         return next((finding.text for finding in ipam_findings(parse_ipam(ipam))), status)
     if paxos["KnownNodes"] >= paxos["Quorum"]:
         return "the initial hosts are dividing the range"

@@ -67,7 +67,7 @@ def _render_sites(report: SitesReport) -> Iterator[str]:
         yield f"shared: {name} by {', '.join(projects)}"
     for entry in report["Domains"]:
         lan = f", port {LAN_DNS_PORT} answers {', '.join(entry['LAN'])}" if entry["LAN"] else ""
-        upstreams = f", public records from {', '.join(entry['Upstreams'])}" if entry.get("Upstreams") else ""
+        upstreams = f", public records from {', '.join(entry['Upstreams'])}" if entry["Upstreams"] else ""
         yield f"domain: {entry['Name']}{lan}{upstreams}"
     yield from (format_finding(row["Finding"]) for row in report["Findings"])
     yield from (format_finding(finding_to_json(finding)) for finding in listed_site_findings(report))

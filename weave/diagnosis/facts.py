@@ -349,8 +349,8 @@ class ComparedHostSettings:
     """The MACs of the underlay interfaces."""
     nic_macs: tuple[str, ...] = ()
     """The MACs of all NICs. Linux answers ARP for a local address on each of them, even on one without an address."""
-    default_route_ip_versions: frozenset[int] | None = None
-    """The IP versions for which the host has a default route; None if its router is too old to report them."""
+    default_route_ip_versions: frozenset[int] = frozenset()
+    """The IP versions for which the host has a default route."""
 
 
 def interface_forwarding_sysctl(interface: str) -> str:

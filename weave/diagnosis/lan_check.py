@@ -14,7 +14,7 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Qualifier
-from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
+from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.judge.external_clients import (
     broken_return_route_steps,
     find_blocking_steps,
@@ -81,9 +81,7 @@ class LanPathChecker:
         senders = [
             peer
             for peer in self._mesh.core.peers()
-            if peer.reachable
-            and LAN_PROBES_FEATURE in peer.features
-            and peer.nickname not in ({owner} if owner else hosts)
+            if peer.reachable and peer.nickname not in ({owner} if owner else hosts)
         ]  # these would receive their own probes
         for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_self))[:MAX_SENDERS]:
             send = partial(self._probe_from_peer, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC

@@ -1,12 +1,11 @@
 """Collect the observations of plain `weave check`, in which each router checks its own host.
 
 operation  message   keys
-host       request   "v": 2 to ask for structured findings; "s": true to ask only for the findings about settings,
-                     without probes. An older router ignores "s". "p": true to run the workload probes too, and to
-                     get the notes about what was not tested.
-           response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings (see `trace.messages`)
+host       request   "s": true to ask only for the findings about settings, without probes; "p": true to run the
+                     workload probes too, and to get the notes about what was not tested; "v": see `FINDINGS_FORMAT`
+           response  "g": findings; "i", "m", "r": settings (see `trace.messages`)
 container  request   "n": the name of a container that is not on the weave network; "i": instead, the ids of attached
-                     containers. An older router ignores "i".
+                     containers
            response  "g": the findings that say why, and a runtime that does not respond; for "i", those about the ids
 alive      response  none; the response proves that the router is responsive
 """
@@ -24,7 +23,7 @@ from weave.api.findings import Finding
 from weave.api.flows import FlowQuery
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.rpc import CHECKS_FEATURE, Body, PeerMustRestartError, RpcChannel, call_all_hosts
+from weave.controllers.rpc import Body, PeerMustRestartError, RpcChannel, call_all_hosts
 from weave.diagnosis.address_check import FLOWS_S, AddressChecker, Flows
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings
 from weave.diagnosis.findings.absent_containers import absent_container_findings
@@ -43,7 +42,7 @@ from weave.diagnosis.findings.underlay import (
     setting_mismatch_findings,
 )
 from weave.diagnosis.host_check import HostChecker
-from weave.diagnosis.judge.causes import LINK, UNREACHABLE_HOSTS, merge_host_findings, sort_by_severity
+from weave.diagnosis.judge.causes import LINK, UNREACHABLE_HOSTS, sort_by_severity
 from weave.diagnosis.observations import AddressObservations, NetworkObservations
 from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.status import Endpoint, Peer, RouterStatus
@@ -59,6 +58,7 @@ from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.vip_check import probe_virtual_servers
 from weave.errors import WeaveError
 from weave.mesh.service import MeshService
+from weave.mesh.views import PeerView
 from weave.model.names import PeerName
 from weave.system.concurrency import gather
 from weave.wire import Plain, expect_list, expect_str
@@ -72,8 +72,8 @@ SUSPECTS_S = 5.0
 STOP_S = 2.0
 """How long a runtime may still list a container as running after that container has left its networks."""
 MAX_CONTAINER_IDS = 64
-STRUCTURED = 2
-"""The format version in which a finding has separate fields for cause, fix and evidence."""
+FINDINGS_FORMAT = 2
+"""The "v" of a host request. Without it, a 3.1.0 router responds with findings that have no codes."""
 
 
 HostCheck = Callable[[RouterStatus], Awaitable[list[Finding]]]
@@ -84,7 +84,7 @@ class HostCheckResponse(NamedTuple):
     """The findings and settings of another host."""
 
     findings: Sequence[Finding]
-    settings: ComparedHostSettings | None
+    settings: ComparedHostSettings
 
 
 class NetworkChecker:
@@ -135,7 +135,7 @@ class NetworkChecker:
             with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the symptoms are reported without a cause
                 if peer.name == status.peer_name:
                     return await self._host_checker.check_settings(status)
-                body = await self._rpc.call(PeerName(peer.name), {"o": "host", "v": STRUCTURED, "s": True})
+                body = await self._rpc.call(PeerName(peer.name), {"o": "host", "v": FINDINGS_FORMAT, "s": True})
                 return decode_findings(body, peer.nickname)
             return []
 
@@ -186,16 +186,14 @@ class NetworkChecker:
         if ids := expect_list(request.get("i", []), "container ids", max_len=MAX_CONTAINER_IDS):
             findings = self._components.check_only_findings()
             about = [finding for finding in findings if finding.container and finding.container.container_id in ids]
-            return encode_findings(about, structured=True)
+            return encode_findings(about)
         failures = await self._list_runtime_failures(status.nickname)
         unresponsive = [failure for failure in failures if failure.has_code(codes.RUNTIME_UNRESPONSIVE)]
         if unresponsive or not name:
-            return encode_findings(unresponsive, structured=True)
+            return encode_findings(unresponsive)
         containers = await self._inventory.list_containers(includes_stopped=True)
         attached = {endpoint.container_id for endpoint in status.endpoints if endpoint.is_local}
-        return encode_findings(
-            [*absent_container_findings(status.nickname, name, containers, attached, failures)], structured=True
-        )
+        return encode_findings([*absent_container_findings(status.nickname, name, containers, attached, failures)])
 
     async def _list_runtime_failures(self, host: str) -> list[Finding]:
         try:
@@ -272,7 +270,6 @@ class NetworkChecker:
 
         targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
         display_names = unique_peer_display_names({peer.name: peer.nickname for peer in targets})
-        old = sorted(display_names[peer.name] for peer in targets if CHECKS_FEATURE not in peer.features)
         must_restart: list[str] = []
 
         async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:
@@ -287,7 +284,7 @@ class NetworkChecker:
             nursery.start_soon(check_host)
             nursery.start_soon(check_network)
             replies, missing = await call_all_hosts(
-                {display_names[peer.name]: peer.name for peer in targets if CHECKS_FEATURE in peer.features},
+                {display_names[peer.name]: peer.name for peer in targets if not _is_outdated(peer)},
                 query_host,
                 TIMEOUT_S + EXTRA_TIMEOUT_S,
             )
@@ -306,7 +303,7 @@ class NetworkChecker:
             *default_route_findings(status.vip_owners, all_settings),
             *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in unresponsive),
             *(codes.ROUTER_MUST_RESTART.finding(name, host=name) for name in sorted(must_restart)),
-            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in old),
+            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in self._list_outdated_hosts()),
         ]
         checked, unused = [host, *responses], hosts_possibly_off_on_purpose(status)
         return NetworkObservations(
@@ -322,6 +319,12 @@ class NetworkChecker:
             usage=observe_usage(status, self._components.virtual_servers()),
         )
 
+    def _list_outdated_hosts(self) -> list[str]:
+        """Return the older hosts that no handshake has refused: those behind a 3.1.0 router, or in another cluster."""
+        meshes = filter(None, (self._mesh, self._mesh.inter_cluster_mesh))
+        peers = [peer for mesh in meshes for peer in mesh.core.peers() if peer.reachable and _is_outdated(peer)]
+        return sorted(unique_peer_display_names({peer.name: peer.nickname for peer in peers}).values())
+
     async def _query_host(self, peer: PeerName, host: str, *, probes_workloads: bool) -> HostCheckResponse:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""
 
@@ -332,7 +335,7 @@ class NetworkChecker:
         async with trio.open_nursery() as nursery:
             with trio.fail_after(TIMEOUT_S) as scope:
                 nursery.start_soon(extend_deadline)
-                body = await self._rpc.call(peer, {"o": "host", "v": STRUCTURED, "p": probes_workloads})
+                body = await self._rpc.call(peer, {"o": "host", "v": FINDINGS_FORMAT, "p": probes_workloads})
             nursery.cancel_scope.cancel()
         return HostCheckResponse(decode_findings(body, host), decode_host_settings(body))
 
@@ -340,20 +343,18 @@ class NetworkChecker:
         """Respond to another router with the findings of this host."""
         status = self._cached_status()
         if request.get("s") is True:
-            return encode_findings(
-                [*await self._host_checker.check_settings(status), *status.warnings], structured=True
-            )
+            return encode_findings([*await self._host_checker.check_settings(status), *status.warnings])
         probes_workloads = request.get("p") is True
         findings, _ = await self._find_local_problems(status, is_initiator=False, probes_workloads=probes_workloads)
-        structured = request.get("v") == STRUCTURED  # that router merges the findings, and needs the symptoms
         return {
-            **encode_findings(
-                sort_by_severity(findings) if structured else merge_host_findings(findings),
-                structured=structured,
-                with_untested=probes_workloads,
-            ),
+            **encode_findings(sort_by_severity(findings), with_untested=probes_workloads),
             **encode_host_settings(await self._host_checker.read_compared_settings(status)),
         }
+
+
+def _is_outdated(peer: PeerView) -> bool:
+    """Return whether a router is older than 3.1.0. The first release was 3.0.0.dev0."""
+    return peer.version.startswith("3.0.")
 
 
 def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[str]:

@@ -6,9 +6,9 @@ path       request   the keys of a trace request (see `trace.messages`); "v": th
            response  "v", "x": probe results (`encode_probe_results`); "s", "d": DNS steps
 ports      request   "t": destination IP; "w": true to ask for the warnings about its traffic instead
            response  "l": the open ports, each as [protocol, port]; "b": the TCP ports bound to other addresses;
-                     or "s", "d": the warnings. An older router ignores "w".
+                     or "s", "d": the warnings
 ports      request   "t": source IP; "r": [IP, protocol, port] of a flow, to ask for its route instead
-           response  "i": the interface by which the flow leaves. An older router ignores "r".
+           response  "i": the interface by which the flow leaves
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -254,7 +254,7 @@ class PathChecker:
                 self.handle_listening_ports_request(request) if endpoint.is_local else self._rpc.call(peer, request)
             )
             ports = messages.LISTENING_PORTS.decode(response.get("l"), "ports")
-            bound_elsewhere = _ports_to_flows(messages.LISTENING_PORTS.decode(response.get("b", []), "ports"))
+            bound_elsewhere = _ports_to_flows(messages.LISTENING_PORTS.decode(response.get("b"), "ports"))
             if ports or not bound_elsewhere:
                 return ports, []
             warning = codes.LISTENERS_ON_OTHER_ADDRESSES.finding(

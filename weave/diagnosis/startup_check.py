@@ -2,7 +2,7 @@
 
 operation  message   keys
 starting   request   "t": an IP of the container
-           response  "b": true if the container is starting. An older router does not respond.
+           response  "b": true if the container is starting
 """
 
 from collections.abc import Callable, Mapping

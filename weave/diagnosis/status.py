@@ -1,13 +1,12 @@
 """`RouterStatus`: the parts of a router's report that the diagnosis evaluates, parsed once. No I/O.
 
-`weave.api.legacy_text` supplies the codes that an older router's report lacks. The IPs of endpoints and DNS records
-stay strings, because parsing thousands of IPs is slow.
+The IPs of endpoints and DNS records stay strings, because parsing thousands of IPs is slow.
 """
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.api import legacy_text
+from weave.api.check import parse_finding
 from weave.api.findings import Finding
 from weave.api.presence import HostState, state_of
 from weave.api.report import (
@@ -281,7 +280,7 @@ class RouterStatus:
 
 
 def parse_status(report: Report) -> RouterStatus:
-    """Parse the report of a router of any version."""
+    """Parse the report of a router."""
     router, bridge, dns = report["Router"], report["Bridge"], report["DNS"]
     return RouterStatus(
         peer_name=router["Name"],
@@ -289,9 +288,9 @@ def parse_status(report: Report) -> RouterStatus:
         bridge=Bridge(bridge["Name"], bridge["MTU"], [*map(ip_interface, bridge["Addresses"])]),
         control_port=router["Port"],
         is_ready=report["Ready"],
-        is_isolated=router.get("Isolated", False),
+        is_isolated=router["Isolated"],
         drained_hosts=report.get("Drained", ()),
-        warnings=legacy_text.router_warnings(report),
+        warnings=[*map(parse_finding, router["Findings"])],
         peers=[_parse_peer(row, router["Name"]) for row in router["Peers"]],
         revoked_peers=report.get("Revoked", ()),
         connections=[*map(_parse_connection, router["Connections"])],
@@ -335,7 +334,7 @@ def parse_endpoint(row: EndpointReport) -> Endpoint:
 def parse_ipam(ipam: IpamReport) -> IpamStatus:
     """Parse the IPAM section of a report."""
     return IpamStatus(
-        status_code=legacy_text.ipam_status_code(ipam),
+        status_code=ipam["Code"],
         message=ipam["Status"],
         range=ip_network(ipam["Range"], strict=False),
         default_subnet=ipam["DefaultSubnet"],
@@ -345,10 +344,10 @@ def parse_ipam(ipam: IpamReport) -> IpamStatus:
             RangeOwner(row["Peer"], row["Nickname"] or row["Peer"], row["IPs"], row["Reachable"])
             for row in ipam["Owners"]
         ],
-        pending_request_subnets=legacy_text.pending_allocation_subnets(ipam),
+        pending_request_subnets=ipam["PendingSubnets"],
         pending_claim_count=len(ipam["PendingClaims"]),
         conflict_messages=ipam["Conflicts"],
-        hosts_yet_to_reply=ipam.get("AwaitedPeers", ()),
+        hosts_yet_to_reply=ipam["AwaitedPeers"],
     )
 
 
@@ -364,13 +363,14 @@ def _parse_peer(row: PeerReport, local_name: str) -> Peer:
 
 
 def _parse_connection(row: ConnectionReport) -> MeshConnection:
+    failure = row.get("Failure")
     return MeshConnection(
         row["Address"],
         parse_host_ip(row["Address"]),
         row["NickName"] or "",
         row["Outbound"],
         row["State"],
-        legacy_text.parse_connection_failure(row),
+        None if failure is None else ConnectionFailure(failure["Cause"], failure["Code"], failure["Remedy"]),
         str(row["Attrs"].get("peer", "")),
     )
 
@@ -385,7 +385,7 @@ def _parse_link(row: LinkReport) -> PeerLink:
         row["Address"],
         row["MTU"],
         row["Reason"],
-        legacy_text.link_reason_codes(row),
+        row["Codes"],
         None if quality is None else quality["RTTms"],
         None if quality is None else quality["LossPercent"],
     )

@@ -164,7 +164,7 @@ def _down_since_by_host(report: Report, now: float) -> dict[str, int]:
         for owner in ipam["Owners"]
     }
     nicknames |= {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
-    seconds = report["Router"].get("SecondsUnreachable", {})
+    seconds = report["Router"]["SecondsUnreachable"]
     return {nicknames[peer] or peer: round(now - seconds[peer]) for peer in seconds if peer in nicknames}
 
 

@@ -17,7 +17,7 @@ from tests.programs import PROJECT
 from tests.unit.diagnosis.builders import check_report, finding, step
 from tests.unit.features.notify.router import FakeNotifyLoader
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
-from weave.api.check import CheckReport, PathCheckReport, ProbeResultReport
+from weave.api.check import CheckReport, PathCheckReport, ProbeResultReport, finding_to_json
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.control import (
     AttachSpec,
@@ -36,7 +36,7 @@ from weave.api.policy_change import PolicyChange, PolicyChangeReport
 from weave.api.report import EndpointReport, Report
 from weave.api.revocation import RevocationReport
 from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.services import ServiceReport, ServiceSpec
+from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport, ServiceSpec
 from weave.api.severity import Severity
 from weave.api.sites import NO_SITES, PROVIDER_URL, ProxyReport, SitesReport
 from weave.api.trace import TraceReport, step_to_json
@@ -47,7 +47,7 @@ from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
 from weave.controllers.report_rows import EndpointHistory
 from weave.diagnosis.judge.verdict import build_report
-from weave.diagnosis.observations import ConnectionObservations, IngressProbe, SiteObservations
+from weave.diagnosis.observations import ConnectionObservations, IngressProbe, NetworkObservations, SiteObservations
 from weave.diagnosis.recording import observations_to_json
 from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.invitations import InvitationStore
@@ -61,6 +61,12 @@ FEATURE_ROUTES = {
     path.parent.name: import_module(".".join(path.relative_to(PROJECT).with_suffix("").parts)).api_operations
     for path in sorted(PROJECT.glob("weave/features/**/routes.py"))
 }
+
+
+def add_warning(reported: Report, warning: Finding) -> None:
+    """Add a warning of the router to a report."""
+    reported["Router"]["Warnings"].append(warning.text)
+    reported["Router"]["Findings"].append(finding_to_json(warning))
 
 
 def report(**changes: object) -> Report:
@@ -121,6 +127,9 @@ SERVICE: ServiceReport = {
     "Ports": ["80:8080/tcp"],
     "Of": "db",
     "Check": "none",
+    "CheckHost": "",
+    "CheckIntervalSeconds": CHECK_INTERVAL_S,
+    "CheckTimeoutSeconds": CHECK_TIMEOUT_S,
     "Sticky": False,
     "Near": False,
     "Conflicts": [],
@@ -153,6 +162,9 @@ class FakeServices:
             "Ports": [str(port) for port in spec.ports],
             "Of": spec.selector,
             "Check": str(spec.health_check),
+            "CheckHost": spec.health_check.host,
+            "CheckIntervalSeconds": spec.health_check.interval_s,
+            "CheckTimeoutSeconds": spec.health_check.timeout_s,
             "Sticky": spec.is_sticky,
             "Near": spec.prefers_local_backends,
             "Backends": [],
@@ -617,6 +629,8 @@ class FakeControl:
         if record and source and destination:
             observed = ConnectionObservations(source, destination, "h1", findings=findings)
             result["Observations"] = observations_to_json(observed)
+        elif record:
+            result["Observations"] = observations_to_json(NetworkObservations(findings, result["Hosts"]))
         return result
 
     async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
@@ -830,6 +844,8 @@ FLOWS: list[FlowReport] = [
         "Host": "h1",
     },
 ]
+UNREACHABLE = {"Reachable": False, "State": "unreachable", "CarriesTraffic": False}
+"""The keys of a peer whose host is down."""
 REPORT: Report = {
     "Ready": True,
     "Version": "3.0.0",
@@ -847,12 +863,14 @@ REPORT: Report = {
         "TrustedSubnets": [],
         "TerminationCount": 3,
         "ConnLimit": 30,
+        "MetricsAddress": "",
         "Connections": [
             {
                 "Address": "10.0.0.10:6783",
                 "Outbound": True,
                 "State": "failed",
                 "Info": "connection refused, retry in 3 s",
+                "Failure": {"Code": "refused", "Cause": "connection refused", "Remedy": ""},
                 "Name": None,
                 "NickName": None,
                 "Attrs": {},
@@ -862,18 +880,23 @@ REPORT: Report = {
                 "Outbound": True,
                 "State": "established",
                 "Info": "",
+                "Reason": "",
                 "Name": YOU,
                 "NickName": "h2",
                 "Attrs": {"mtu": 1450, "encrypted": True, "mode": "vxlan", "name": "x"},
             },
         ],
+        "ClusterConnections": [],
         "Peers": [
             {
                 "Name": YOU,
                 "NickName": "h2",
                 "UID": 2,
                 "Version": 4,
+                "Release": "3.1.0",
                 "Reachable": True,
+                "State": "up",
+                "CarriesTraffic": True,
                 "Connections": [
                     {"Name": ME, "NickName": "h1", "Address": "10.0.0.1:40000", "Outbound": False, "Established": True}
                 ],
@@ -883,19 +906,26 @@ REPORT: Report = {
                 "NickName": "h1",
                 "UID": 1,
                 "Version": 9,
+                "Release": "3.1.0",
                 "Reachable": True,
+                "State": "up",
+                "CarriesTraffic": True,
                 "Connections": [
                     {"Name": YOU, "NickName": "h2", "Address": "10.0.0.9:6783", "Outbound": True, "Established": True}
                 ],
             },
         ],
+        "Isolated": False,
+        "SecondsUnreachable": {},
         "UnicastRoutes": [{"Dest": YOU, "Via": YOU}],
         "BroadcastRoutes": [{"Source": ME, "Via": [YOU]}],
         "Refused": {"bad signature": 2},
         "Warnings": [],
+        "Findings": [],
     },
     "IPAM": {
         "Status": "ready",
+        "Code": "ready",
         "Range": "10.32.0.0/12",
         "RangeNumIPs": 1048576,
         "ActiveIPs": 2,
@@ -910,8 +940,10 @@ REPORT: Report = {
             {"Peer": ME, "Nickname": "h1", "IPs": 524288, "Percent": 50.0, "Active": 2, "Reachable": True},
         ],
         "PendingAllocates": [],
+        "PendingSubnets": [],
         "PendingClaims": [],
         "Conflicts": [],
+        "AwaitedPeers": [],
     },
     "IPAM6": None,
     "DNS": {
@@ -977,6 +1009,7 @@ REPORT: Report = {
             "Address": "10.0.0.9",
             "MTU": 1450,
             "Reason": "",
+            "Codes": [],
             "Quality": None,
         }
     ],
@@ -998,6 +1031,7 @@ REPORT: Report = {
         "MTUReason": "",
         "Addresses": ["10.32.0.1/12"],
     },
+    "SlowPaths": [],
     "Services": [],
     "Outside": [],
     "Egress": [],

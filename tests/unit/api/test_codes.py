@@ -1,4 +1,4 @@
-"""The catalogue of findings agrees with its callers, with the documentation and with older routers."""
+"""The catalogue of findings agrees with its callers and with the documentation."""
 
 import ast
 import re
@@ -11,7 +11,6 @@ import pytest
 from tests.lab.observability import remedies
 from weave.api import codes
 from weave.api.findings import Finding, FindingType, Qualifier
-from weave.api.legacy_text import parse_legacy_finding
 from weave.api.severity import FAILURES, NOTES, PASSES, RULES, default_severity
 from weave.config.options import argparse_actions_by_option
 
@@ -83,15 +82,6 @@ def test_an_advised_router_option_exists_and_is_named_in_the_remedy() -> None:
 
 def test_no_finding_advises_running_the_check() -> None:
     assert [known.code for known in TYPES.values() if "weave check" in templates(known)] == []
-
-
-@pytest.mark.parametrize(
-    "finding_type",
-    [codes.POLICY_DENIES, codes.TRACE_HOST_UNREACHABLE, codes.FIREWALL_MAY_DROP, codes.FIREWALL_DROPS_SOURCE],
-    ids=lambda finding_type: finding_type.code,
-)
-def test_older_routers_still_get_the_text_that_they_compare(finding_type: FindingType) -> None:
-    assert parse_legacy_finding("broken", finding_type.subject, finding_type.cause).code == finding_type.code
 
 
 def test_each_command_is_run_in_a_lab_or_has_a_reason_why_not() -> None:

@@ -4,8 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.unit.api.fake import ME, YOU, report
+from tests.unit.api.fake import ME, UNREACHABLE, YOU, add_warning, report
 from tests.unit.api.reports import GOLDEN, OVERVIEW
+from weave.api.findings import Finding
 from weave.api.report import Report
 from weave.api.text.ids import short_id
 from weave.api.text.status import PARTS, render_overview, render_status_page
@@ -50,9 +51,7 @@ def test_order_of_the_report_does_not_show(name: str) -> None:
 
 def test_peers_without_connections() -> None:
     one = report()
-    one["Router"]["Peers"] = [
-        {"Name": ME, "NickName": "h1", "UID": 1, "Version": 1, "Reachable": False, "Connections": []}
-    ]
+    one["Router"]["Peers"] = [{**one["Router"]["Peers"][1], **UNREACHABLE, "Connections": []}]
     one["Router"]["Connections"] = []
     assert render_status_page(one, "peers") == f"{ME}(h1) - unreachable!\n"
     assert "    Connections: 0\n          Peers: 1\n" in render_overview(one)
@@ -80,7 +79,7 @@ def change_encryption(one: Report) -> None:
 
 
 def change_warnings(one: Report) -> None:
-    one["Router"]["Warnings"] = ["clock is late; look at it"]
+    add_warning(one, Finding("clock-late", "router", "clock is late", "look at it"))
 
 
 def change_states(one: Report) -> None:
@@ -90,14 +89,14 @@ def change_states(one: Report) -> None:
 
 def change_ipam(one: Report) -> None:
     assert one["IPAM"] is not None
-    one["IPAM"]["Status"] = "awaiting consensus (quorum: 2, known: 1)"
+    one["IPAM"].update(Status="awaiting consensus (quorum: 2, known: 1)", Code="awaiting-consensus")
 
 
 @pytest.mark.parametrize(
     ("change", "line"),
     [
         (change_encryption, "     Encryption: disabled (no password: everyone who can connect may join)\n"),
-        (change_warnings, "\n        WARNING: clock is late; look at it\n"),
+        (change_warnings, "\n        WARNING: clock is late; look at it [clock-late]\n"),
         (change_states, "    Connections: 2 (1 waiting, 1 odd)\n"),
         (change_ipam, "         Status: awaiting consensus (quorum: 2, known: 1)\n"),
     ],
@@ -123,20 +122,28 @@ def test_ipam_shows_pending_requests_and_conflicts() -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "has_vote", "line"),
+    ("code", "status", "has_vote", "line"),
     [
-        ("idle", True, ["status: idle (quorum: 2, known: 1)"]),
-        ("idle", False, ["status: idle"]),
-        ("awaiting consensus (quorum: 2, known: 1)", True, ["status: awaiting consensus (quorum: 2, known: 1)"]),
-        ("ready", False, []),
-        ("conflict: h2 runs another ring", False, ["status: conflict: h2 runs another ring"]),
+        ("idle", "idle", True, ["status: idle (quorum: 2, known: 1)"]),
+        ("idle", "idle", False, ["status: idle"]),
+        (
+            "awaiting-consensus",
+            "awaiting consensus (quorum: 2, known: 1)",
+            True,
+            ["status: awaiting consensus (quorum: 2, known: 1)"],
+        ),
+        ("ready", "ready", False, []),
+        ("conflict", "conflict: h2 runs another ring", False, ["status: conflict: h2 runs another ring"]),
     ],
 )
-def test_ipam_shows_what_an_uninitialised_ring_waits_for(status: str, has_vote: bool, line: list[str]) -> None:
+def test_ipam_shows_what_an_uninitialised_ring_waits_for(
+    code: str, status: str, has_vote: bool, line: list[str]
+) -> None:
     """`weave prime` points here."""
     one = report()
     assert one["IPAM"] is not None
     one["IPAM"].update(
+        Code=code,
         Status=status,
         Owners=[],
         Paxos={"Elector": True, "KnownNodes": 1, "Quorum": 2, "Expected": 3} if has_vote else None,

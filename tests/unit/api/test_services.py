@@ -3,6 +3,8 @@
 import pytest
 
 from weave.api.services import (
+    CHECK_INTERVAL_S,
+    CHECK_TIMEOUT_S,
     HealthCheck,
     ServicePort,
     ServiceReport,
@@ -160,6 +162,9 @@ def test_the_table_shows_the_state_of_backends() -> None:
         "Ports": ["80:8080/tcp"],
         "Of": "web",
         "Check": "tcp:8080",
+        "CheckHost": "",
+        "CheckIntervalSeconds": CHECK_INTERVAL_S,
+        "CheckTimeoutSeconds": CHECK_TIMEOUT_S,
         "Sticky": True,
         "Near": False,
         "Conflicts": ["10.40.0.3"],
@@ -198,6 +203,9 @@ def test_the_table_shows_the_owner_of_an_external_ip_and_ineligible_hosts() -> N
         "Ports": ["80/tcp"],
         "Of": "web",
         "Check": "tcp:80",
+        "CheckHost": "",
+        "CheckIntervalSeconds": CHECK_INTERVAL_S,
+        "CheckTimeoutSeconds": CHECK_TIMEOUT_S,
         "Sticky": False,
         "Near": False,
         "Conflicts": [],

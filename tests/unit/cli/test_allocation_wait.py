@@ -12,11 +12,13 @@ from weave.cli import allocation_wait
 from weave.errors import LocalError
 from weave.ipam.status import SYNCING
 
+CODES = {"ready": "ready", "awaiting consensus": "awaiting-consensus", SYNCING: "syncing"}
+
 
 def waits(status: str, known: int | None) -> Report:
     one = deepcopy(report())
     assert one["IPAM"] is not None
-    one["IPAM"]["Status"] = status
+    one["IPAM"].update(Status=status, Code=CODES.get(status, "waiting"))
     one["IPAM"]["Paxos"] = None if known is None else PaxosReport(Elector=True, KnownNodes=known, Quorum=2, Expected=3)
     return one
 
@@ -39,7 +41,7 @@ def test_the_reason_follows_from_the_report(status: str, known: int | None, reas
 def test_a_full_subnet_is_named() -> None:
     full = waits("waiting for IP(s) to become available", None)
     assert full["IPAM"] is not None
-    full["IPAM"]["PendingAllocates"] = ["c9"]
+    full["IPAM"]["PendingSubnets"] = ["10.32.0.0/12"]
     full["IPAM"]["Owners"] = [owner for owner in full["IPAM"]["Owners"] if owner["Reachable"]]
     assert allocation_wait.ipam_not_ready_reason(full).startswith(
         "10.32.0.0/12 is full: 1 container is waiting for an address;"
@@ -83,6 +85,6 @@ def test_a_quick_or_failing_request_is_not_explained(capsys: pytest.CaptureFixtu
 def test_a_subnet_is_not_called_full_while_a_space_request_is_unanswered() -> None:
     waiting = waits("waiting for IP(s) to become available", None)
     assert waiting["IPAM"] is not None
-    waiting["IPAM"]["PendingAllocates"], waiting["IPAM"]["AwaitedPeers"] = ["c9"], ["h2"]
+    waiting["IPAM"]["PendingSubnets"], waiting["IPAM"]["AwaitedPeers"] = ["10.32.0.0/12"], ["h2"]
     waiting["IPAM"]["Owners"] = [owner for owner in waiting["IPAM"]["Owners"] if owner["Reachable"]]
     assert allocation_wait.ipam_not_ready_reason(waiting).startswith("this host has requested address space from h2")

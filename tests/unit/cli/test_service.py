@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
+from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S
 from weave.cli.tables import Terminal
 
 
@@ -19,6 +20,9 @@ def test_a_service_is_added_listed_and_removed(router: FakeControl, run: Run) ->
         "Ports": ["80:8080/tcp", "53/udp"],
         "Of": "web",
         "Check": "http:8080/health",
+        "CheckHost": "",
+        "CheckIntervalSeconds": CHECK_INTERVAL_S,
+        "CheckTimeoutSeconds": CHECK_TIMEOUT_S,
         "Sticky": False,
         "Near": True,
         "Backends": [],

@@ -35,9 +35,9 @@ from weave.api.report import Report
 from weave.api.trace import TraceReport
 from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, ComponentRegistry
-from weave.controllers.rpc import CHECKS_FEATURE, INGRESS_PROBES_FEATURE, LAN_PROBES_FEATURE, MAX_BYTES
+from weave.controllers.rpc import MAX_BYTES
 from weave.diagnosis import facts
-from weave.diagnosis.facts import BridgePort, ListeningSocket, ProbeBurstResult, RouteLookup
+from weave.diagnosis.facts import BridgePort, ComparedHostSettings, ListeningSocket, ProbeBurstResult, RouteLookup
 from weave.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
 from weave.diagnosis.findings.packets import ANSWERED, ANSWERS
 from weave.diagnosis.findings.site_responses import HttpResponse
@@ -45,6 +45,7 @@ from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, 
 from weave.diagnosis.kubernetes import api_reader
 from weave.diagnosis.results import HopPacketCounts
 from weave.diagnosis.service import DiagnosisService
+from weave.diagnosis.trace.messages import encode_findings, encode_host_settings
 from weave.features.flows.probes import ProbeLog
 from weave.features.traffic.services import findings as services
 from weave.model.addresses import IPAddress, ip_address, ip_interface, ip_network
@@ -80,6 +81,8 @@ class Host(NamedTuple):
     container_mac: str
 
 
+NO_FINDINGS = {**encode_findings([]), **encode_host_settings(ComparedHostSettings(6784, "weave.local."))}
+"""A healthy host's response to a host request."""
 H1 = Host(ME, "h1", "10.0.0.1", "10.32.0.1", "c1", "10.32.0.9", "02:00:00:00:00:01")
 H2 = Host(YOU, "h2", "10.0.0.9", "10.40.0.2", "c2", "10.40.0.1", "02:00:00:00:00:02")
 
@@ -366,7 +369,6 @@ COLLECTORS: Mapping[str, Any] = {
     "find_route_of_flow": lambda destination, _protocol, _port: _find_route(destination),
     "find_routes": lambda addresses: {address: _find_route(address) for address in addresses},
     "has_accepted_connection": False,
-    "has_outdated_table": False,
     "read_dns_denied_ips": (),
     "has_policy_admission_table": lambda: bool(read("npc_responses")),
     "host_nftables": lambda: SimpleNamespace(sum_rule_packet_counters=partial(read, "source_guard_drop_count")),
@@ -436,7 +438,6 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "attached_at_by_mac": {},
     "component": Component(name="none"),
     "edit_report": lambda _report: None,
-    "features": (CHECKS_FEATURE, INGRESS_PROBES_FEATURE, LAN_PROBES_FEATURE),
     "flows": (),
     "foreign_interfaces": (),
     "further_interfaces": (),
@@ -488,6 +489,8 @@ def _parse_options(options: tuple[str, ...], is_in_pod: bool) -> Any:
 class _Router:
     """The diagnosis of one host, and the mesh as that diagnosis sees it."""
 
+    inter_cluster_mesh = None
+
     joined_cluster_peers = ()
 
     def __init__(self, place: Place, routers: Mapping[str, _Router]) -> None:
@@ -537,14 +540,12 @@ class _Router:
 
     def peers(self) -> Iterable[Any]:
         for row in self._report["Router"]["Peers"]:
-            router = self._routers.get(row["Name"])
-            features = () if router is None else router.place.readings["features"]
             yield SimpleNamespace(
                 name=row["Name"],
                 nickname=row["NickName"],
                 reachable=row["Reachable"],
-                is_self=router is self,
-                features=features,
+                is_self=row["Name"] == self.place.host.peer,
+                version=row["Release"],
             )
 
     def is_reachable(self, name: str) -> bool:
@@ -552,6 +553,8 @@ class _Router:
 
     def send(self, peer: str, kind: str, payload: bytes) -> None:
         """Deliver a message. The receiver's `rpc_responses` replace its handlers: a body, a function, or None."""
+        if peer not in self._routers:  # only the report has this peer
+            return
         receiver, body = self._routers[peer], unpack(payload, max_bytes=MAX_BYTES)
         responses, operation = receiver.place.readings["rpc_responses"], body.get("o", kind)
         if "q" not in body or operation not in responses:

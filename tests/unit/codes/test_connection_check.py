@@ -49,11 +49,13 @@ from tests.unit.codes.simulated_hosts import (
 from tests.unit.diagnosis import test_mesh, test_trace_steps
 from tests.unit.diagnosis.lan_client import chain
 from weave.api.check import HopKind
+from weave.api.findings import Finding
 from weave.api.report import Report
 from weave.api.severity import BROKEN, OK, WARNING
 from weave.diagnosis.facts import RouteLookup
 from weave.diagnosis.findings.names import ResolvConf, ResolverFiles
 from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.trace.messages import encode_probe_results, encode_steps
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
 from weave.model.runtime_containers import PublishedPort
@@ -276,7 +278,14 @@ OTHER_ROUTER = [
         "cause-unknown",
         BROKEN,
         "c2 c1 80",
-        h2(rpc_responses={"path": {"v": [], "s": [["packets", "doubt", "cannot send packets"]]}}),
+        h2(
+            rpc_responses={
+                "path": {
+                    **encode_probe_results([]),
+                    **encode_steps([Finding("of-a-newer-router", "packets", "cannot send packets")]),
+                }
+            }
+        ),
     ),
     case("trace-response-invalid", WARNING, TO_C2, h2(rpc_responses={"trace": {"s": "newer"}})),
     case("trace-failed", WARNING, TO_C2, h2(next_hop=EnvironmentFailure("cannot list the neighbours"))),

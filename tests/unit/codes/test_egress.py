@@ -25,7 +25,6 @@ from tests.unit.codes.simulated_hosts import (
 )
 from weave.api.check import CheckReport, HopKind
 from weave.api.severity import BROKEN, OK, WARNING, Severity
-from weave.controllers.rpc import CHECKS_FEATURE, EGRESS_PROBES_FEATURE
 from weave.diagnosis.facts import RouteLookup
 from weave.model.addresses import ip_address
 from weave.nft.egress_probes import DESTINATIONS
@@ -37,7 +36,7 @@ NO_PROBES = c1(open_probes=AssertionError("no probe may be sent"))
 
 
 def check(*changes: Change) -> CheckReport:
-    silent = everywhere(probe_outcomes={"tcp": ""}, features=(CHECKS_FEATURE, EGRESS_PROBES_FEATURE))
+    silent = everywhere(probe_outcomes={"tcp": ""})
     return run_check("", silent, egress_ip("h2"), *changes)
 
 
@@ -59,11 +58,9 @@ def test_a_probe_with_the_source_of_its_rule_passes(changes: Sequence[Change]) -
         case("egress-wrong-source", BROKEN, VIA, h1(read_snat_source=ip_address(H1.underlay_ip))),
         case("egress-gateway-down", BROKEN, egress_ip("", "100::1", Via="h3")),
         case("egress-not-tested", OK, NO_PROBES, npc(kernel={"egress": DENIAL})),
-        case("egress-not-tested", OK, NO_PROBES, h2(features=(CHECKS_FEATURE,))),
         case("egress-not-tested", WARNING, NO_PROBES, c1(routes=NO_ROUTE)),
         case("egress-not-tested", WARNING, NO_PROBES, c1(routes={DESTINATIONS[4]: RouteLookup("tun0")})),
         case("egress-not-tested", WARNING, everywhere(probe_outcomes={})),
-        case("egress-not-tested", OK, NO_PROBES, h2(has_outdated_table=True)),
         case("egress-not-tested", WARNING, h2(read_ruleset=iptables("FORWARD", "-d 192.0.2.128/25 -j DROP"))),
         case("address-timed-out", WARNING, NO_PROBES, h2(rpc_responses={"uplink": None})),
         case("firewall-drops-routed", WARNING, SNAT, h2(read_ruleset=iptables("FORWARD", "-d 10.32.0.9/32 -j DROP"))),

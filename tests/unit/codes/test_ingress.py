@@ -7,7 +7,20 @@ from typing import Any
 import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
-from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, everywhere, h1, h2, iptables, npc, run_check, service
+from tests.unit.codes.simulated_hosts import (
+    H1,
+    H2,
+    NO_FINDINGS,
+    Change,
+    c1,
+    everywhere,
+    h1,
+    h2,
+    iptables,
+    npc,
+    run_check,
+    service,
+)
 from tests.unit.diagnosis.test_runtime_bridges import ON_BRIDGE, VIA_BRIDGE
 from weave.api import codes
 from weave.api.check import CheckReport, HopKind
@@ -15,7 +28,7 @@ from weave.api.services import ServicePort
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.controllers.component import CheckInputs, Component
-from weave.controllers.rpc import CHECKS_FEATURE, MAX_BYTES
+from weave.controllers.rpc import MAX_BYTES
 from weave.diagnosis.findings.host import EXTERNAL
 from weave.diagnosis.findings.packets import REFUSED
 from weave.diagnosis.findings.site_responses import HttpResponse
@@ -98,7 +111,7 @@ def fail_head(site: Change, *addresses: str) -> Change:
 
 
 def check(*changes: Change) -> CheckReport:
-    return run_check("", *changes, h2(rpc_responses={"host": {"g": []}}))
+    return run_check("", h2(rpc_responses={"host": NO_FINDINGS}), *changes)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +150,7 @@ def check(*changes: Change) -> CheckReport:
         ),
         case("ingress-not-tested", OK, "UDP", ports(53, protocol="udp"), h1(probe_outcomes={"udp": ""})),
         case("ingress-not-tested", OK, "2000-2009/tcp", ports(*range(2000, 2010)), CLOSED),
-        case("ingress-not-tested", OK, "older", service(Publish=["h2"]), h2(features=(CHECKS_FEATURE,))),
+        case("ingress-not-tested", OK, "did not respond", service(Publish=["h2"]), h2(rpc_responses={"alive": None})),
         case("ingress-not-tested", OK, "rule", proxy({80: NOT_FOUND}, site=replace(SITE, is_root_routed=False))),
         case("site-port-closed", WARNING, "port 80,", proxy({8080: DASHBOARD})),
         case(

@@ -12,6 +12,7 @@ from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.network_readings import INGRESS_DENIED, MAC, OTHER_MAC, container, link, runtime
 from tests.unit.codes.simulated_hosts import (
     H2,
+    NO_FINDINGS,
     UPSTREAM,
     VETH,
     Change,
@@ -38,8 +39,8 @@ from weave.diagnosis.facts import ArpReplies, DiskFacts, ProcessFacts, RouteLook
 from weave.diagnosis.vip_check import MAX_ADDRESSES
 from weave.dns.rtypes import AAAA
 from weave.errors import EnvironmentFailure
-from weave.mesh.handshake.reasons import RefusalReason
 from weave.model.addresses import ip_address
+from weave.model.connection_failures import ConnectionFailure
 from weave.model.runtime_containers import PublishedPort
 from weave.net.host.bridges import HostBridges
 from weave.netlink.replies import NetworkDevice
@@ -58,9 +59,9 @@ def ipam(**changes: object) -> Change:
     return h1(edit_report=test_mesh.ipam(**changes))
 
 
-def dialling(error: str) -> Change:
-    """Return a connection of h1 to a third address, with the error that an older router reports."""
-    row = test_mesh.failure("10.0.0.3:6783", f"{error}; retry in 7 s")
+def dialling(error: ConnectionFailure) -> Change:
+    """Return a failing connection of h1 to a third address."""
+    row = test_mesh.failure("10.0.0.3:6783", error)
     return h1(edit_report=lambda report: report["Router"]["Connections"].append(row))
 
 
@@ -73,6 +74,11 @@ def third_host(state: str, **router: Any) -> Change:
         report["Router"].update(router)
 
     return h1(edit_report=edit)
+
+
+def downgrade_h2(report: Report) -> None:
+    [h2_row] = [peer for peer in report["Router"]["Peers"] if peer["NickName"] == "h2"]
+    h2_row["Release"] = "3.0.0"
 
 
 def rebuild_h2(report: Report) -> None:
@@ -137,7 +143,7 @@ HOST = [
 ]
 MESH = [
     case("router-starting", WARNING, h2(report_rows={"Ready": False})),
-    case("router-outdated", WARNING, h2(features=())),
+    case("router-outdated", BROKEN, h1(edit_report=downgrade_h2)),
     case("router-must-restart", WARNING, h2(rpc_responses={"host": refuse_until_restart})),
     case("mesh-isolated", BROKEN, h1(edit_report=test_mesh.alone)),
     case("lan-unreachable", BROKEN, third_host("unreachable", Isolated=True)),
@@ -149,11 +155,11 @@ MESH = [
     case("nickname-duplicate", WARNING, h1(edit_report=test_mesh.same_names)),
     case("range-owner-unreachable", WARNING, h1(edit_report=test_mesh.forgotten)),
     case("range-owner-revoked", WARNING, h1(edit_report=test_mesh.revoked_owner)),
-    case("peer-refuses-connection", WARNING, dialling("connection refused")),
-    case("peer-no-route", WARNING, dialling("no route to host")),
-    case("peer-connect-timeout", WARNING, dialling("no answer")),
-    case("peer-connection-dead", WARNING, dialling("the peer has not answered for 8 s")),
-    case("peer-connection-failed", WARNING, dialling(RefusalReason.WRONG_PASSWORD.message)),
+    case("peer-refuses-connection", WARNING, dialling(test_mesh.REFUSED)),
+    case("peer-no-route", WARNING, dialling(test_mesh.NO_ROUTE)),
+    case("peer-connect-timeout", WARNING, dialling(test_mesh.NO_ANSWER)),
+    case("peer-connection-dead", WARNING, dialling(test_mesh.DEAD)),
+    case("peer-connection-failed", WARNING, dialling(test_mesh.WRONG_PASSWORD)),
 ]
 LINKS = [
     case("link-down", BROKEN, link(Mode="none", Reason="no tunnel is left")),
@@ -187,10 +193,14 @@ LINKS = [
 IPAM = [
     case("ipam-conflict", BROKEN, ipam(Conflicts=["h3 runs another ring; run `weave reset` there"])),
     case("ipam-owners-unreachable", BROKEN, h1(edit_report=test_mesh.dead_owner)),
-    case("ipam-request-unanswered", WARNING, ipam(PendingAllocates=["c9"], AwaitedPeers=["h2"])),
+    case(
+        "ipam-request-unanswered",
+        WARNING,
+        ipam(PendingAllocates=["c9"], PendingSubnets=["10.32.0.0/12"], AwaitedPeers=["h2"]),
+    ),
     case("ipam-subnet-full", BROKEN, ipam(PendingAllocates=["c9"], PendingSubnets=["10.33.0.0/30"])),
     case("ipam-awaiting-network", BROKEN, ipam(Code="awaiting-network", Owners=[])),
-    case("ipam-only-observers", BROKEN, ipam(Status="priming", Owners=[])),
+    case("ipam-only-observers", BROKEN, ipam(Code="awaiting-consensus", Owners=[])),
     case("ipam-no-quorum", BROKEN, ipam(Code="awaiting-consensus", Owners=[], Paxos={"KnownNodes": 2, "Quorum": 3})),
 ]
 CONTAINERS = [
@@ -305,7 +315,7 @@ SERVICES = [
 )
 def test_a_fault_is_reported_and_replayed(code: str, verdict: Severity, changes: Sequence[Change]) -> None:
     if not any({"h2", "c2"}.intersection(change.places) for change in changes):
-        changes = [*changes, h2(rpc_responses={"host": {"g": []}})]  # no findings; this halves the CPU time
+        changes = [*changes, h2(rpc_responses={"host": NO_FINDINGS})]  # no findings; this halves the CPU time
     assert_checked(code, verdict, run_check("", *changes))
 
 

@@ -5,7 +5,19 @@ from collections.abc import Sequence
 import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
-from tests.unit.codes.simulated_hosts import H1, H2, Change, c2, everywhere, h1, h2, listener, npc, run_check
+from tests.unit.codes.simulated_hosts import (
+    H1,
+    H2,
+    NO_FINDINGS,
+    Change,
+    c2,
+    everywhere,
+    h1,
+    h2,
+    listener,
+    npc,
+    run_check,
+)
 from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.severity import BROKEN, OK, WARNING, Severity
@@ -33,7 +45,7 @@ def site(*states: str, proxies: Sequence[str] = (H1.container_ip,)) -> Change:
 
 
 def check(*changes: Change) -> CheckReport:
-    return run_check("", *changes, h2(rpc_responses={"host": {"g": []}}))
+    return run_check("", *changes, h2(rpc_responses={"host": NO_FINDINGS}))
 
 
 @pytest.mark.parametrize(

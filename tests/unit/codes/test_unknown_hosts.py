@@ -17,6 +17,7 @@ from weave.controllers.component import CheckInputs, Component
 from weave.diagnosis.findings.packets import REFUSED
 from weave.diagnosis.judge.verdict import judge
 from weave.diagnosis.observations import NetworkObservations, SiteObservations
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 PROXY_MISSING = codes.SITE_PROXY_MISSING.finding("h1", workload="shop/traefik")
 VPS_UNREACHABLE = codes.RANGE_OWNER_UNREACHABLE.finding("h1", other_host="vps", peer="vps", ips=9)
@@ -60,7 +61,9 @@ def test_a_name_may_be_that_of_a_container_on_an_unreachable_host() -> None:
 def test_an_unresolved_name_is_not_forgotten_while_a_host_is_unreachable() -> None:
     def cut_line(report: Report) -> None:
         test_mesh.unreachable(report)
-        report["Router"]["Connections"].append(test_mesh.failure("vps.test:6783", "cannot resolve vps.test"))
+        report["Router"]["Connections"].append(
+            test_mesh.failure("vps.test:6783", ConnectionFailure("cannot resolve vps.test", FailureCode.UNRESOLVED))
+        )
 
     [finding] = (
         row for row in run_check("", h1(edit_report=cut_line))["Findings"] if row["Code"] == "peer-name-unresolved"

@@ -19,7 +19,6 @@ from weave.api.sites import NO_SITES, BackendState
 from weave.cli.diagnosis import liveness, site_check
 from weave.diagnosis.facts import HostFacts, ProcessFacts
 from weave.diagnosis.findings.offline import status_without_router
-from weave.diagnosis.gather import offline, process
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import SiteObservations
 from weave.diagnosis.status import Bridge
@@ -69,9 +68,9 @@ def test_an_unresponsive_router_is_reported_and_replayed(
 
     (tmp_path / "router.log").write_text(log, encoding="utf-8")
     monkeypatch.setenv("WEAVE_STATE_DIR", str(tmp_path))
-    monkeypatch.setattr(offline, "read_host_state", read_host_state)
-    monkeypatch.setattr(process, "read_process_facts", lambda pid: ProcessFacts(pid, "S"))
-    monkeypatch.setattr(process, "read_cpu_times", lambda _pid: (next(cpu_times), 0))
+    monkeypatch.setattr(liveness, "read_host_state", read_host_state)
+    monkeypatch.setattr(liveness, "read_process_facts", lambda pid: ProcessFacts(pid, "S"))
+    monkeypatch.setattr(liveness, "read_cpu_times", lambda _pid: (next(cpu_times), 0))
     monkeypatch.setattr(liveness, "time", SimpleNamespace(monotonic=count(0, 11).__next__))
     cause = liveness.diagnose_router(router_process(tmp_path / "weave.sock", is_running=cpu_s is not None))
     assert cause is not None

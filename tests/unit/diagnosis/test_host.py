@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.api.fake import report
 from tests.unit.diagnosis.host_facts import C2, FINE, H2, PORTS, conntrack, dropping, with_rule
-from weave.api.report import VXLAN_FAILED
+from weave.api.report import LinkCondition
 from weave.api.severity import is_broken, severity_of
 from weave.diagnosis.facts import DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
 from weave.diagnosis.findings.host import host_findings, idle_timeout_findings, peer_nicknames_by_underlay_ip
@@ -152,6 +152,7 @@ def test_no_route_to_refused_hosts_is_needed() -> None:
             "State": "failed",
             "Name": None,
             "Info": "it closed the connection",
+            "Failure": {"Code": "other", "Cause": "it closed the connection", "Remedy": ""},
             "NickName": None,
             "Attrs": {},
         }
@@ -187,7 +188,7 @@ def test_notrack_is_harmless_if_the_host_masquerades_nothing() -> None:
 )
 def test_a_source_address_that_the_peer_does_not_expect_is_reported(source: str, device: str, count: int) -> None:
     seen = report()
-    seen["Links"][0]["Reason"] = VXLAN_FAILED
+    seen["Links"][0]["Codes"] = [LinkCondition.VXLAN_FAILED]
     [peer] = [peer for peer in seen["Router"]["Peers"] if peer["Name"] == seen["Links"][0]["Peer"]]
     peer["Connections"] = [
         {
@@ -225,16 +226,16 @@ def test_an_ipv6_only_network_needs_no_ipv4_forwarding() -> None:
 
 
 def test_a_route_through_a_vpn_is_an_error_only_if_the_link_fails() -> None:
-    def severities(reason: str) -> list[str]:
+    def severities(*conditions: str) -> list[str]:
         seen = report()
-        seen["Links"][0]["Reason"] = reason
+        seen["Links"][0]["Codes"] = [*conditions]
         facts = replace(FINE, routes_by_destination={H2: RouteLookup("tun0", connected_subnet_device="eth0")})
         return [
             severity_of(finding)
             for finding in host_findings(parse_status(seen), facts, vxlan_port=6784, is_gateway=True)
         ]
 
-    assert (severities(""), severities(VXLAN_FAILED)) == (["note"], ["broken"])
+    assert (severities(), severities(LinkCondition.VXLAN_FAILED)) == (["note"], ["broken"])
 
 
 def test_a_table_or_a_disk_that_is_nearly_full_is_only_a_warning() -> None:

@@ -118,7 +118,7 @@ def test_an_address_that_another_host_dnats_to_pods_is_a_service() -> None:
 
 def test_the_qualifiers_of_a_finding_reach_the_host_that_judges() -> None:
     sent = VPN_ROUTE.qualified(Qualifier.EXPLAINS_FAILURE)
-    [received] = messages.decode_findings(messages.encode_findings([sent], structured=True), "h1")
+    [received] = messages.decode_findings(messages.encode_findings([sent]), "h1")
     assert (received.qualifiers, severity_of(received)) == (sent.qualifiers, "broken")
 
 
@@ -143,15 +143,11 @@ def test_a_damaged_recording_is_refused(recording: object) -> None:
         parse_observations(recording)
 
 
-@pytest.mark.parametrize("code", [codes.POLICY_DENIES.code, codes.QDISC.code, "of-a-newer-router", ""])
+@pytest.mark.parametrize("code", [codes.POLICY_DENIES.code, codes.QDISC.code, "of-a-newer-router"])
 @pytest.mark.parametrize("state", ["broken", "doubt"])
-def test_a_finding_of_a_released_router_keeps_its_severity(code: str, state: str) -> None:
-    body = {"g": [[state, "policy", "a cause", "", "", "", ""]], "k": [code]}
+def test_a_finding_of_another_version_keeps_its_severity(code: str, state: str) -> None:
+    body = {"g": [[state, "policy", "a cause", "", "", "", ""]], "k": [code], "u": [[]], "c": []}
     [(_, severity, _)] = replayed(
         ConnectionObservations("c1", "c3", "h1", findings=messages.decode_findings(body, "h2"))
     )
     assert severity == state
-
-
-def test_a_fault_that_an_older_router_has_repaired_is_omitted() -> None:
-    assert messages.decode_findings({"f": [["repaired", "firewall", "h2", "a rule was missing"]]}, "h2") == []

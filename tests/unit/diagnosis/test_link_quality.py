@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.api.fake import report
-from weave.api.report import MODE_SLEEVE, SLEEVE_STARTS
+from weave.api.report import MODE_SLEEVE, LinkCondition
 from weave.diagnosis.facts import ProbeBurstResult
 from weave.diagnosis.link_quality import DEAD_LINK_DETECTION_S, LinkQualityMeter
 from weave.diagnosis.status import RouterStatus, parse_status
@@ -16,9 +16,9 @@ from weave.diagnosis.status import RouterStatus, parse_status
 ALIVE, SILENT = ProbeBurstResult(small_probe_count=60, small_reply_count=60), ProbeBurstResult(small_probe_count=60)
 
 
-def link_report(mode: str = "vxlan", reason: str = "") -> RouterStatus:
+def link_report(mode: str = "vxlan", *conditions: str) -> RouterStatus:
     made = deepcopy(report())
-    made["Links"][0]["Mode"], made["Links"][0]["Reason"] = mode, reason  # type: ignore[typeddict-item]
+    made["Links"][0]["Mode"], made["Links"][0]["Codes"] = mode, [*conditions]
     return parse_status(made)
 
 
@@ -49,7 +49,7 @@ async def test_a_working_link_is_reported_at_once(autojump_clock: MockClock) -> 
 
 
 async def test_a_dead_link_is_measured_again_after_failover(autojump_clock: MockClock) -> None:
-    starting = (5, link_report(MODE_SLEEVE, f"{SLEEVE_STARTS}; VXLAN does not get through"))
+    starting = (5, link_report(MODE_SLEEVE, LinkCondition.SLEEVE_STARTING, LinkCondition.VXLAN_FAILED))
     assert await Network((0, link_report()), starting, (7, link_report(MODE_SLEEVE)), works_from=7).run() == (
         MODE_SLEEVE,
         True,

@@ -6,17 +6,24 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.api.fake import ME, YOU, report
+from tests.unit.api.fake import ME, UNREACHABLE, YOU, add_warning, report
 from weave.api import codes
-from weave.api.report import BEHIND_NAT, MODE_SLEEVE, NOT_DIRECT, SLEEVE_STARTS, VXLAN_FAILED, ConnectionReport, Report
-from weave.api.severity import severity_of
+from weave.api.findings import Finding
+from weave.api.report import BEHIND_NAT, MODE_SLEEVE, NOT_DIRECT, VXLAN_FAILED, ConnectionReport, LinkCondition, Report
+from weave.api.severity import BROKEN, as_reported, severity_of
 from weave.diagnosis.findings.mesh import mesh_findings
 from weave.diagnosis.judge.causes import merge_host_findings
 from weave.diagnosis.status import parse_status
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.link import errno_to_failure
+from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 DROPPED = "check that the host is up and that no firewall drops TCP 6783"
+REFUSED = errno_to_failure(errno.ECONNREFUSED)
+NO_ROUTE = errno_to_failure(errno.EHOSTUNREACH)
+NO_ANSWER = ConnectionFailure("no answer", FailureCode.TIMEOUT)
+DEAD = ConnectionFailure("the peer has not answered for 8 s", FailureCode.DEAD)
+WRONG_PASSWORD = RefusalReason.WRONG_PASSWORD.to_failure()
 
 
 def healthy() -> Report:
@@ -44,7 +51,7 @@ def test_a_healthy_mesh_has_no_findings() -> None:
 
 def unreachable(reported: Report) -> None:
     reported["Router"]["Peers"].append(
-        {"Name": "x", "NickName": "h3", "UID": 3, "Version": 3, "Reachable": False, "Connections": []}
+        {**reported["Router"]["Peers"][0], "Name": "x", "NickName": "h3", "UID": 3, "Connections": []} | UNREACHABLE
     )
     reported["Endpoints"].append({**reported["Endpoints"][-1], "Peer": "x", "ContainerID": "c3", "Local": False})
 
@@ -66,14 +73,16 @@ def test_a_drained_host_may_be_off_for_maintenance() -> None:
 @pytest.mark.parametrize(
     ("owners", "error", "severity"),
     [
-        ((ME,), "connection refused", "doubt"),
-        ((ME,), RefusalReason.WRONG_PASSWORD.message, "broken"),
-        ((ME, YOU), "connection refused", "broken"),
-        ((), "connection refused", "broken"),
+        ((ME,), REFUSED, "doubt"),
+        ((ME,), WRONG_PASSWORD, "broken"),
+        ((ME, YOU), REFUSED, "broken"),
+        ((), REFUSED, "broken"),
     ],
     ids=["peer not installed yet", "peer refuses", "restarted in a partition", "not joined yet"],
 )
-def test_a_single_host_is_isolated_only_if_it_needs_a_peer(owners: tuple[str, ...], error: str, severity: str) -> None:
+def test_a_single_host_is_isolated_only_if_it_needs_a_peer(
+    owners: tuple[str, ...], error: ConnectionFailure, severity: str
+) -> None:
     reported = healthy()
     reported["Links"], reported["Router"]["Peers"] = [], []
     reported["Router"]["Connections"] = [failure("10.0.0.9:6783", error)]
@@ -89,7 +98,7 @@ def test_unreachable_owners_of_the_free_addresses_are_a_warning_while_no_contain
     assert [severity_of(finding) for finding in mesh_findings(parse_status(reported))] == ["doubt"]
 
 
-def failure(address: str, info: str) -> ConnectionReport:
+def failure(address: str, error: ConnectionFailure) -> ConnectionReport:
     return {
         "Address": address,
         "Outbound": True,
@@ -97,22 +106,21 @@ def failure(address: str, info: str) -> ConnectionReport:
         "Name": None,
         "NickName": None,
         "Attrs": {},
-        "Info": info,
+        "Info": str(error),
+        "Failure": {"Code": error.code, "Cause": error.cause, "Remedy": error.remedy},
     }
 
 
 def refused(reported: Report) -> None:
     unreachable(reported)
     reported["Links"].append({**reported["Links"][0], "Peer": "x", "NickName": "h3", "Address": "10.0.0.3"})
-    reported["Router"]["Connections"].append(failure("10.0.0.3", "connection refused; retry in 7 s"))
+    reported["Router"]["Connections"].append(failure("10.0.0.3", REFUSED))
 
 
 def test_a_connection_error_is_attributed_to_the_right_host() -> None:
     reported = healthy()
     unreachable(reported)
-    reported["Router"]["Connections"] += [
-        failure(f"{name}:6783", "no answer") for name in ("web.example", "db.example")
-    ]
+    reported["Router"]["Connections"] += [failure(f"{name}:6783", NO_ANSWER) for name in ("web.example", "db.example")]
     assert found(reported) == [
         "broken mesh: the router of h3 cannot be reached; check that the host is up and reachable, "
         "and start its router",
@@ -122,8 +130,8 @@ def test_a_connection_error_is_attributed_to_the_right_host() -> None:
 
 
 def alone(reported: Report) -> None:
-    reported["Router"]["Peers"][0]["Reachable"] = False
-    reported["Router"]["Connections"] = [failure("10.0.0.9:6783", "no answer; retry in 7 s")]
+    reported["Router"]["Peers"][0] |= UNREACHABLE
+    reported["Router"]["Connections"] = [failure("10.0.0.9:6783", NO_ANSWER)]
 
 
 def link(**changes: object) -> Callable[[Report], None]:
@@ -140,7 +148,7 @@ def ipam(**changes: object) -> Callable[[Report], None]:
 
 def dead_owner(reported: Report) -> None:
     assert reported["IPAM"] is not None
-    reported["IPAM"]["PendingAllocates"] = ["c9"]
+    reported["IPAM"].update(PendingAllocates=["c9"], PendingSubnets=["10.32.0.0/12"])
     reported["IPAM"]["Owners"][0]["Reachable"] = False
 
 
@@ -179,25 +187,29 @@ def same_names(reported: Report) -> None:
 
 def mistyped(reported: Report) -> None:
     reported["Router"]["Connections"].append(
-        failure("host-twoo", "cannot resolve host-twoo: Name or service not known; retry in 7 s")
+        failure(
+            "host-twoo",
+            ConnectionFailure("cannot resolve host-twoo: Name or service not known", FailureCode.UNRESOLVED),
+        )
     )
 
 
 def left(reported: Report) -> None:
     """A host ran `weave reset`, and is still a target."""
-    reported["Router"]["Connections"].append(
-        {**failure("10.0.0.3", "connection refused; retry in 7 s"), "Attrs": {"peer": "x"}}
-    )
+    reported["Router"]["Connections"].append({**failure("10.0.0.3", REFUSED), "Attrs": {"peer": "x"}})
 
 
 def cloned(reported: Report) -> None:
     """Router, connections and allocator say it, each in its words."""
-    reported["Router"]["Warnings"].append("another machine runs with the key of this peer (x); stop the copy")
-    reported["Router"]["Connections"].append(
-        failure("10.0.0.3", "two machines have the same identity (a copied disk?)")
+    add_warning(
+        reported,
+        Finding(
+            codes.HOST_CLONED.code, "router", "another machine runs with the key of this peer (x)", "stop the copy"
+        ),
     )
+    reported["Router"]["Connections"].append(failure("10.0.0.3", RefusalReason.CLONED_IDENTITY.to_failure()))
     assert reported["IPAM"] is not None
-    reported["IPAM"]["Status"] = "conflict: another machine runs with the key of this peer and owns the same addresses"
+    reported["IPAM"]["Code"] = "cloned"
 
 
 def upstream(reported: Report) -> None:
@@ -210,7 +222,12 @@ def quality(rtt: float | None, loss: float) -> dict[str, object]:
 
 
 PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
-    (lambda reported: reported["Router"]["Warnings"].append("port 53 is taken"), "broken router: port 53 is taken"),
+    (
+        lambda reported: add_warning(
+            reported, as_reported(codes.DNS_NOT_LISTENING.finding(message="port 53 is taken"), BROKEN)
+        ),
+        "broken router: port 53 is taken",
+    ),
     (cloned, "broken router: another machine runs with the key of this peer (x); stop the copy"),
     (
         unreachable,
@@ -241,7 +258,12 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
         "broken link: 99% of the packets to h2 are lost; allow UDP 6783 on both hosts",
     ),
     (
-        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}", Quality=quality(1.0, 0.0)),
+        link(
+            Mode=MODE_SLEEVE,
+            Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}",
+            Codes=[LinkCondition.VXLAN_FAILED, LinkCondition.BEHIND_NAT],
+            Quality=quality(1.0, 0.0),
+        ),
         f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}; no action is needed",
     ),
     (taken_over, ""),
@@ -264,12 +286,19 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     ),
     (left, ""),
     (
-        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: a firewall", Quality=quality(1.0, 0.0)),
+        link(
+            Mode=MODE_SLEEVE,
+            Reason=f"{VXLAN_FAILED}: a firewall",
+            Codes=[LinkCondition.VXLAN_FAILED, LinkCondition.PROBES_UNANSWERED],
+            Quality=quality(1.0, 0.0),
+        ),
         f"doubt link: traffic to h2 uses the slower sleeve tunnel: {VXLAN_FAILED}: a firewall; allow UDP 6784 on both "
         "hosts",
     ),
     (
-        link(Reason=f"no password is set; {NOT_DIRECT}: probes are no longer answered"),
+        link(
+            Reason=f"no password is set; {NOT_DIRECT}: probes are no longer answered", Codes=[LinkCondition.NOT_DIRECT]
+        ),
         "note link: traffic to h2 is encapsulated, although --direct-subnets allows direct routing "
         "(no password is set; not direct: probes are no longer answered); if probes are lost, check whether a switch "
         "drops packets with container source addresses",
@@ -284,12 +313,12 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
         "routers; if the hosts were removed permanently, run: `weave rmpeer h2`",
     ),
     (
-        ipam(PendingAllocates=["c9"]),
+        ipam(PendingAllocates=["c9"], PendingSubnets=["10.32.0.0/12"]),
         "broken addresses: 10.32.0.0/12 is full: 1 container is waiting for an address; "
         "detach unused containers, or choose a larger --ipalloc-range",
     ),
     (
-        ipam(Status="priming", Owners=[]),
+        ipam(Code="awaiting-consensus", Owners=[]),
         "broken addresses: the range 10.32.0.0/12 is not initialised, because all "
         "reachable routers are observers; start one router without `--ipalloc-init observer`",
     ),
@@ -299,7 +328,7 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
         "isolated, add a nameserver to the host's /etc/resolv.conf, or select another file with --resolv-conf",
     ),
     (
-        ipam(PendingAllocates=["c8 10.33.0.0/30", "c9 10.33.0.0/30"]),
+        ipam(PendingAllocates=["c8 10.33.0.0/30", "c9 10.33.0.0/30"], PendingSubnets=["10.33.0.0/30"] * 2),
         "broken addresses: 10.33.0.0/30 is full: 2 "
         "containers are waiting for an address; detach unused containers, or attach new containers to another subnet",
     ),
@@ -308,7 +337,7 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
 
 def test_a_link_that_starts_is_no_problem() -> None:
     reported = healthy()
-    link(Mode=MODE_SLEEVE, Reason=f"{SLEEVE_STARTS}; a password is set", Quality=None)(reported)
+    link(Mode=MODE_SLEEVE, Codes=[LinkCondition.SLEEVE_STARTING], Quality=None)(reported)
     assert found(reported) == []
 
 
@@ -320,35 +349,27 @@ def test_each_problem_is_reported_once_with_a_fix(change: Callable[[Report], Non
 
 
 @pytest.mark.parametrize(
-    ("error", "cause"),
-    [
-        ("no answer", "peer-down"),
-        ("connection refused", "peer-unreachable"),
-        (RefusalReason.WRONG_PASSWORD.message, "peer-unreachable"),
-    ],
+    ("error", "cause"), [(NO_ANSWER, "peer-down"), (REFUSED, "peer-unreachable"), (WRONG_PASSWORD, "peer-unreachable")]
 )
-def test_a_host_may_be_off_only_if_nothing_answers_at_its_address(error: str, cause: str) -> None:
+def test_a_host_may_be_off_only_if_nothing_answers_at_its_address(error: ConnectionFailure, cause: str) -> None:
     reported = healthy()
     refused(reported)
-    reported["Router"]["Connections"][-1]["Info"] = error
+    reported["Router"]["Connections"][-1] = failure("10.0.0.3", error)
     assert root_causes(reported) == [(cause, "broken")]
 
 
-@pytest.mark.parametrize(
-    ("error", "cause"),
-    [("connection refused", "peer-stopped"), (RefusalReason.WRONG_PASSWORD.message, "peer-unreachable")],
-)
-def test_a_router_that_answers_is_no_longer_stopped(error: str, cause: str) -> None:
+@pytest.mark.parametrize(("error", "cause"), [(REFUSED, "peer-stopped"), (WRONG_PASSWORD, "peer-unreachable")])
+def test_a_router_that_answers_is_no_longer_stopped(error: ConnectionFailure, cause: str) -> None:
     reported = healthy()
     refused(reported)
     reported["Router"]["Peers"][-1]["State"] = "stopped"
-    reported["Router"]["Connections"][-1]["Info"] = error
+    reported["Router"]["Connections"][-1] = failure("10.0.0.3", error)
     assert root_causes(reported) == [(cause, "broken")]
 
 
 def test_a_dead_connection_to_a_host_that_is_reached_through_another_host_is_no_finding() -> None:
     reported = healthy()
-    reported["Router"]["Connections"].append({**failure("10.0.0.77:6783", "has not answered"), "Attrs": {"peer": YOU}})
+    reported["Router"]["Connections"].append({**failure("10.0.0.77:6783", DEAD), "Attrs": {"peer": YOU}})
     assert found(reported) == []
 
 
@@ -367,24 +388,23 @@ def test_an_isolated_host_does_not_blame_its_peers() -> None:
 
 def test_the_private_address_of_a_connected_host_at_another_site_is_no_problem() -> None:
     reported = healthy()
-    reported["Router"]["Connections"].append(
-        {**failure("192.168.1.13:6783", "no route to host"), "Attrs": {"peer": YOU}}
-    )
+    reported["Router"]["Connections"].append({**failure("192.168.1.13:6783", NO_ROUTE), "Attrs": {"peer": YOU}})
     assert found(reported) == []
 
 
 @pytest.mark.parametrize("number", [errno.EHOSTUNREACH, errno.ENETUNREACH])
 def test_an_unroutable_address_of_a_connected_host_is_no_problem(number: int) -> None:
-    error, reported = errno_to_failure(number), healthy()
-    row = {"Attrs": {"peer": YOU}, "Failure": {"Code": error.code, "Cause": error.cause, "Remedy": ""}}
-    reported["Router"]["Connections"].append({**failure("[2001:db8:2::3]:6783", error.cause), **row})
+    reported = healthy()
+    reported["Router"]["Connections"].append(
+        {**failure("[2001:db8:2::3]:6783", errno_to_failure(number)), "Attrs": {"peer": YOU}}
+    )
     assert found(reported) == []
 
 
 def test_a_second_connection_that_fails_is_no_problem() -> None:
     reported = healthy()
     [link, *_] = reported["Links"]
-    reported["Router"]["Connections"].append(failure(f"{link['Address']}:6783", "no answer; retry in 7 s"))
+    reported["Router"]["Connections"].append(failure(f"{link['Address']}:6783", NO_ANSWER))
     assert found(reported) == []
 
 
@@ -412,7 +432,7 @@ def test_a_single_host_is_not_isolated_by_refusing_another_host(
     reported = healthy()
     router = reported["Router"]
     reported["Links"], router["Peers"] = [], [peer for peer in router["Peers"] if peer["Name"] != YOU]
-    router["Connections"] = [{**failure("10.0.0.9:6783", reason.message), "Outbound": outbound}]
+    router["Connections"] = [{**failure("10.0.0.9:6783", reason.to_failure()), "Outbound": outbound}]
     assert [severity_of(item) for item in mesh_findings(parse_status(reported))] == [state]
 
 
@@ -420,7 +440,7 @@ def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
     reported = healthy()
     alone(reported)
     reported["Router"]["Connections"] = [
-        {**failure("10.0.0.9:40000", RefusalReason.REVOKED.message), "Outbound": False}
+        {**failure("10.0.0.9:40000", RefusalReason.REVOKED.to_failure()), "Outbound": False}
     ]
     assert found(reported) == [
         "broken mesh: this host cannot reach any peer (h2); check that the other routers are running "
@@ -430,14 +450,13 @@ def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
 
 def test_a_peer_list_may_include_the_local_host() -> None:
     reported = healthy()
-    reported["Router"]["Connections"].append(failure("10.0.0.1", RefusalReason.SELF_CONNECTION.message))
+    reported["Router"]["Connections"].append(failure("10.0.0.1", RefusalReason.SELF_CONNECTION.to_failure()))
     assert found(reported) == []
 
 
 def test_the_code_of_a_connection_failure_outweighs_its_text() -> None:
     reported = healthy()
-    row = failure("10.0.0.3:6783", "connection refused; retry in 7 s")
-    row["Failure"] = {"Code": "timeout", "Cause": "connection refused", "Remedy": ""}
+    row = failure("10.0.0.3:6783", REFUSED._replace(code=FailureCode.TIMEOUT))
     reported["Router"]["Connections"].append(row)
     assert [finding.code for finding in mesh_findings(parse_status(reported))] == ["peer-connect-timeout"]
 

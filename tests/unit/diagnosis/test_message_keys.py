@@ -8,5 +8,5 @@ def test_steps_and_probe_results_use_different_keys() -> None:
 
 
 def test_no_response_uses_a_key_of_the_rpc_envelope() -> None:
-    keys = {*encode_steps([]), *encode_probe_results([]), *encode_findings([], structured=True)}
+    keys = {*encode_steps([]), *encode_probe_results([]), *encode_findings([])}
     assert keys.isdisjoint({"q", "a", "restart"})

@@ -1,6 +1,5 @@
 """The RPC operation `resolve`: h1 asks h2 to resolve a name as its container c2 would."""
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -12,15 +11,13 @@ from trio.testing import MockClock
 from tests.unit.api.fake import report
 from tests.unit.controllers.rpc_wire import H1, Wire
 from weave.api import codes
-from weave.controllers.rpc import Body, Handler, RpcChannel
-from weave.diagnosis.capture import CaptureServer
+from weave.controllers.rpc import Handler, RpcChannel
 from weave.diagnosis.name_check import NameChecker
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import endpoint_at
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.names import PeerName
-from weave.wire import Plain
 
 NAME = "api.example.org"
 H1_STATUS = parse_status(report())
@@ -34,11 +31,6 @@ def current_router(lookup: AsyncMock) -> Handler:
     names: Any = NameChecker(Mock(), Mock(), Mock())
     names.resolve_name_as_container = lookup
     return lambda request: names.handle_resolve_request(H2_STATUS, request)
-
-
-async def older_router(request: Body) -> Mapping[str, Plain]:
-    """Pass the request to the capture server, as a router does with each operation that it does not know."""
-    return await CaptureServer.handle_capture_request(Mock(), request)
 
 
 async def resolve(h2: Handler, name: str = NAME) -> tuple[list[str], list[IPAddress]]:
@@ -77,7 +69,3 @@ async def test_an_invalid_name_is_not_looked_up(autojump_clock: MockClock) -> No
     lookup = AsyncMock()
     assert await resolve(current_router(lookup), "not a name") == NOT_TESTED
     lookup.assert_not_called()
-
-
-async def test_an_older_router_leaves_the_name_untested(autojump_clock: MockClock) -> None:
-    assert await resolve(older_router) == NOT_TESTED

@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.codes.network_readings import container, runtime
 from tests.unit.codes.probe_readings import LOST
-from tests.unit.codes.simulated_hosts import SERVER, Change, c1, everywhere, h1, h2, run_check
+from tests.unit.codes.simulated_hosts import NO_FINDINGS, SERVER, Change, c1, everywhere, h1, h2, run_check
 from tests.unit.diagnosis.docker_rules import ETH0, GATEWAY, SOURCE, docker_rules
 from weave.api.severity import BROKEN, WARNING, severity_of
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
@@ -55,7 +55,7 @@ def severities(rules: FirewallRuleset, web: RoutedContainer = WEB) -> list[str]:
 
 
 def check(command: str, *changes: Change) -> list[tuple[str, str]]:
-    report = run_check(command, ON_BRIDGE, h2(rpc_responses={"host": {"g": []}}), *changes)
+    report = run_check(command, ON_BRIDGE, h2(rpc_responses={"host": NO_FINDINGS}), *changes)
     return [
         (finding["Code"], finding["State"]) for finding in report["Findings"] if finding["Code"] != "ingress-not-tested"
     ]

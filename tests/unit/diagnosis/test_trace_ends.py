@@ -9,6 +9,7 @@ from tests.unit.api.fake import ME, YOU, report
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport, Report
+from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S
 from weave.api.severity import severity_of
 from weave.api.text.completion import reject_secondary_ips
 from weave.api.virtual_servers import VirtualServer
@@ -84,6 +85,9 @@ def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
             "Ports": ["443:8443/tcp", "80:8080/tcp"],
             "Of": "web",
             "Check": "",
+            "CheckHost": "",
+            "CheckIntervalSeconds": CHECK_INTERVAL_S,
+            "CheckTimeoutSeconds": CHECK_TIMEOUT_S,
             "Sticky": False,
             "Near": False,
             "Conflicts": [],

@@ -40,11 +40,6 @@ def test_a_request_round_trips(address: str, flow: TracedFlow) -> None:
     assert TRACE_REQUEST.from_map(expect_map(unpack(pack(TRACE_REQUEST.to_map(request))), "it")) == request
 
 
-def test_a_request_of_an_older_router_has_only_addresses() -> None:
-    found = TRACE_REQUEST.from_map({"q": 7, "f": b"\x0a\x20\0\x01", "t": b"\x0a\x28\0\x01"})
-    assert found == TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1"), TracedFlow(port=0))
-
-
 @pytest.mark.parametrize("steps", [[], [STEP, STEP]])
 def test_a_response_round_trips(steps: list[Finding]) -> None:
     assert decode_steps(expect_map(unpack(pack(encode_steps(steps))), "it")) == steps
@@ -60,20 +55,21 @@ def test_a_response_is_truncated_to_the_limits() -> None:
 @pytest.mark.parametrize(
     "body",
     [
-        {},
-        {"f": b"abcde", "t": b"abcd"},
-        {"f": "10.32.0.1", "t": b"abcd"},
-        {"f": b"abcd", "t": b"abcd", "n": 65536},
-        {"f": b"abcd", "t": b"abcd", "p": 6},
-        {"f": b"abcd", "t": b"abcd", "b": 1},
-        {"f": b"abcd", "t": b"abcd", "w": ["web"]},
-        {"f": b"abcd", "t": b"abcd", "w": ["web", "\x1b[2J"]},
+        {"f": None},
+        {"f": b"abcde"},
+        {"f": "10.32.0.1"},
+        {"n": 65536},
+        {"p": 6},
+        {"b": 1},
+        {"w": ["web"]},
+        {"w": ["web", "\x1b[2J"]},
     ],
     ids=str,
 )
 def test_an_invalid_request_is_rejected(body: dict[str, object]) -> None:
+    valid = TRACE_REQUEST.to_map(TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1")))
     with pytest.raises(WireError):
-        TRACE_REQUEST.from_map(body)
+        TRACE_REQUEST.from_map(valid | body)
 
 
 @pytest.mark.parametrize(
@@ -90,9 +86,9 @@ def test_an_invalid_request_is_rejected(body: dict[str, object]) -> None:
     ],
     ids=str,
 )
-def test_an_invalid_response_is_rejected(rows: Plain) -> None:
+def test_an_invalid_response_is_rejected(rows: list[Plain] | None) -> None:
     with pytest.raises(WireError):
-        decode_steps({"s": rows})
+        decode_steps({**encode_steps([STEP] * len(rows or ())), "s": rows})
 
 
 def test_a_finding_keeps_its_containers_on_the_wire() -> None:
@@ -101,11 +97,11 @@ def test_a_finding_keeps_its_containers_on_the_wire() -> None:
         replace(finding("broken", "container", "h2", "db has lost its interface"), container=ContainerRef("c0f", "db")),
         finding("broken", "sites", "h2", "no container serves the site").affecting("c0f", "c1f"),
     ]
-    assert decode_findings(encode_findings(sent, structured=True), "h2") == sent
+    assert decode_findings(encode_findings(sent), "h2") == sent
 
 
 def test_the_affected_containers_of_many_findings_fit_into_a_message() -> None:
     fault = finding("broken", "sites", "h2", "x" * 500).affecting(*(f"{number:064}" for number in range(100)))
-    body = encode_findings([fault] * 100, structured=True)
+    body = encode_findings([fault] * 100)
     assert len(pack(body)) < MAX_BYTES
     assert decode_findings(body, "h2")[0].affected_ids < fault.affected_ids

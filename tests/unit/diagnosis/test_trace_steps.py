@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.api.fake import UNREACHABLE
 from tests.unit.diagnosis.trace_inputs import (
     C1,
     C2,
@@ -241,7 +242,7 @@ def quality(rtt_ms: float | None, loss: float) -> LinkQualityReport:
 
 
 def unreachable(reported: Report) -> None:
-    reported["Router"]["Peers"][0]["Reachable"] = False
+    reported["Router"]["Peers"][0] |= UNREACHABLE
 
 
 def unknown(reported: Report) -> None:
@@ -266,7 +267,7 @@ LINKS = [
     (link(Mode="sleeve"), "broken", "no reply from h2 on UDP 6783; allow UDP 6783 on both hosts"),
     (link(Mode="sleeve", Quality=quality(None, 0)), "broken", "no reply from h2 on UDP 6783"),
     (
-        link(Mode="sleeve", Address="via h3", Quality=quality(0.25, 0.5)),
+        link(Mode="sleeve", Address="via h3", Codes=["relayed"], Quality=quality(0.25, 0.5)),
         "ok",
         "sleeve via h3, MTU 1450, RTT 0.25 ms, loss 0.5%",
     ),
@@ -384,7 +385,7 @@ def test_what_leaves_the_network_is_forwarded_by_the_host(kernel: PathKernelStat
 def test_the_egress_ip_of_a_container_is_reported(owner: str, state: str, text: str) -> None:
     reported = network()
     peers = reported["Router"]["Peers"]
-    peers.append({**peers[-1], "Name": "02:00:00:00:00:09", "NickName": "h9", "Reachable": False})
+    peers.append({**peers[-1], "Name": "02:00:00:00:00:09", "NickName": "h9", **UNREACHABLE})
     reported["Egress"].append(
         {
             "Address": "192.168.1.60",

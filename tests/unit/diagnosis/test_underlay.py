@@ -92,7 +92,6 @@ def test_settings_that_must_be_alike_are_compared() -> None:
             {
                 "h2": ComparedHostSettings(8472, "weave.local."),
                 "h3": ComparedHostSettings(6784, "other.local."),
-                "h4": None,
                 "h5": ComparedHostSettings(6784, ""),
             },
         )
@@ -119,7 +118,7 @@ def test_proxy_arp_is_reported_only_for_a_failing_host_that_does_not_answer_itse
 
 
 def test_the_owner_of_a_vip_needs_a_default_route_only_if_another_host_has_one() -> None:
-    def reported(owner: frozenset[int] | None, other: frozenset[int]) -> list[str]:
+    def reported(owner: frozenset[int], other: frozenset[int]) -> list[str]:
         hosts = {
             "h1": replace(settings(), default_route_ip_versions=owner),
             "h2": replace(settings(), default_route_ip_versions=other),
@@ -128,7 +127,7 @@ def test_the_owner_of_a_vip_needs_a_default_route_only_if_another_host_has_one()
 
     ipv4 = frozenset({4})
     assert reported(frozenset({6}), ipv4) == ["h1"]
-    assert reported(frozenset(), frozenset()) == reported(ipv4, ipv4) == reported(None, ipv4) == []
+    assert reported(frozenset(), frozenset()) == reported(ipv4, ipv4) == []
 
 
 def test_a_second_reply_from_a_proxy_for_arp_is_an_error_only_if_the_link_fails() -> None:

@@ -5,9 +5,8 @@ from typing import Any
 
 from tests.unit.diagnosis.builders import check_report, finding
 from weave.api import codes
-from weave.api.check import finding_to_json, is_healthy
+from weave.api.check import is_healthy
 from weave.api.findings import Finding, Qualifier
-from weave.api.legacy_text import parse_legacy_finding, upgrade_legacy_check_report
 from weave.api.severity import severity_of
 from weave.api.text.check import render_check
 from weave.diagnosis.judge.causes import merge_findings
@@ -107,32 +106,6 @@ def test_a_finding_is_one_line_with_place_cause_and_command() -> None:
     assert render_check(check_report([found], hosts=[], unresponsive=[], summary="")) == (
         "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`; seen: 0 of 3 arrived [unclassified]\n"
     )
-
-
-def test_a_warning_is_not_split_into_cause_and_fix_inside_parentheses() -> None:
-    cause = "no host is eligible to own the VIP 192.0.2.9 (h1: no address (IPv4); run `weave expose`; h2: drained)"
-    found = parse_legacy_finding("broken", "router", cause, "h1")
-    assert (found.cause, found.remedy, found.fix_command) == (cause, "", "")
-    found = parse_legacy_finding("broken", "router", f"{cause}; run `weave service ls`", "h1")
-    assert (found.cause, found.fix_command) == (cause, "weave service ls")
-
-
-def test_reports_of_older_routers_are_completed() -> None:
-    found = parse_legacy_finding("broken", "route", "it is wrong; remove it: `ip route del x`", "h1")
-    assert (found.cause, found.remedy, found.fix_command) == (
-        "it is wrong",
-        "remove it: `ip route del x`",
-        "ip route del x",
-    )
-    old = {
-        "Findings": [{"State": "broken", "Subject": "route", "Host": "h1", "Text": found.text}],
-        "Hosts": ["h1"],
-        "Silent": [],
-        "Summary": "1 host",
-        "Paths": [],
-    }
-    assert upgrade_legacy_check_report(old)["Findings"] == [finding_to_json(found)]
-    assert upgrade_legacy_check_report(old)["Verdict"]["State"] == "broken"
 
 
 def test_a_hung_router_explains_why_its_sleeve_does_not_reply() -> None:

@@ -112,8 +112,7 @@ def failing_mesh_connections() -> Iterator[object]:
     for refusal in RefusalReason:
         failure = refusal.to_failure()
         report = test_mesh.healthy()
-        row = test_mesh.failure("10.0.0.3:6783", str(failure))
-        row["Failure"] = {"Code": failure.code, "Cause": failure.cause, "Remedy": failure.remedy}
+        row = test_mesh.failure("10.0.0.3:6783", failure)
         report["Router"]["Connections"].append(row)
         yield verdicts(list(mesh_findings(parse_status(report))))
 

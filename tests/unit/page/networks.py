@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from tests.unit.api.fake import FakeControl, report
+from tests.unit.api.fake import UNREACHABLE, FakeControl, report
 from tests.unit.diagnosis.builders import check_report, finding
 from weave.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
 from weave.diagnosis.findings.network import policy_denial_findings, summarise_mesh_size
@@ -38,7 +38,8 @@ class Network(FakeControl):
             "Targets": [],
         }
         known["Router"]["Peers"] = [
-            {"Name": host, "NickName": host, "Reachable": True, "Connections": []} for host in self.host_addresses
+            {**known["Router"]["Peers"][0], "Name": host, "NickName": host, "Connections": []}
+            for host in self.host_addresses
         ]
         known["Links"] = [
             {
@@ -48,6 +49,7 @@ class Network(FakeControl):
                 "Address": f"192.0.2.{number}",
                 "MTU": 1370,
                 "Reason": "",
+                "Codes": [],
                 "Quality": {"RTTms": 0.3 + number % 7 / 10, "LossPercent": 0},
             }
             for number, host in enumerate(self.host_addresses[1:], 2)
@@ -146,7 +148,7 @@ class Network(FakeControl):
                     "Address": external_ip,
                     "For": [f"service {name}"],
                     "Holder": self.host_addresses[1],
-                    "Hosts": [{"NickName": "h1", "State": "next", "Reason": ""}],
+                    "Hosts": [{"NickName": "h1", "State": "next", "Reason": "", "Code": ""}],
                 }
             ]
             if external_ip
@@ -172,8 +174,9 @@ class Network(FakeControl):
     def fail(self, host: str) -> None:
         """Make a host unreachable."""
         known = self.the_report
-        for row in (*known["Router"]["Peers"], *known["IPAM"]["Owners"], *known["DNS"]["Entries"]):
-            row["Reachable"] &= host not in (row.get("Name"), row.get("Peer"), row.get("Origin"))
+        known["Router"]["Peers"][self.host_addresses.index(host)] |= UNREACHABLE
+        for row in (*known["IPAM"]["Owners"], *known["DNS"]["Entries"]):
+            row["Reachable"] &= host not in (row.get("Peer"), row.get("Origin"))
         for backend in (row for service in known["Services"] for row in service["Backends"]):
             backend["State"] = "unreachable" if backend["NickName"] == host else backend["State"]
         known["Router"]["Connections"].append(
@@ -181,6 +184,7 @@ class Network(FakeControl):
                 "Address": f"192.0.2.{self.host_addresses.index(host) + 1}:6783",
                 "State": "failed",
                 "Info": "the host has not answered for 8 s",
+                "Failure": {"Code": "dead", "Cause": "the host has not answered for 8 s", "Remedy": ""},
                 "Outbound": True,
                 "Name": None,
                 "NickName": None,

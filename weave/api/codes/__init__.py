@@ -1,8 +1,7 @@
 """The catalogue of everything that `weave check` and `weave trace` report: findings, warnings and trace steps.
 
 A code is a released interface, so it never changes and is never reused. Messages may change freely, because logic
-compares only codes, subjects and qualifiers. The exception is the fragments in `weave.api.legacy_text`, which older
-routers compare. docs/reference/findings.md is generated from the catalogue.
+compares only codes, subjects and qualifiers. docs/reference/findings.md is generated from the catalogue.
 """
 
 from collections.abc import Mapping

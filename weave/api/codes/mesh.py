@@ -215,9 +215,8 @@ ROUTER_MUST_RESTART = FindingType(
 ROUTER_OUTDATED = FindingType(
     "router-outdated",
     "router",
-    "{host} was not checked, because its version of weave is too old",
-    remedy="upgrade weave on {host}",
-    basis=Basis.NOT_TESTED,
+    "{host} runs an unsupported version of weave, older than 3.1.0, and may not enforce the network's policies",
+    remedy="upgrade weave on {host} to 3.1.0",
 )
 CONNECTIONS_DENIED = FindingType(
     "connections-denied",

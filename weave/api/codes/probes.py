@@ -216,7 +216,7 @@ PROBE_ROUTER_UNRESPONSIVE = FindingType(
     "probe-router-unresponsive",
     "router",
     "no probe was sent: the router of {host} does not respond",
-    remedy="check whether the router of {host} is suspended, overloaded or of an older version",
+    remedy="check whether the router of {host} is suspended or overloaded",
     basis=Basis.NOT_TESTED,
 )
 DNS_NOT_CHECKED = FindingType(

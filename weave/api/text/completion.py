@@ -51,8 +51,8 @@ def attached_container_ids(report: Report) -> list[str]:
 
 
 def service_names(report: Report) -> list[str]:
-    """Return the names of all services; empty if the router is too old to support services."""
-    return sorted(row["Name"] for row in report.get("Services", []))
+    """Return the names of all services."""
+    return sorted(row["Name"] for row in report["Services"])
 
 
 def configured_peer_addresses(report: Report) -> list[str]:

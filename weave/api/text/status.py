@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from weave.api.clusters import summarise_clusters
-from weave.api.legacy_text import ipam_status_code
 from weave.api.report import (
     BridgeReport,
     ConnectionReport,
@@ -56,16 +55,15 @@ def render_overview(report: Report) -> str:
         _bridge_status_fields(report),
     ]
     text = "\n".join("".join(f"{key:>15}: {value}\n" for key, value in block) for block in blocks if block)
-    codes = {row["Text"]: f" [{row['Code']}]" for row in report["Router"].get("Findings", ())}
-    warnings = (warning + codes.get(warning, "") for warning in report["Router"]["Warnings"])
-    return text + "".join(f"\n        WARNING: {warning}\n" for warning in warnings)
+    findings = report["Router"]["Findings"]
+    return text + "".join(f"\n        WARNING: {row['Text']} [{row['Code']}]\n" for row in findings)
 
 
 def format_mixed_versions(report: Report) -> str:
     """Return the reachable hosts of each version of weave; empty if all have the same version."""
     hosts: dict[str, list[str]] = {}
     for peer in report["Router"]["Peers"]:
-        if peer["Reachable"] and (version := "".join(filter(str.isprintable, peer.get("Release", "")))):
+        if peer["Reachable"] and (version := "".join(filter(str.isprintable, peer["Release"]))):
             hosts.setdefault(version, []).append(peer["NickName"] or peer["Name"])
     groups = [f"{version} on {', '.join(sorted(names))}" for version, names in sorted(hosts.items())]
     return "; ".join(groups) if len(groups) > 1 else ""
@@ -162,7 +160,7 @@ def _peer_target_lines(report: Report) -> Iterable[str]:
 
 def all_control_connections(report: Report) -> list[ConnectionReport]:
     """Return the control connections within the local cluster, followed by the connections to other clusters."""
-    return [*report["Router"]["Connections"], *report["Router"].get("ClusterConnections", ())]
+    return [*report["Router"]["Connections"], *report["Router"]["ClusterConnections"]]
 
 
 def _connection_lines(report: Report) -> Iterable[str]:
@@ -269,7 +267,7 @@ def _ipam_not_ready_lines(ipam: IpamReport) -> Iterable[str]:
     """Yield the IPAM status line, unless IPAM is ready or a conflict is reported separately."""
     status = ipam["Status"]
     paxos = ipam["Paxos"]
-    if (code := ipam_status_code(ipam)) == "ready" or (code in ("conflict", "cloned") and ipam["Conflicts"]):
+    if (code := ipam["Code"]) == "ready" or (code in ("conflict", "cloned") and ipam["Conflicts"]):
         return
     votes = ""
     if paxos is not None and code != "awaiting-consensus":  # that status has the votes

@@ -8,17 +8,14 @@ import tarfile
 import time
 import zlib
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
 import click
 
 from weave.api.check import CheckReport, is_healthy
-from weave.api.client import Refused
 from weave.api.codes import advised_router_option
 from weave.api.findings import Qualifier, join_cause_and_fix
-from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.severity import WARNING
 from weave.api.text.check import render_check
 from weave.cli import completion
@@ -46,9 +43,11 @@ MAX_OBSERVATIONS_BYTES = 64 << 20
 def write_support_bundle(path: Path, report: CheckReport, hosts: Mapping[str, Mapping[str, str]]) -> int:
     """Write the check report and the hosts' files to a tar.gz that only its owner can read; return the file count."""
     result = {key: value for key, value in report.items() if key != "Observations"}
-    files = {"check.txt": render_check(report), "check.json": json.dumps(result, indent=1)}
-    if "Observations" in report:  # an older router has none
-        files[OBSERVATIONS_FILE] = json.dumps(report["Observations"], indent=1)
+    files = {
+        "check.txt": render_check(report),
+        "check.json": json.dumps(result, indent=1),
+        OBSERVATIONS_FILE: json.dumps(report["Observations"], indent=1),
+    }
     files |= {f"{host.replace('/', '-')}/{name}": text for host, found in hosts.items() for name, text in found.items()}
     now = int(time.time())
     try:
@@ -71,7 +70,7 @@ def read_recorded_observations(path: Path) -> object:
             member = archive.extractfile(f"{BUNDLE_DIRECTORY}/{OBSERVATIONS_FILE}")
             return json.loads(b"" if member is None else member.read(MAX_OBSERVATIONS_BYTES))
     except KeyError as exc:
-        raise LocalError(f"{path} has no observations: it is from an older router; read check.txt") from exc
+        raise LocalError(f"{path} has no observations; read its check.txt") from exc
     except (OSError, EOFError, ValueError, RecursionError, tarfile.TarError, zlib.error) as exc:
         raise LocalError(f"cannot read the support bundle {path}: {exc}") from exc
 
@@ -284,16 +283,10 @@ def _run_check(source: str | None, destination: str | None, port: str | None, *,
         return check_host_while_router_down(why, record=record)
     if source is not None and destination is None:
         return build_report(observe_site(source), record=record)
-    if record:
-        with suppress(Refused):  # an older router refuses the argument; any other refusal is repeated below
-            return _request_check(source, destination, port, record="true")
-    return _request_check(source, destination, port)
-
-
-def _request_check(source: str | None, destination: str | None, port: str | None, **options: str) -> CheckReport:
+    options = {"record": "true"} if record else {}
     if source is None or destination is None:
-        return upgrade_legacy_check_report(router_client().request_json("GET", "check", query=options))
-    return upgrade_legacy_check_report(request_path_diagnosis("check", source, destination, port, **options))
+        return cast("CheckReport", router_client().request_json("GET", "check", query=options))
+    return cast("CheckReport", request_path_diagnosis("check", source, destination, port, **options))
 
 
 def _save_support_bundle(path: Path, report: CheckReport) -> None:

@@ -18,7 +18,7 @@ from weave.api.text.check import format_probe_results
 from weave.api.text.formatting import put_protocol_first
 from weave.cli.tables import Terminal
 
-COLOURS = {BROKEN: "bad", WARNING: "warning", "repaired": "ok", NOTE: "faint", OK: "ok"}
+COLOURS = {BROKEN: "bad", WARNING: "warning", NOTE: "faint", OK: "ok"}
 MAX_ROOT_CAUSES = 3
 
 

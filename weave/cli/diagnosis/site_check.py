@@ -1,17 +1,15 @@
 """`weave check HOSTNAME`: request a site through each proxy, and probe the path from each proxy to each backend."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
+from typing import cast
 
 import click
 
 from weave.api import codes
-from weave.api.check import parse_finding, pluralise
-from weave.api.client import Refused
+from weave.api.check import CheckReport, parse_finding, pluralise
 from weave.api.findings import Finding, Qualifier
-from weave.api.legacy_text import upgrade_legacy_check_report
-from weave.api.sites import NO_PROXY, NO_SITES, BackendState, SiteBackendReport, SitesReport, normalise_host_name
+from weave.api.sites import NO_PROXY, BackendState, SiteBackendReport, SitesReport, normalise_host_name
 from weave.cli.common import router_client, suggest_similar_name
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
@@ -25,9 +23,7 @@ MAX_PATHS = 8
 
 def observe_site(argument: str) -> SiteObservations:
     """Collect the observations about the site with a host name."""
-    report = NO_SITES
-    with suppress(Refused):  # an older router has no sites
-        report = fetch_sites()
+    report = fetch_sites()
     name = normalise_host_name(argument) or argument
     backends = [row for site in report["Sites"] if site["Name"] == name for row in site["Backends"]]
     related = [parse_finding(row["Finding"]) for row in report["Findings"] if name in row["Sites"] or not row["Sites"]]
@@ -74,17 +70,14 @@ def _explain_unknown_site(name: str, report: SitesReport, related: Sequence[Find
 
 
 def _request_site(name: str) -> SiteObservations:
-    try:
-        report = router_client().request_json("GET", "check", query={"site": name, "record": "true"})
-    except Refused as exc:  # an older router
-        return SiteObservations(name, [codes.ADDRESS_NOT_TESTED.finding(target=f"a request for {name}", error=exc)])
-    observed = parse_observations(upgrade_legacy_check_report(report).get("Observations"))
+    report = cast("CheckReport", router_client().request_json("GET", "check", query={"site": name, "record": "true"}))
+    observed = parse_observations(report["Observations"])
     assert isinstance(observed, SiteObservations), "a check of a site observes a site"
     return observed
 
 
 def _observe_path(proxy: str, backend: str, port: str) -> ConnectionObservations:
-    report = upgrade_legacy_check_report(request_path_diagnosis("check", proxy, backend, port, record="true"))
-    observed = parse_observations(report.get("Observations"))
+    report = cast("CheckReport", request_path_diagnosis("check", proxy, backend, port, record="true"))
+    observed = parse_observations(report["Observations"])
     assert isinstance(observed, ConnectionObservations), "a check with FROM and TO observes a connection"
     return observed

@@ -8,7 +8,6 @@ import click
 from weave.api import codes
 from weave.api.client import Refused
 from weave.api.findings import Finding
-from weave.api.legacy_text import upgrade_legacy_trace
 from weave.api.trace import DIRECTIONS, SYMBOLS, TraceReport, list_failed_steps, render_trace, step_to_json
 from weave.cli import completion
 from weave.cli.common import print_json, router_client, with_output_options
@@ -40,7 +39,7 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     """
     destination, port = split_destination(destination, port)
     protocol = parse_port(port or DEFAULT_PORT)
-    result = upgrade_legacy_trace(request_path_diagnosis("trace", source, destination, port))
+    result = request_path_diagnosis("trace", source, destination, port)
     has_verdict = any(step["Step"] == "policy" for path in result[DIRECTIONS] for step in path["Steps"])
     if not has_verdict and "Published" not in result and os.path.exists(npc_socket):
         result[DIRECTIONS][0]["Steps"].append(

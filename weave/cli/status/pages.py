@@ -32,7 +32,7 @@ from weave.model.addresses import parse_host_ip
 _STATES = {"established": "ok", "pending": "warning", "connecting": "warning", "waiting": "faint"}
 _HOST_STATES = {"connected": "ok", "no path": "bad", "unreachable": "bad"}
 _TUNNEL_ONLY = "tunnel only"
-_SEVERITY_COLOURS = {"broken": "bad", "doubt": "warning", "repaired": "ok", "note": "ok"}
+_SEVERITY_COLOURS = {"broken": "bad", "doubt": "warning", "note": "ok"}
 
 
 def render_page(report: Report, page_name: str | None, screen: Terminal) -> str:
@@ -70,7 +70,7 @@ def _render_overview(report: Report, screen: Terminal) -> Iterable[str]:
         yield from screen.wrap_paragraph(f"Flow cache: {format_flow_cache_state(cache)}.")
     if drained := report.get("Drained"):
         yield from screen.wrap_paragraph(f"Drained for maintenance: {', '.join(drained)}.")
-    if slow := report.get("SlowPaths"):
+    if slow := report["SlowPaths"]:
         yield from screen.wrap_paragraph(
             f"The slower Python path is in use for: {', '.join(slow)}. Install OpenSSL 3 and a "
             "build of weave with its C libraries (docs/install.md)."
@@ -135,7 +135,7 @@ def _render_link_mode_reasons(report: Report, screen: Terminal, *, only_degraded
     links = [link for link in report["Links"] if link["Reason"] and link["Peer"] in reachable]
     hosts: dict[tuple[str, str], list[str]] = {}
     for link in links:
-        if not only_degraded or link.get("Codes") or link["Mode"] == MODE_NONE:
+        if not only_degraded or link["Codes"] or link["Mode"] == MODE_NONE:
             for clause in _link_mode_reasons(link):
                 hosts.setdefault((link["Mode"], clause), []).append(link["NickName"] or link["Peer"])
     paragraphs: dict[tuple[str, tuple[str, ...]], list[str]] = {}

@@ -16,7 +16,7 @@ from weave.model.addresses import parse_host_ip
 @with_output_options
 def ui(no_browser: bool, as_json: bool) -> None:
     """Open the web page of this host's router: hosts, traffic, addresses, names, and findings."""
-    place = router_client().report()["Router"].get("MetricsAddress", "")
+    place = router_client().report()["Router"]["MetricsAddress"]
     if not place:
         raise LocalError("the router serves no web UI (--metrics-addr off, or an older version)")
     url = f"http://{place}/"

@@ -9,7 +9,7 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
-from weave.controllers.rpc import EGRESS_PROBES_FEATURE, Body, RpcChannel
+from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.egress.gateway import handle_gateway_request, has_default_route, read_snat_source
 from weave.diagnosis.findings.egress import EgressProbes, describe_rule, locate_egress_fault
 from weave.diagnosis.findings.packets import ANSWERED, STALLED
@@ -141,8 +141,6 @@ class EgressChecker:
         ]
         if len(peers) != 1:
             raise UntestableRuleError(f"the router of {rule.owner} is unreachable, or its nickname is ambiguous")
-        if not peers[0].is_self and EGRESS_PROBES_FEATURE not in peers[0].features:  # it would forward the probes
-            raise UntestableRuleError(f"the version of weave on {rule.owner} is too old")
         return peers[0]
 
     async def _choose_destination(
@@ -151,8 +149,6 @@ class EgressChecker:
         """Choose an address beyond the default route. If neither host has such a route, choose one on the LAN."""
         version = client.address.version
         uplink = await self._call(status, gateway, {"o": "uplink", "f": client.address.packed})
-        if uplink.get("k") is True:
-            raise UntestableRuleError(f"{gateway.nickname} has not replaced its rules since its upgrade")
         if uplink.get("r") is True or has_default_route(version):
             return endpoint_at(status, ip_address(DESTINATIONS[version])), TracedFlow("tcp", PORT)
         if uplink.get("t") is None:

@@ -4,8 +4,7 @@ The table `weave_egress` records the source that a probe has after SNAT, and dro
 
     operation  message   keys
     uplink     request   "f": the client's IP
-               response  "r": false if the host has no default route; "t": an external IP on its LAN, or nil;
-                         "k": true if the host still has the table of an older router, which forwards probes
+               response  "r": false if the host has no default route; "t": an external IP on its LAN, or nil
     snat       request   "f": the client's IP; "m": the source ports of the probes
                response  "t": the source of the probes after SNAT, or nil; "b": true if the host has that IP
 """
@@ -36,20 +35,10 @@ async def handle_gateway_request(status: RouterStatus, request: Body) -> Mapping
     client = decode_address(request.get("f"))
     if request.get("o") == "uplink":
         neighbour = await trio.to_thread.run_sync(_choose_lan_address, status, client)
-        return {
-            "r": has_default_route(client.version),
-            "t": None if neighbour is None else neighbour.packed,
-            "k": has_outdated_table(),
-        }
+        return {"r": has_default_route(client.version), "t": None if neighbour is None else neighbour.packed}
     ports = expect_list(request.get("m"), "ports", max_len=MAX_MARKS)
     source = read_snat_source(client.version, [expect_int(port, "a port", high=MAX_PORT) for port in ports])
     return {} if source is None else {"t": source.packed, "b": kernel.find_route(source).device == "lo"}
-
-
-def has_outdated_table() -> bool:
-    """Return whether this host has an egress table without the rules for probes, as right after an upgrade."""
-    schema = host_nftables().table_schema(EGRESS)
-    return schema is not None and not schema.set_names.issuperset(SETS.values())
 
 
 def has_default_route(version: int) -> bool:

@@ -26,7 +26,7 @@ def tc_and_xfrm_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]
 def duplicate_address_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, ComparedHostSettings | None],
+    settings: Mapping[str, ComparedHostSettings],
     failing: Collection[str],
     reported: Sequence[Finding] = (),
 ) -> Iterator[Finding]:
@@ -76,7 +76,7 @@ def _find_measured_loss(host: str, findings: Sequence[Finding]) -> Finding | Non
 def proxy_arp_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, ComparedHostSettings | None],
+    settings: Mapping[str, ComparedHostSettings],
     failing: Collection[str],
 ) -> Iterator[Finding]:
     """Yield a warning for each `failing` host for which only a proxy answers ARP. In a cloud, a proxy is normal."""
@@ -103,17 +103,12 @@ def add_gateway_fault(failure: Finding, gateway: GatewayArpReplies | None) -> Fi
 
 
 def default_route_findings(
-    vip_owners: Mapping[IPAddress, str], settings: Mapping[str, ComparedHostSettings | None]
+    vip_owners: Mapping[IPAddress, str], settings: Mapping[str, ComparedHostSettings]
 ) -> Iterator[Finding]:
     """Yield a warning for each VIP whose owner has no default route, although another host has one."""
-    routes = {
-        name: shared.default_route_ip_versions
-        for name, shared in settings.items()
-        if shared and shared.default_route_ip_versions is not None
-    }
     for vip, owner in vip_owners.items():
-        routed = sorted(name for name, versions in routes.items() if vip.version in versions)
-        if routed and owner in routes and owner not in routed:
+        routed = sorted(name for name, host in settings.items() if vip.version in host.default_route_ip_versions)
+        if routed and owner in settings and owner not in routed:
             peer = routed[0]
             yield codes.VIP_OWNER_NO_DEFAULT_ROUTE.finding(owner, owner=owner, address=vip, peer=peer)
 
@@ -127,15 +122,10 @@ def _duplicate_mac_finding(one: str, other: str, mac: str) -> Finding:
 
 
 def setting_mismatch_findings(
-    host: str, local: ComparedHostSettings, others: Mapping[str, ComparedHostSettings | None]
+    host: str, local: ComparedHostSettings, others: Mapping[str, ComparedHostSettings]
 ) -> Iterator[Finding]:
-    """Yield a finding for each setting that differs between this host and `others`.
-
-    A host whose router is too old to report its settings has the value None in `others`, and is skipped.
-    """
+    """Yield a finding for each setting that differs between this host and `others`."""
     for name, remote in others.items():
-        if remote is None:
-            continue
         if remote.vxlan_port != local.vxlan_port:
             yield codes.VXLAN_PORT_MISMATCH.finding(
                 name, other_host=host, peer=name, remote_port=remote.vxlan_port, host=host, local_port=local.vxlan_port

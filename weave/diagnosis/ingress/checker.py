@@ -13,7 +13,7 @@ from weave.api.findings import Finding, Qualifier
 from weave.api.site_proxies import LocalProxy
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.rpc import INGRESS_PROBES_FEATURE, Body, RpcChannel
+from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, local_underlay_ips
 from weave.diagnosis.findings.site_responses import HTTP_PORT, HTTPS_PORT, EntryPoint
 from weave.diagnosis.findings.sites import list_proxy_ips
@@ -123,18 +123,16 @@ class IngressChecker:
         return messages.encode_ingress_probes(await self._probe_locally(messages.decode_scope(request)))
 
     async def _query(self, scope: Scope, peer: PeerView, *, is_expected: bool = False) -> list[IngressProbe]:
-        """Return a host's probes. An older or stopped router is only listed if it `is_expected` to have targets."""
+        """Return a host's probes. A stopped router is only listed if it `is_expected` to have targets."""
         if peer.is_self:
             return await self._probe_locally(scope)
-        reason = "the router is an older version"
-        if INGRESS_PROBES_FEATURE in peer.features:
-            reason = "the router did not respond"
-            with trio.move_on_after(TIMEOUT_S) as timeout, suppress(WeaveError):  # the check of the host says why
-                await self.calls.call(peer.name, {"o": "alive"})
-                timeout.deadline, is_expected = timeout.deadline + DEADLINE_S, True
-                response = await self.calls.call(peer.name, messages.encode_scope(scope))
-                return messages.decode_ingress_probes(response, peer.nickname)
-        return [IngressProbe(peer.nickname, ALL_TARGETS, untested_reason=reason)] if is_expected else []
+        with trio.move_on_after(TIMEOUT_S) as timeout, suppress(WeaveError):  # the check of the host says why
+            await self.calls.call(peer.name, {"o": "alive"})
+            timeout.deadline, is_expected = timeout.deadline + DEADLINE_S, True
+            response = await self.calls.call(peer.name, messages.encode_scope(scope))
+            return messages.decode_ingress_probes(response, peer.nickname)
+        untested = IngressProbe(peer.nickname, ALL_TARGETS, untested_reason="the router did not respond")
+        return [untested] if is_expected else []
 
     async def _probe_locally(self, scope: Scope) -> list[IngressProbe]:
         status, started_at = self.status(), trio.current_time()
@@ -182,10 +180,7 @@ class IngressChecker:
     def _plan_port_probes(
         self, status: RouterStatus, scope: Scope, ports: Sequence[HostPort], proxies: Sequence[LocalProxy]
     ) -> Iterator[Job]:
-        able = {
-            peer.name for peer in self.mesh.core.peers() if peer.reachable and INGRESS_PROBES_FEATURE in peer.features
-        }
-        clients = None if scope.is_local_only else [link for link in status.links if link.peer in able]
+        clients = None if scope.is_local_only else [link for link in status.links if status.is_reachable(link.peer)]
         caddies = {proxy.container_id for proxy in proxies if proxy.is_caddy and not scope.port}
         if scope.port:
             ports = [port for port in ports if port.frontend == scope.port][:1]

@@ -56,7 +56,7 @@ def _encode_probe(probe: IngressProbe) -> Plain:
     texts = [text[:MAX_TEXT] for text in (probe.target, probe.proxy, probe.untested_reason)]
     if probe.fault is None:
         return [*texts, probe.is_optional, "", None]
-    return [*texts, probe.is_optional, probe.fault.host, dict(encode_findings([probe.fault], structured=True))]
+    return [*texts, probe.is_optional, probe.fault.host, dict(encode_findings([probe.fault]))]
 
 
 def decode_ingress_probes(response: Mapping[str, object], host: str) -> list[IngressProbe]:

@@ -1,6 +1,6 @@
 """Word the findings of other hosts for the reader of a check. No I/O.
 
-A router of any version calls its own host "this host", because `weave status` shows the same messages there.
+A router calls its own host "this host", because `weave status` shows the same messages there.
 """
 
 import re

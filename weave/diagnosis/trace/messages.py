@@ -2,14 +2,13 @@
 
     request   a `TraceRequest`
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
-              "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
+              "k": the code of each step or finding; "y": of each probe verdict.
               "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP;
               "c": list of [index of a finding, container id, name]; "cw": the workload of each such container;
               "ca": for each finding, the ids of the affected containers;
               "j": for each step nil, or its lookup: [client IP, name, IPs, unresponsive nameservers, whether TCP]
 
-Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
-are limited in length.
+Unknown keys are ignored. Strings that are shown to users must be printable and are limited in length.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,15 +16,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from weave.api import codes
-from weave.api.check import LABELS
+from weave.api.check import LABELS, HopKind
 from weave.api.findings import Basis, ContainerRef, Finding, NameLookup, Qualifier
-from weave.api.legacy_text import (
-    HOP_LABELS,
-    parse_hop_label,
-    parse_legacy_finding,
-    parse_legacy_trace_step,
-    upgrade_legacy_finding,
-)
 from weave.api.severity import NOTE, OK, as_reported, severity_of
 from weave.api.trace import SYMBOLS
 from weave.defaults import MAX_PORT
@@ -42,7 +34,6 @@ from weave.schema import (
     Key,
     Record,
     integer,
-    lenient,
     list_of,
     nullable,
     one_of,
@@ -71,6 +62,16 @@ MAX_QUALIFIERS = 32
 MAX_MACS = 16
 MAX_NICS = 64
 _FINDING_SEVERITIES = tuple(severity for severity in LABELS if severity != OK)
+_HOP_LABELS = {
+    HopKind.VETH: "the veth of ",
+    HopKind.BRIDGE: "the bridge",
+    HopKind.TUNNEL: "tunnel ",
+    HopKind.PROXY: "the HTTP proxy",
+    HopKind.LAN: "the LAN",
+    HopKind.EGRESS_IP: "the egress IP ",
+    HopKind.OTHER: "",
+}
+"""The prefix that encodes the kind of a capture point. The name of the interface follows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +83,11 @@ class TraceRequest:
     flow: TracedFlow = ANY_FLOW
     source_and_destination_args: tuple[str, str] = ("", "")
     """The source and destination as the user specified them, for use in the messages of the response."""
+
+
+def _parse_capture_point(label: str) -> CapturePoint:
+    kind = next(kind for kind, prefix in _HOP_LABELS.items() if label.startswith(prefix))
+    return CapturePoint(kind, label.removeprefix(_HOP_LABELS[kind]))
 
 
 _SHORT_TEXT = text(MAX_NAME)
@@ -98,18 +104,18 @@ TRACE_REQUEST = Record(
     destination=Key("t", PACKED_IP),
     flow=Record(
         TracedFlow,
-        protocol=Key("p", _SHORT_TEXT, if_missing="tcp"),
-        port=Key("n", PORT, if_missing=0),
-        is_explicit_port=Key("c", BOOL, if_missing=False),
-        is_return_path=Key("b", BOOL, if_missing=False),
-        should_repair_datapath=Key("r", BOOL, if_missing=False),
-        runs_extra_tests=Key("d", BOOL, if_missing=True),
-        all_probes_succeeded=Key("h", BOOL, if_missing=False),
-        uses_long_timeout=Key("l", BOOL, if_missing=False),
+        protocol=Key("p", _SHORT_TEXT),
+        port=Key("n", PORT),
+        is_explicit_port=Key("c", BOOL),
+        is_return_path=Key("b", BOOL),
+        should_repair_datapath=Key("r", BOOL),
+        runs_extra_tests=Key("d", BOOL),
+        all_probes_succeeded=Key("h", BOOL),
+        uses_long_timeout=Key("l", BOOL),
         transit_container_ip=Key("k", nullable(PACKED_IP)),
         lan_ingress_ip_and_port=Key("e", IP_AND_PORT),
     ),
-    source_and_destination_args=Key("w", row(_LONG_TEXT, _LONG_TEXT), if_missing=["", ""]),
+    source_and_destination_args=Key("w", row(_LONG_TEXT, _LONG_TEXT)),
 )
 _LOOKUP = nullable(
     row_of(
@@ -124,17 +130,14 @@ _LOOKUP = nullable(
 _STEP = row(_SHORT_TEXT, one_of(SYMBOLS), _LONG_TEXT)
 _STEP_FIX = row(_LONG_TEXT, _LONG_TEXT, _LONG_TEXT, _LONG_TEXT)
 _FINDING = row(one_of(_FINDING_SEVERITIES), _SHORT_TEXT, *[_LONG_TEXT] * 5)
-_LEGACY_FINDING = row(one_of(_FINDING_SEVERITIES), _SHORT_TEXT, lenient(str, ""), _LONG_TEXT)
-_CAPTURE_POINT = TEXT.convert(
-    lambda label: CapturePoint(*parse_hop_label(label)), lambda point: HOP_LABELS[point.kind] + point.name
-)
+_CAPTURE_POINT = TEXT.convert(_parse_capture_point, lambda point: _HOP_LABELS[point.kind] + point.name)
 HOP = row_of(HopPacketCounts, host=TEXT, capture_point=_CAPTURE_POINT, probe_count=COUNT, reply_count=COUNT)
 _RTT_MS = nullable(COUNT.convert(lambda rtt_us: rtt_us / 1000, lambda rtt_ms: int(rtt_ms * 1000)))
 _PROBES = row(_SHORT_TEXT, COUNT, COUNT, _RTT_MS, list_of(HOP, MAX_HOPS, truncates=True), _STEP)
 _POD_TARGETS = list_of(row(PACKED_IP, _OPEN_PORT), MAX_PODS)
 _HOST_SETTINGS = row(PORT, TEXT, list_of(_MAC, MAX_MACS, truncates=True))
 _NIC_MACS = list_of(_MAC, MAX_NICS, truncates=True)
-_IP_VERSIONS = nullable(set_of(COUNT, 2))
+_IP_VERSIONS = set_of(COUNT, 2)
 
 
 def encode_steps(steps: Sequence[Finding]) -> Mapping[str, Plain]:
@@ -159,8 +162,8 @@ def _encode_step_fix(step: Finding) -> Plain:
 def decode_steps(body: Mapping[str, object]) -> list[Finding]:
     """Decode the steps of a peer's response; raise `WireError` if they are invalid."""
     rows = list_of(_STEP, MAX_STEPS).decode(body.get("s"), "steps")
-    fields = expect_list(body.get("d", [[]] * len(rows)), "parts of steps", size=len(rows))
-    lookups = expect_list(body.get("j", [None] * len(rows)), "lookups of steps", size=len(rows))
+    fields = expect_list(body.get("d"), "parts of steps", size=len(rows))
+    lookups = expect_list(body.get("j"), "lookups of steps", size=len(rows))
     return [
         replace(_decode_step(step, fix, code), lookup=_LOOKUP.decode(lookup, "a lookup"))
         for step, fix, code, lookup in zip(rows, fields, _decode_finding_codes(body, len(rows)), lookups, strict=True)
@@ -168,8 +171,8 @@ def decode_steps(body: Mapping[str, object]) -> list[Finding]:
 
 
 def _decode_finding_codes(body: Mapping[str, object], count: int, key: str = "k") -> list[str]:
-    """Decode the codes of `count` results. The codes are empty if an older router sent the message."""
-    listed = expect_list(body.get(key, [""] * count), "codes", size=count)
+    """Decode the codes of `count` results."""
+    listed = expect_list(body.get(key), "codes", size=count)
     return [expect_str(code, "a code", max_len=MAX_CODE) for code in listed]
 
 
@@ -197,29 +200,22 @@ def encode_probe_results(packets: Sequence[ProbeResult]) -> Mapping[str, Plain]:
 def decode_probe_results(body: Mapping[str, object]) -> list[ProbeResult]:
     """Decode the packet counts of another router; raise `WireError` if they are invalid."""
     rows = list_of(_PROBES, MAX_FLOWS).decode(body.get("v"), "packets")
-    fields = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
-    pods = expect_list(body.get("z", [[]] * len(rows)), "pods of flows", size=len(rows))
+    fields = expect_list(body.get("x"), "parts of verdicts", size=len(rows))
+    pods = expect_list(body.get("z"), "pods of flows", size=len(rows))
     return [
         _decode_probe_result(*columns)
         for columns in zip(rows, fields, _decode_finding_codes(body, len(rows), "y"), pods, strict=True)
     ]
 
 
-def encode_findings(
-    findings: Sequence[Finding], *, structured: bool, with_untested: bool = False
-) -> Mapping[str, Plain]:
+def encode_findings(findings: Sequence[Finding], *, with_untested: bool = False) -> Mapping[str, Plain]:
     """Encode the findings of a host. Strings and lists above the limits are truncated.
 
-    If `structured` is false (an older router sent the request), each finding's text is one string.
     Notes are omitted, except those about what was not tested if `with_untested` is set.
     """
     known = [
         finding for finding in findings if severity_of(finding) != NOTE or (with_untested and _is_untested(finding))
     ][:MAX_FINDINGS]
-    if not structured:
-        return {
-            "f": [[severity_of(finding), finding.subject, finding.host, finding.text[:MAX_TEXT]] for finding in known]
-        }
     rows: list[list[str]] = []
     affected = [sorted(finding.affected_ids)[:MAX_AFFECTED] for finding in known]
     for finding in known:
@@ -243,32 +239,20 @@ def encode_findings(
     return body
 
 
-def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
-    """Decode the findings of another host; raise `WireError` if they are invalid.
-
-    Omit the faults that an older router has repaired, which count as notes.
-    """
-    if "g" in body:
-        findings = _decode_structured_findings(body, host)
-    else:
-        rows = list_of(_LEGACY_FINDING, MAX_FINDINGS).decode(body.get("f"), "findings")
-        findings = [parse_legacy_finding(severity, subject, message, host) for severity, subject, _, message in rows]
-    return [finding for finding in findings if severity_of(finding) != NOTE or _is_untested(finding)]
-
-
 def _is_untested(finding: Finding) -> bool:
     return codes.basis_of(finding) is Basis.NOT_TESTED
 
 
-def _decode_structured_findings(body: Mapping[str, object], host: str) -> list[Finding]:
-    rows = expect_list(body["g"], "findings", max_len=MAX_FINDINGS)
-    qualifiers = expect_list(body.get("u", [[]] * len(rows)), "qualifiers of findings", size=len(rows))
+def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
+    """Decode the findings of another host; raise `WireError` if they are invalid."""
+    rows = expect_list(body.get("g"), "findings", max_len=MAX_FINDINGS)
+    qualifiers = expect_list(body.get("u"), "qualifiers of findings", size=len(rows))
     findings = [
         _decode_finding(host, *columns)
         for columns in zip(rows, _decode_finding_codes(body, len(rows)), qualifiers, strict=True)
     ]
     containers = list_of(row(integer(0, len(findings) - 1), _LONG_TEXT, _LONG_TEXT), len(findings))
-    named = containers.decode(body.get("c", []), "containers")
+    named = containers.decode(body.get("c"), "containers")
     workloads = expect_list(body.get("cw", [""] * len(named)), "workloads", size=len(named))
     for (index, container_id, name), workload in zip(named, workloads, strict=True):
         container = ContainerRef(container_id, name, _LONG_TEXT.decode(workload, "a workload"))
@@ -291,7 +275,7 @@ def _decode_finding(host: str, value: object, code: str, qualifiers: object) -> 
     finding = Finding(
         code, subject, cause, remedy, command, seen, host, other, qualifiers=_decode_qualifiers(qualifiers)
     )
-    return as_reported(upgrade_legacy_finding(finding), severity)
+    return as_reported(finding, severity)
 
 
 def _decode_probe_result(probes: Sequence[Any], fields: object, code: str, pods: object) -> ProbeResult:
@@ -309,12 +293,10 @@ def encode_host_settings(settings: ComparedHostSettings) -> Mapping[str, Plain]:
     }
 
 
-def decode_host_settings(body: Mapping[str, object]) -> ComparedHostSettings | None:
-    """Decode the settings of another host; None if its version does not send them."""
-    if body.get("i") is None:
-        return None
-    port, domain, macs = _HOST_SETTINGS.decode(body["i"], "settings")
-    nic_macs = _NIC_MACS.decode(body.get("m", []), "MACs")
+def decode_host_settings(body: Mapping[str, object]) -> ComparedHostSettings:
+    """Decode the settings of another host; raise `WireError` if they are invalid."""
+    port, domain, macs = _HOST_SETTINGS.decode(body.get("i"), "settings")
+    nic_macs = _NIC_MACS.decode(body.get("m"), "MACs")
     return ComparedHostSettings(port, domain, macs, nic_macs, _IP_VERSIONS.decode(body.get("r"), "IP versions"))
 
 
@@ -330,9 +312,5 @@ def decode_address(value: object) -> IPAddress:
 
 def _decode_step(step: Sequence[Any], fields: object, code: str) -> Finding:
     subject, severity, message = step
-    if fields != []:
-        cause, remedy, command, evidence = _STEP_FIX.decode(fields, "the parts of a step")
-        return as_reported(upgrade_legacy_finding(Finding(code, subject, cause, remedy, command, evidence)), severity)
-    if code:
-        return as_reported(Finding(code, subject, message), severity)
-    return parse_legacy_trace_step(severity, subject, message)
+    parts = (message,) if fields == [] else _STEP_FIX.decode(fields, "the parts of a step")
+    return as_reported(Finding(code, subject, *parts), severity)

@@ -145,8 +145,7 @@ class NpcClient:
             return policies
         if await trio.to_thread.run_sync(_has_policy_rules):
             raise EnvironmentFailure(
-                "weave-npc did not list the policies: it is stopped, busy, or an older version; "
-                "run `weave policy status`"
+                "weave-npc did not list the policies: it is stopped or busy; run `weave policy status`"
             )
         return None
 
@@ -174,7 +173,7 @@ class NpcClient:
         return await self._query_with_list("closed", "closed", address=str(address), ports=listed)
 
     async def list_denied_named_clients(self, address: IPAddress, flows: Sequence[str]) -> list[Mapping[str, str]]:
-        """Return the clients that a label names, and denies at all `flows` of a server. An older weave-npc has none."""
+        """Return the clients that a label names, and denies at all `flows` of a server."""
         denied = (await self._query("named", address=str(address), ports=",".join(flows)) or {}).get("denied")
         return denied if isinstance(denied, list) else []
 
@@ -184,7 +183,7 @@ class NpcClient:
     async def _query_with_list(self, arg: str, key: str, **query: str) -> Mapping[str, Any]:
         response = await self._query(arg, **query) or {}
         if not isinstance(response.get(key), list):
-            raise EnvironmentFailure("weave-npc is stopped, busy, or an older version; run `weave policy status`")
+            raise EnvironmentFailure("weave-npc is stopped or busy; run `weave policy status`")
         return response
 
     async def _query_verdict(

@@ -124,7 +124,7 @@ interface FlowsReport {
 
 interface Finding {
   Code?: string;
-  State: "broken" | "doubt" | "repaired" | "note";
+  State: "broken" | "doubt" | "note";
   Subject: string;
   Host: string;
   Cause: string;

@@ -78,7 +78,9 @@ def test_an_archive_has_the_files_of_each_host(router: FakeControl, run: Run, tm
     path = tmp_path / "report.tar.gz"
     assert run("check", "--save", str(path)).exit_code == 0
     with tarfile.open(path) as archive:
-        assert archive.getnames() == ["weave-check/check.txt", "weave-check/check.json", "weave-check/h1/router.log"]
+        assert archive.getnames() == [
+            f"weave-check/{name}" for name in ("check.txt", "check.json", "observations.json", "h1/router.log")
+        ]
     assert path.stat().st_mode & 0o777 == 0o600
     assert "choose another file" in run("check", "--save", str(path)).stderr
 
@@ -112,7 +114,7 @@ def test_an_archive_is_judged_again_without_a_router(run: Run, tmp_path: Path, m
 def test_an_archive_without_observations_cannot_be_replayed(router: FakeControl, run: Run, tmp_path: Path) -> None:
     path = tmp_path / "report.tar.gz"
     assert "cannot read the support bundle" in run("check", "--replay", str(path)).stderr
-    run("check", "--save", str(path))
+    tarfile.open(path, "w:gz").close()
     assert "has no observations" in run("check", "--replay", str(path)).stderr
 
 

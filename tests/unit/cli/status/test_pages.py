@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.api.fake import report
+from tests.unit.api.fake import UNREACHABLE, report
 from weave.api.report import Report
 from weave.api.text.status import render_overview, render_status_page
 from weave.cli.status.pages import PAGES, render_page
@@ -39,7 +39,7 @@ def test_the_versions_are_shown_only_if_they_differ(other: str, is_shown: bool) 
 
 def test_a_partitioned_host_is_not_shown_as_healthy() -> None:
     state = mesh()
-    state["Router"]["Peers"][0]["Reachable"] = False
+    state["Router"]["Peers"][0] |= UNREACHABLE
     text = render_page(state, None, PLAIN)
     assert text.startswith("h1: 1 problem, 0 of 1 other host connected")
     assert "unreachable  -" in text
@@ -48,7 +48,7 @@ def test_a_partitioned_host_is_not_shown_as_healthy() -> None:
 
 def test_the_overview_is_not_ok_while_a_drained_host_is_down() -> None:
     state = mesh()
-    state["Router"]["Peers"][0]["Reachable"] = False
+    state["Router"]["Peers"][0] |= UNREACHABLE
     assert render_page({**state, "Drained": ["h2"]}, None, PLAIN).startswith("h1: 1 host unreachable, 0 of 1")
 
 

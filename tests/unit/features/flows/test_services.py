@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.api.fake import FLOWS
 from weave.api.flows import FlowQuery, FlowReport
-from weave.api.services import ServiceReport
+from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport
 from weave.features.flows.aggregation import resolve_services
 
 SHOP: ServiceReport = {
@@ -13,6 +13,9 @@ SHOP: ServiceReport = {
     "Ports": ["80:8080/tcp", "53/tcp", "53/udp"],
     "Of": "web",
     "Check": "none",
+    "CheckHost": "",
+    "CheckIntervalSeconds": CHECK_INTERVAL_S,
+    "CheckTimeoutSeconds": CHECK_TIMEOUT_S,
     "Sticky": False,
     "Near": False,
     "Conflicts": [],

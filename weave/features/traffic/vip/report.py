@@ -65,9 +65,7 @@ def find_vips_without_eligible_host(reports: Iterable[VipReport]) -> dict[str, s
     return {
         report["Address"]: format_ineligibility_reasons(report)
         for report in reports
-        if all(
-            host["State"] in ("cannot", "unreachable") and host.get("Code") != NO_CLAIM.code for host in report["Hosts"]
-        )
+        if all(host["State"] in ("cannot", "unreachable") and host["Code"] != NO_CLAIM.code for host in report["Hosts"])
     }
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.api.fake import SERVICE
 from weave.api.report import EndpointReport
-from weave.api.services import BackendReport, ServiceReport
+from weave.api.services import CHECK_TIMEOUT_S, BackendReport, ServiceReport
 from weave.api.severity import severity_of
 from weave.api.vip import VipReport
 from weave.cli.service import add
@@ -69,7 +69,9 @@ def test_the_printed_command_keeps_all_settings_of_the_service() -> None:
         "Ports": ["80:8080/tcp", "5000-5010/udp"],
         "Of": "label:app=web",
         "Check": "http:8080/health?a&b",
+        "CheckHost": "",
         "CheckIntervalSeconds": 5,
+        "CheckTimeoutSeconds": CHECK_TIMEOUT_S,
         "Sticky": True,
         "Near": False,
         "Outside": [vip],
