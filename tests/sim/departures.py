@@ -1,7 +1,7 @@
 """Hosts join a network of five, run a container, and leave for good, as under an autoscaler.
 
 Most hosts leave with `weave reset`. Some crash and are removed with `weave rmpeer`, and some write configuration first.
-One of the five is an older router during the first tenth of the run, and another one restarts regularly.
+One of the five restarts regularly.
 """
 
 from typing import TYPE_CHECKING
@@ -53,8 +53,7 @@ class Autoscaler:
         self.cluster = Cluster(world, PERMANENT, make_app=lambda node: ContainerHost(node, self.ledger), config=CONFIG)
         self.peak_peers = 0
         self.peak_bytes = 0
-        self.older, self.restarting = self.cluster.nodes[-2:]
-        self.older.features = {}
+        self.restarting = self.cluster.nodes[-1]
         for index, node in enumerate(self.cluster.nodes):
             node.targets = tuple(f"{other.ip}:{CONTROL_PORT}" for other in self.cluster.nodes[:index])
         self.cluster.start()
@@ -101,7 +100,7 @@ class Autoscaler:
             peers = max(_stored_peers(node), *(view.owner_count for view in node.core.channel_counters()))
             self.peak_peers = max(self.peak_peers, peers)
             self.peak_bytes = max(self.peak_bytes, _stored_bytes(node))
-            if peers > MAX_STORED_PEERS and node.features:
+            if peers > MAX_STORED_PEERS:
                 raise InvariantBroken(f"{node.ip} has state of {peers} peers")
 
     def _reset(self, node: Node) -> None:
@@ -125,9 +124,6 @@ def departures(world: World, peers: int) -> dict[str, object]:
     cluster = autoscaler.cluster
     writer = autoscaler.join_and_leave(0)
     for number in range(1, peers):
-        if number == max(1, peers // 10):
-            autoscaler.older.features = autoscaler.restarting.features
-            autoscaler.restart(autoscaler.older)
         if number % RESTART_EVERY == 0:
             autoscaler.measure()
             autoscaler.restart(autoscaler.restarting)

@@ -1,6 +1,6 @@
 """Joined clusters: every host runs its cluster's own mesh and IPAM; the named hosts also run the inter-cluster mesh.
 
-    cluster 0: has the --cluster-peer hosts; every second host has no cluster name, as routers of earlier releases
+    cluster 0: has the --cluster-peer hosts; every second host has no cluster name
     cluster 1 … n: each has one host that lists a host of the previous cluster as an ordinary peer, by mistake
     twin: has the range of cluster 1, and keeps trying to join
 

@@ -1,7 +1,7 @@
 """Scenarios about who belongs to a network: rebuilt hosts, long isolation, reused addresses and removed hosts.
 
 Networks are set up as in the README: the first host has no configured peer, and the others name the first host. All
-networks have the same range and password. Some routers behave as the release 66ec85b. Each scenario checks that
+networks have the same range and password. Each scenario checks that
 
 * no address is assigned twice, except by a rebuilt host before its first contact;
 * no host receives gossip of another network;
@@ -9,7 +9,6 @@ networks have the same range and password. Some routers behave as the release 66
 """
 
 from ipaddress import ip_network
-from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from tests.sim.addresses import CONFIG, NOTICED_S, RESTED_S
@@ -22,35 +21,15 @@ from tests.sim.world import InvariantBroken, World
 from weave.controllers.address_space import IpamAddressSpace
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, RejoinMode
-from weave.mesh.connections import MeshConnection
-from weave.mesh.core import MeshCore
 from weave.mesh.dialing import discovery
 from weave.mesh.dialing.backoff import LONGEST_RETRY_S
-
-if TYPE_CHECKING:
-    from weave.mesh.effects import Effect
-    from weave.mesh.peers import RemotePeer
 
 Summary = dict[str, object]
 
 REDIALLED_S = 3 * LONGEST_RETRY_S
-"""By this time, even an older router has dialled an address twice."""
+"""By this time, every router has dialled each address again."""
 SHORT_DAY_S = 100.0
 """Replaces the 24 hours for which a lost neighbour is dialled."""
-
-
-class ReleasedMeshCore(MeshCore):
-    """The mesh of 66ec85b: it names no network, admits every peer that has the password, and removes no host."""
-
-    def on_connection_up(
-        self, connection_id: int, remote: RemotePeer, *, address: str, outbound: bool, target: str | None, now: float
-    ) -> list[Effect]:
-        self._last_event_at = now
-        self._add_connection(MeshConnection(connection_id, remote, address, outbound, now, now), target)
-        return self._collect_effects()
-
-    def _review_removed_peers(self) -> None:
-        pass
 
 
 class HostLedger(Ledger):
@@ -79,15 +58,13 @@ class HostLedger(Ledger):
 
 
 class Host(Node):
-    """A host with containers, whose router is current or older."""
+    """A host with containers."""
 
     def __init__(
-        self, hosts: Networks, network: list[Host], ip: str, targets: tuple[str, ...], *, is_older: bool, rejoins: bool
+        self, hosts: Networks, network: list[Host], ip: str, targets: tuple[str, ...], *, rejoins: bool
     ) -> None:
         init = RejoinMode() if rejoins else ConsensusMode(1 + len(targets))
         self.ledger = HostLedger(network, init)
-        self.is_older = is_older
-        self._address_space = IpamAddressSpace(lambda: [self.allocator.core], init)
         self._expects_peers = bool(targets) or rejoins
         super().__init__(
             world=hosts.world,
@@ -99,6 +76,7 @@ class Host(Node):
             targets=targets,
             memo=hosts.route_cache,
         )
+        self.address_space = IpamAddressSpace(lambda: [self.allocator.core], init)
 
     @property
     def allocator(self) -> HostAllocator:
@@ -106,8 +84,6 @@ class Host(Node):
         return self.app.allocator
 
     def start(self) -> None:
-        self.core_type = ReleasedMeshCore if self.is_older else MeshCore
-        self.address_space = None if self.is_older else self._address_space
         super().start()
         if not self._expects_peers and not self.core.has_stored_peers():
             self.allocator.assume_standalone()
@@ -129,20 +105,20 @@ class Networks:
         self._number += 1
         return self._number
 
-    def create(self, size: int, *, older_share: float = 0.0, first_ip: str = "") -> list[Host]:
+    def create(self, size: int, *, first_ip: str = "") -> list[Host]:
         """Start a network with a container on each host."""
         network: list[Host] = []
         self.networks.append(network)
         for index in range(size):
             ip = first_ip if first_ip and not index else ip_of(self.next_number())
-            host = self.add(network, ip, is_older=self.rng.random() < older_share)
+            host = self.add(network, ip)
             self.start_containers(host, 1)
             self.wait(8.0)
         return network
 
-    def add(self, network: list[Host], ip: str, *, is_older: bool = False) -> Host:
+    def add(self, network: list[Host], ip: str) -> Host:
         targets = (f"{network[0].ip}:{CONTROL_PORT}",) if network else ()
-        network.append(Host(self, network, ip, targets, is_older=is_older, rejoins=False))
+        network.append(Host(self, network, ip, targets, rejoins=False))
         network[-1].start()
         return network[-1]
 
@@ -175,8 +151,7 @@ class Networks:
         """Run `weave rmpeer`."""
         taker.allocator.take_over(dead.name)
         self.wait(RESTED_S)
-        if not taker.is_older:
-            taker.remove_peer(dead.name)
+        taker.remove_peer(dead.name)
         self.wait(1.0)
 
     def check(self) -> Summary:
@@ -204,7 +179,7 @@ class Networks:
 def rebuild(world: World, peers: int) -> Summary:
     """A host loses its disk, and is installed again at its address; containers start at once. It is often the first."""
     hosts = Networks(world)
-    network = hosts.create(peers, older_share=hosts.rng.choice((0.0, 0.5, 1.0)))
+    network = hosts.create(peers)
     for _ in range(hosts.rng.randint(1, 2)):
         hosts.live(20.0)
         index = hosts.rng.choice((0, hosts.rng.randrange(peers)))
@@ -214,9 +189,7 @@ def rebuild(world: World, peers: int) -> Summary:
         is_removed_first = hosts.rng.random() < 0.5
         if is_removed_first:
             hosts.remove(taker, dead)
-        network[index] = rebuilt = Host(
-            hosts, network, dead.ip, dead.targets, is_older=False, rejoins=hosts.rng.random() < 0.3
-        )
+        network[index] = rebuilt = Host(hosts, network, dead.ip, dead.targets, rejoins=hosts.rng.random() < 0.3)
         rebuilt.start()
         hosts.start_containers(rebuilt, hosts.rng.randint(0, 8))
         for address in hosts.rng.sample(sorted(taker.ledger.allocations), min(1, len(taker.ledger.allocations))):
@@ -238,41 +211,31 @@ def long_isolation(world: World, peers: int) -> Summary:
         network = hosts.create(peers)
         hosts.destroy(network, network[0])
         cut = hosts.rng.randint(1, len(network) - 1)
-        for host in network[cut:] if hosts.rng.random() < 0.5 else ():
-            host.is_older = True
-            host.crash()
-            host.start()
         hosts.underlay.partition([host.ip for host in network[:cut]], [host.ip for host in network[cut:]])
         hosts.live(2 * SHORT_DAY_S)
-        for host in network:  # a rolling upgrade across the partition
-            if host.is_older and hosts.rng.random() < 0.5:
-                host.is_older = False
-                host.crash()
-                host.start()
         hosts.wait(3 * SHORT_DAY_S)
         hosts.underlay.heal()
         return hosts.check()
 
 
 def reused_address(world: World, peers: int) -> Summary:
-    """A host is gone, and a host of another network gets its address. At least one of the networks is upgraded."""
+    """A host is gone, and a host of another network gets its address."""
     hosts = Networks(world)
-    older_shares = hosts.rng.choice(((0.0, 0.0), (0.7, 0.0), (0.0, 1.0)))
-    network = hosts.create(peers, older_share=older_shares[0])
+    network = hosts.create(peers)
     gone = hosts.rng.choice(network)
     is_configured = gone is network[0]
     if is_configured or hosts.rng.random() < 0.5:
-        other = hosts.create(2, older_share=older_shares[1])
+        other = hosts.create(2)
         hosts.destroy(network, gone)
         # An unconnected new host would join whichever network configures its address, so this host connects first.
         hosts.underlay.partition([host.ip for host in network], [gone.ip, *(host.ip for host in other)])
-        hosts.start_containers(hosts.add(other, gone.ip, is_older=bool(older_shares[1])), 1)
+        hosts.start_containers(hosts.add(other, gone.ip), 1)
         hosts.wait(NOTICED_S)
         hosts.underlay.heal()
     else:
         hosts.destroy(network, gone)
         hosts.wait(hosts.rng.uniform(0.0, 30.0))
-        hosts.create(1, older_share=older_shares[1], first_ip=gone.ip)
+        hosts.create(1, first_ip=gone.ip)
     hosts.live(60.0)
     return hosts.check()
 

@@ -28,7 +28,6 @@ from weave.mesh.effects import (
     SendOnConnection,
     UnknownSelfOriginatedEntries,
 )
-from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.limits import SUSPENDED_S
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
 from weave.model.connection_failures import ConnectionFailure, FailureCode
@@ -100,9 +99,8 @@ class Node:
         self.targets = targets
         self.disk = disk or Disk()
         self.config = config
-        self.features: dict[str, Plain] = {COLLECTS_DEPARTED: True}
-        """The capabilities for the next start; an older router has none."""
-        self.core_type = MeshCore
+        self.features: dict[str, Plain] = {}
+        """The capabilities for the next start."""
         self.address_space: AddressSpace | None = None
         """What identifies the network at the next start."""
         self.is_up = False
@@ -151,7 +149,7 @@ class Node:
             protocol_max=self._protocol[1],
             features=self.features,
         )
-        self.core = self.core_type(
+        self.core = MeshCore(
             local_peer=self.me,
             signer=FakeSigner(self._identity),
             verifier=FakeVerifier(),

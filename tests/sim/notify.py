@@ -53,20 +53,19 @@ class Request:
 class Host(Node):
     """A machine with one database."""
 
-    def __init__(self, site: Site, number: int, *, is_current: bool) -> None:
+    def __init__(self, site: Site, number: int) -> None:
         super().__init__(
             world=site.world,
             network=site.network,
             name=name_of(number),
             ip=ip_of(number),
             make_app=Scribe,
-            config=MeshConfig(negotiated_channels=frozenset([channels.NOTIFY] if is_current else [])),
+            config=MeshConfig(negotiated_channels=frozenset({channels.NOTIFY})),
             targets=tuple(f"{ip_of(other)}:6783" for other in range(number)),
             memo=RouteCache(),
         )
-        if is_current:
-            self.features[channels.NOTIFY] = {}
-        self.site, self.is_current = site, is_current
+        self.features[channels.NOTIFY] = {}
+        self.site = site
         self.has_uplink, self.has_crashed_database, self.is_drained, self.has_broken_check = True, False, False, False
         self.checked_at: list[float] = []
         self.registry = ComponentRegistry()
@@ -85,8 +84,7 @@ class Host(Node):
         self.network.paths_changed()
         self._restored = []
         self.start()
-        if self.is_current:
-            await self.site.nursery.start(self._run_router)
+        await self.site.nursery.start(self._run_router)
 
     def power_off(self) -> None:
         self._scope.cancel()
@@ -176,12 +174,12 @@ class Host(Node):
 class Site:
     """The hosts of one network, ordered by peer name, and the requests that the receivers have got."""
 
-    def __init__(self, seed: int, size: int, nursery: trio.Nursery, *, older_count: int = 0) -> None:
+    def __init__(self, seed: int, size: int, nursery: trio.Nursery) -> None:
         self.world = World(seed)
         self.network = Network(self.world)
         self.nursery = nursery
         numbers = sorted(range(size), key=name_of)
-        self.hosts = [Host(self, number, is_current=rank >= older_count) for rank, number in enumerate(numbers)]
+        self.hosts = [Host(self, number) for number in numbers]
         self.requests: list[Request] = []
         self.failed_at: list[float] = []
 

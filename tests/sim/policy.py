@@ -1,13 +1,9 @@
 """The router's policy components on real mesh cores, under trio's mock clock. Only `weave-npc` and nftables are fakes.
 
-Each host has one container, which every policy selects. An older router is today's code behind a mesh that cuts each
-summary to that release's fields, and hides the lists of confirmations. The five releases before da07c15 have no policy
-set, but relay the peer records.
+Each host has one container, which every policy selects.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
-from enum import IntEnum
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +29,6 @@ from weave.mesh import channels
 from weave.mesh.effects import ChannelChanged, DeliverUnicast, Effect, PeersChanged, PolicyStatusChanged
 from weave.mesh.peers import MeshConfig, RemotePeer
 from weave.mesh.routing.network import RouteCache
-from weave.mesh.views import PeerView
 from weave.model.addresses import ip_interface
 from weave.net.model import Endpoint
 from weave.wire import Plain
@@ -42,16 +37,6 @@ STEP_S = 0.02
 FINE_STEPS_S = 1.0
 """After this time, `Site.run` takes coarse steps."""
 COARSE_STEP_S = 0.25
-
-
-class Release(IntEnum):
-    """A release, by the number of fields in its summary."""
-
-    WITHOUT_POLICY_SET = 0
-    DA07C15 = 4
-    WITH_HOLD = 5
-    """3fd32a9"""
-    CURRENT = 6
 
 
 class Mesh:
@@ -63,23 +48,10 @@ class Mesh:
         self.on_connections_changed = Hook[[]]()
         self.publish, self.send = host.publish, host.send
         self.is_reachable, self.reachable_peers = host.core.is_reachable, host.core.reachable_peers
-        self._host = host
-
-    def peers(self) -> list[PeerView]:
-        release, peers = self._host.release, self._host.core.peers()
-        if release is Release.CURRENT:
-            return peers
-        summaries: list[Any] = [peer.features.get(FEATURE) for peer in peers]
-        return [
-            replace(peer, features={FEATURE: summary[:release]} if summary else {})
-            for peer, summary in zip(peers, summaries, strict=True)
-        ]
+        self.peers, self.set_feature = host.core.peers, host.set_feature
 
     def add_features(self, features: Mapping[str, Plain]) -> None:
         self.set_feature(FEATURE, features[FEATURE])
-
-    def set_feature(self, name: str, value: Any) -> None:
-        self._host.set_feature(name, value[: self._host.release] if name == FEATURE else value)
 
 
 class Router:
@@ -110,8 +82,9 @@ class Router:
             remote_endpoints=lambda: [other.endpoint for other in site.hosts if other is not host],
             local_addresses=list,
         )
-        holds = [self.hold.component] if host.release >= Release.WITH_HOLD else []
-        self.registry = ComponentRegistry([synced.component, self.replica.component, self.client.component, *holds])
+        self.registry = ComponentRegistry(
+            [synced.component, self.replica.component, self.client.component, self.hold.component]
+        )
         self.scope = trio.CancelScope()
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
@@ -146,18 +119,18 @@ class Router:
 class Host(Node):
     """A machine, whose state file and loaded rules outlast its routers."""
 
-    def __init__(self, site: Site, number: int, release: Release) -> None:
+    def __init__(self, site: Site, number: int) -> None:
         super().__init__(
             world=site.world,
             network=site.network,
             name=name_of(number),
             ip=ip_of(number),
             make_app=Scribe,
-            config=MeshConfig(),
+            config=MeshConfig(negotiated_channels=frozenset({channels.POLICY})),
             targets=tuple(f"{ip_of(other)}:6783" for other in range(number)),
             memo=RouteCache(),
         )
-        self.site, self.release, self.store = site, release, MemoryStore()
+        self.site, self.store = site, MemoryStore()
         self.endpoint = Endpoint("", (ip_interface(f"10.32.0.{number + 1}/12"),), self.ip, "ethwe", self.name)
         self.enforced_sets = [PolicySet()]
         self.compile_s = 0.05
@@ -165,13 +138,10 @@ class Host(Node):
         self.router: Router | None = None
 
     async def start_router(self) -> None:
-        has_set = self.release is not Release.WITHOUT_POLICY_SET
-        self.config = MeshConfig(negotiated_channels=frozenset([channels.POLICY] if has_set else []))
         self.network.suspended.discard(self.ip)
         self.start()
-        if has_set:
-            self.router = Router(self)
-            await self.site.nursery.start(self.router.run)
+        self.router = Router(self)
+        await self.site.nursery.start(self.router.run)
 
     def stop_router(self, *, is_silent: bool = False) -> None:
         if self.router is not None:
@@ -224,11 +194,11 @@ class Host(Node):
 class Site:
     """The hosts of one network."""
 
-    def __init__(self, seed: int, releases: list[Release], nursery: trio.Nursery, directory: Path) -> None:
+    def __init__(self, seed: int, size: int, nursery: trio.Nursery, directory: Path) -> None:
         self.world = World(seed)
         self.network = Network(self.world)
         self.nursery, self.directory = nursery, directory
-        self.hosts = [Host(self, number, release) for number, release in enumerate(releases)]
+        self.hosts = [Host(self, number) for number in range(size)]
         self._edit_count = 0
 
     def members(self) -> dict[Any, str]:
@@ -268,9 +238,9 @@ class Site:
                     raise InvariantBroken(f"{host.ip} believes that {peer} has enforced version {summary.version}")
 
     def check_missed_changes_are_held(self) -> None:
-        for host in (host for host in self.policy_hosts if host.release >= Release.WITH_HOLD):
+        for host in self.policy_hosts:
             manifests = host.running.replica.manifests().items()
-            for other in (other for other in self.hosts if other.release >= Release.WITH_HOLD):
+            for other in self.hosts:
                 if not manifests <= other.enforced_sets[-1].manifests().items() and not host.holds(other):
                     raise InvariantBroken(f"{host.ip} does not hold {other.ip}, which has missed a change")
 

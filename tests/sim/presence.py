@@ -1,7 +1,6 @@
 """Presence on real mesh cores: what each host concludes about restarts, crashes, reboots and isolation.
 
-A `Machine` is the ground truth of a host: its boot, and whether its kernel has containers. An older router behaves as
-release 66ec85b does: it publishes no boot, never announces a stop, and sweeps its old entries only after 5 s.
+A `Machine` is the ground truth of a host: its boot, and whether its kernel has containers.
 """
 
 from collections.abc import Callable
@@ -19,7 +18,14 @@ from tests.sim.world import InvariantBroken, World
 from weave.api.presence import HostState
 from weave.controllers.presence import limits
 from weave.controllers.presence.core import PresenceCore, Probes
-from weave.controllers.presence.observations import ANNOUNCEMENTS, BOOT_FEATURE, Boot, announcement_kinds, observe_mesh
+from weave.controllers.presence.observations import (
+    ANNOUNCEMENTS,
+    BOOT_FEATURE,
+    RESTART_KIND,
+    STOP_KIND,
+    Boot,
+    observe_mesh,
+)
 from weave.controllers.presence.view import Presence
 from weave.mesh.effects import PeersChanged
 from weave.mesh.gossip.entries import ChannelChange
@@ -32,14 +38,12 @@ FLOWS_MOVE_S = 15.0
 RECONNECT_S = 130.0
 """Two of the longest pauses between dials."""
 FLUSH_S = 0.05
-OLDER_RESTART_KINDS = {"dns-restart", "services-restart"}
 
 
 @dataclass(slots=True)
 class Machine:
     """What is true of a host, whatever its router does."""
 
-    is_older: bool
     boot_number: int = 1
     has_containers: bool = False
     is_plugged: bool = True
@@ -56,7 +60,6 @@ class Router(Scribe):
     def __init__(self, node: Node, site: Site) -> None:
         super().__init__(node)
         self.history: list[Presence] = []
-        self.received_kinds: set[tuple[PeerName, str]] = set()
         self._site = site
         self._wakes_at = inf
         self._answers = Probes()
@@ -68,7 +71,7 @@ class Router(Scribe):
 
     def start(self) -> None:
         node, machine = self.node, self._site.machines[self.node.name]
-        if not machine.has_containers and not machine.is_older:
+        if not machine.has_containers:
             node.core.schedule_stale_entry_sweep(node.world.now)
         machine.has_containers = True
         self.write("endpoints", machine.container_key)
@@ -79,7 +82,6 @@ class Router(Scribe):
         self._check_no_previous_boot_is_served()
 
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
-        self.received_kinds.add((source, kind))
         self._core.record_announcement(source, ANNOUNCEMENTS[kind], self.node.world.now)
         self._publish_snapshot()
 
@@ -88,10 +90,8 @@ class Router(Scribe):
         self._publish_snapshot()
 
     def announce_stop(self, *, is_restart: bool) -> None:
-        if is_restart or not self._site.machines[self.node.name].is_older:
-            for peer in sorted(self.node.core.reachable_peers() - {self.node.name}):
-                for kind in announcement_kinds(is_restart=is_restart):
-                    self.node.send(peer, kind, b"")
+        for peer in sorted(self.node.core.reachable_peers() - {self.node.name}):
+            self.node.send(peer, RESTART_KIND if is_restart else STOP_KIND, b"")
 
     def _has_entries_before(self, peer: PeerName, incarnation: int) -> bool:
         return self.node.core.has_entries_before(peer, incarnation)
@@ -117,25 +117,18 @@ class Router(Scribe):
         presence = self.history[-1] if self.history else self.presence
         for peer, key in self.received["endpoints"]:
             machine = self._site.machines[peer]
-            if (
-                peer in presence.reconnected & presence.serving
-                and not machine.is_older
-                and key != machine.container_key
-            ):
+            if peer in presence.reconnected & presence.serving and key != machine.container_key:
                 raise InvariantBroken(f"{self.node.ip} serves the {key.decode()} of {peer}")
 
 
 class Site:
     """Hosts on one LAN. With `has_hub`, only host 0 carries gossip, as a VPS does, but all tunnels are direct."""
 
-    def __init__(self, world: World, size: int, *, has_hub: bool, has_older_routers: bool) -> None:
+    def __init__(self, world: World, size: int, *, has_hub: bool) -> None:
         self.world = world
         config = MeshConfig(channels=CHANNELS, durable_channels=frozenset(), discovery=not has_hub)
         self.cluster = Cluster(world, size, make_app=lambda node: Router(node, self), config=config)
-        self.machines = {
-            node.name: Machine(is_older=has_older_routers and number % 2 == 1)
-            for number, node in enumerate(self.cluster.nodes)
-        }
+        self.machines = {node.name: Machine() for node in self.cluster.nodes}
         for number, node in enumerate(self.cluster.nodes):
             if has_hub:
                 node.targets = (f"{ip_of(0)}:6783",) if number else ()
@@ -146,8 +139,7 @@ class Site:
 
     def start_router(self, node: Node) -> None:
         machine = self.machines[node.name]
-        if not machine.is_older:
-            node.features[BOOT_FEATURE] = Boot(b"%d" % machine.boot_number, node.life + 1).encode()
+        node.features[BOOT_FEATURE] = Boot(b"%d" % machine.boot_number, node.life + 1).encode()
         node.start()
 
     def stop_router(self, node: Node, *, is_restart: bool) -> None:
@@ -163,10 +155,8 @@ class Site:
         self.world.run(self.world.now + duration_s)
 
     def observers(self, target: Node) -> list[Router]:
-        """Return the other routers that run presence."""
-        return [
-            router_of(node) for node in self.cluster.up if node is not target and not self.machines[node.name].is_older
-        ]
+        """Return the other running routers."""
+        return [router_of(node) for node in self.cluster.up if node is not target]
 
     def expect(self, target: Node, expectation: str, holds: Callable[[Presence], bool]) -> None:
         """Check what the other routers say now."""
@@ -186,7 +176,6 @@ class Site:
                 if hidden := presence.states.keys() - presence.serving - {disturbed and disturbed.name}:
                     raise InvariantBroken(f"{node.ip} has hidden the working hosts {sorted(hidden)}")
             router.history.clear()
-            router.received_kinds.clear()
 
 
 def router_of(node: Node) -> Router:
@@ -194,13 +183,10 @@ def router_of(node: Node) -> Router:
 
 
 def restart(site: Site, node: Node, rng: Random) -> None:
-    """A restart hides nothing, and older routers get both restart messages."""
+    """A restart hides nothing."""
     site.stop_router(node, is_restart=True)
     site.run(rng.uniform(2, 50))
     site.expect(node, "restarting", lambda presence: presence.state_of(node.name) is HostState.RESTARTING)
-    for other in site.cluster.up:
-        if not {(node.name, kind) for kind in OLDER_RESTART_KINDS} <= router_of(other).received_kinds:
-            raise InvariantBroken(f"{other.ip} lacks a restart message of {node.ip}")
     site.start_router(node)
     site.settle(None)
 
@@ -215,8 +201,8 @@ def crash(site: Site, node: Node, rng: Random) -> None:
 
 
 def stop(site: Site, node: Node, rng: Random) -> None:
-    """A stopped host keeps its connections. The stop of an older router looks like a crash."""
-    state = HostState.UP if site.machines[node.name].is_older else HostState.STOPPED
+    """A stopped host keeps its connections."""
+    state = HostState.STOPPED
     site.stop_router(node, is_restart=False)
     site.run(rng.uniform(2, 2 * limits.HOLD_S))
     site.expect(node, state, lambda presence: presence.state_of(node.name) is state and node.name in presence.carrying)
@@ -246,7 +232,7 @@ def reboot(site: Site, node: Node, rng: Random) -> None:
     site.start_router(node)
     site.cluster.run_until(site.cluster.is_connected, RECONNECT_S, step=0.5)
     site.run(1)
-    for router in () if machine.is_older else site.observers(node):
+    for router in site.observers(node):
         if not any(presence.state_of(node.name) is HostState.REBOOTED for presence in router.history):
             raise InvariantBroken(f"{router.node.ip} has missed the reboot of {node.ip}")
     site.settle(node)
@@ -270,9 +256,9 @@ def isolate(site: Site, node: Node, rng: Random) -> None:
 EVENTS = (restart, crash, stop, reboot, isolate)
 
 
-def run_events(world: World, peers: int, *, has_hub: bool = False, has_older_routers: bool = False) -> Summary:
+def run_events(world: World, peers: int, *, has_hub: bool = False) -> Summary:
     """Let each event, and then random events, befall random hosts."""
-    site = Site(world, peers, has_hub=has_hub, has_older_routers=has_older_routers)
+    site = Site(world, peers, has_hub=has_hub)
     site.settle(None)
     rng = world.rng("events")
     for event in [*rng.sample(EVENTS, len(EVENTS)), *rng.choices(EVENTS, k=EVENT_COUNT - len(EVENTS))]:
@@ -286,6 +272,4 @@ def run_events(world: World, peers: int, *, has_hub: bool = False, has_older_rou
 PRESENCE_SCENARIOS: dict[str, Scenario] = {
     "presence-lan": run_events,
     "presence-hub": partial(run_events, has_hub=True),
-    "presence-older-routers": partial(run_events, has_older_routers=True),
-    "presence-hub-older-routers": partial(run_events, has_hub=True, has_older_routers=True),
 }

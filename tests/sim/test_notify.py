@@ -175,16 +175,6 @@ async def test_the_removal_of_the_last_receiver_leaves_no_entry_and_no_round(
         assert not [*dict(host.core._gossip.channels())[channels.NOTIFY].live_entries_as_changes()]
 
 
-async def test_an_older_router_is_named_and_never_elected(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    site = Site(1, 3, nursery, older_count=1)
-    older, second, _ = site.hosts
-    await site.start()
-    [warning] = await site.add_receiver()
-    assert re.match(f"{older.ip} runs .* cannot send notifications", warning)
-    older.power_off()
-    assert summarise(await site.run(MESSAGE_S)) == [(second, [f"BROKEN on {older.ip}"])]
-
-
 # --- random faults ---------------------------------------------------------------------------------------------------
 
 

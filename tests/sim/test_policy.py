@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.sim.policy import Release, Site
+from tests.sim.policy import Site
 from tests.sim.world import InvariantBroken
 from tests.unit.nft.fake_kernel import FakeKernel
 from weave.api.policy_set import ENFORCE_TIMEOUT_S
@@ -18,8 +18,7 @@ from weave.nft.managed import ManagedTable
 
 pytestmark = pytest.mark.slow
 
-CURRENT = [Release.CURRENT] * 4
-MIXES = {"current": CURRENT, **{release.name: [*CURRENT[:3], release] for release in list(Release)[:-1]}}
+HOST_COUNT = 4
 DETECTION_S = ENFORCE_TIMEOUT_S + 6
 RECONNECT_S = 130.0
 StartSite = Callable[..., Awaitable[Site]]
@@ -30,8 +29,8 @@ def start_site(nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.Monkey
     def make_table(*args, **kwargs) -> ManagedTable:
         return ManagedTable(*args, **kwargs, kernel=FakeKernel())
 
-    async def start(releases: list[Release] = CURRENT, seed: int = 1) -> Site:
-        site = Site(seed, releases, nursery, tmp_path)
+    async def start(seed: int = 1) -> Site:
+        site = Site(seed, HOST_COUNT, nursery, tmp_path)
         await site.start()
         return site
 
@@ -39,19 +38,13 @@ def start_site(nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.Monkey
     return start
 
 
-@pytest.mark.parametrize(
-    ("other", "publishes_records"),
-    [(Release.CURRENT, False), (Release.WITHOUT_POLICY_SET, False), (Release.DA07C15, True), (Release.WITH_HOLD, True)],
-)
-async def test_only_the_applying_host_publishes_unless_an_older_router_reads_summaries(
-    start_site: StartSite, autojump_clock: MockClock, other: Release, publishes_records: bool
-) -> None:
-    site = await start_site([*CURRENT, other])
+async def test_only_the_applying_host_publishes(start_site: StartSite, autojump_clock: MockClock) -> None:
+    site = await start_site()
     for applying in site.hosts[:2]:
         before = {host: host.record_count for host in site.policy_hosts if host is not applying}
         await site.edit(applying)
         await site.run(DETECTION_S, site.check_nothing_is_held)
-        assert {host.record_count > count for host, count in before.items()} == {publishes_records}
+        assert {host: host.record_count for host in before} == before
     site.check_converged()
 
 
@@ -64,10 +57,9 @@ async def test_a_slow_host_does_not_delay_the_list(start_site: StartSite, autoju
     assert fast.record_count == before
 
 
-@pytest.mark.parametrize("release", [Release.CURRENT, Release.WITH_HOLD])
 @pytest.mark.parametrize("restarted", [0, 1], ids=["applying host", "other host"])
-async def test_listed_hosts_are_not_held_after_restarts_and_rollbacks(
-    start_site: StartSite, autojump_clock: MockClock, restarted: int, release: Release
+async def test_listed_hosts_are_not_held_after_restarts(
+    start_site: StartSite, autojump_clock: MockClock, restarted: int
 ) -> None:
     site = await start_site()
     for _ in range(2):
@@ -75,7 +67,6 @@ async def test_listed_hosts_are_not_held_after_restarts_and_rollbacks(
         await site.run(0.5)
     site.hosts[restarted].stop_router()
     await site.run(0.5, site.check_nothing_is_held)
-    site.hosts[restarted].release = release
     await site.hosts[restarted].start_router()
     await site.run(DETECTION_S, site.check_nothing_is_held)
 
@@ -183,11 +174,11 @@ async def suffer_random_faults(site: Site) -> None:
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize(("mix", "seed"), [("current", 2), *((mix, 1) for mix in MIXES)])
+@pytest.mark.parametrize("seed", [1, 2, 3])
 async def test_missed_changes_are_held_under_random_faults(
-    start_site: StartSite, autojump_clock: MockClock, mix: str, seed: int
+    start_site: StartSite, autojump_clock: MockClock, seed: int
 ) -> None:
-    await suffer_random_faults(await start_site(MIXES[mix], seed))
+    await suffer_random_faults(await start_site(seed))
 
 
 async def test_a_list_that_confirms_every_host_is_found(

@@ -14,7 +14,6 @@ from itertools import count
 from math import inf
 from random import Random
 
-from tests.sim.vip_released import ReleasedLifecycle
 from weave.features.traffic.vip import events
 from weave.features.traffic.vip.election import AnnouncerKind, VipClaim
 from weave.features.traffic.vip.eligibility import Nic
@@ -35,18 +34,17 @@ CLIENT_SEGMENT = 0
 class Host:
     """A machine with its kernel, and the router that may run on it."""
 
-    def __init__(self, lan: Lan, number: int, *, is_released: bool) -> None:
+    def __init__(self, lan: Lan, number: int) -> None:
         self.lan = lan
         self.name = PeerName(f"02:00:00:00:00:{number:02x}")
         self.nic = Nic(1, "eth0", f"02:00:00:00:01:{number:02x}", ip_address(f"192.0.2.{number}"))
-        self.is_released = is_released
         self.clock_offset = lan.rng.random()
         self.segment = CLIENT_SEGMENT
         self.is_in_mesh = self.has_gateway = True
         self.is_drained = self.is_cordoned = False
         self.answered_vips: dict[IPAddress, None] = {}
         self.lease_until = -inf
-        self.core: VipLifecycle | ReleasedLifecycle | None = None
+        self.core: VipLifecycle | None = None
         self._reset_router()
 
     def _reset_router(self) -> None:
@@ -75,7 +73,7 @@ class Host:
         adopted = [vip for vip in self.answered_vips if self.answers_for(vip) and not self.lan.responders(self, vip)]
         self.answered_vips = dict.fromkeys(adopted)
         self._reset_router()
-        self.core = ReleasedLifecycle(self.name) if self.is_released else VipLifecycle(self.name)
+        self.core = VipLifecycle(self.name)
         offers = dict.fromkeys(adopted, VipClaim(has_default_route=True))
         self.step(events.Adopted(offers, self.lan.now + self.clock_offset + 15))
         self.later(SYNC_TIMEOUT_S, self._finish_sync)
@@ -85,7 +83,7 @@ class Host:
     def stop(self, *, is_restart: bool) -> None:
         """Begin a graceful shutdown. The router exits a second later."""
         self.step(events.Stopping(frozenset(self.lan.vips if is_restart else ())))
-        for peer in self.connected.values() if is_restart and not self.is_released else ():
+        for peer in self.connected.values() if is_restart else ():
             peer.restarting.add(self.name)
         self.later(1.0, partial(self.kill, RESTART_LEASE_S if is_restart else LEASE_S))
 
@@ -180,8 +178,7 @@ class Host:
             if claim is not None:
                 claims[vip][peer] = claim
         offer = VipClaim(ineligibility_reason=DRAINED if self.is_drained else None, has_default_route=True)
-        if not self.is_released:
-            offer = replace(offer, reaches_gateway=self.reaches_gateway, is_cordoned=self.is_cordoned)
+        offer = replace(offer, reaches_gateway=self.reaches_gateway, is_cordoned=self.is_cordoned)
         hosts = events.HostStates(
             frozenset({self.name, *self.connected}),
             frozenset(self.restarting - self.connected.keys()),
@@ -257,14 +254,13 @@ class Host:
 class Lan:
     """The hosts, the links between them, and the clock."""
 
-    def __init__(self, rng: Random, hosts: int, vips: int, *, released: int = 0, has_gateway: bool = True) -> None:
-        """The first `released` hosts run the previous release."""
+    def __init__(self, rng: Random, hosts: int, vips: int, *, has_gateway: bool = True) -> None:
         self.rng = rng
         self.now = 0.0
         self.counter = count(1)
         self.has_gateway = has_gateway
         self.vips = [ip_address(f"192.0.2.{number}") for number in rng.sample(range(50, 250), vips)]
-        self.hosts = [Host(self, number + 1, is_released=number < released) for number in range(hosts)]
+        self.hosts = [Host(self, number + 1) for number in range(hosts)]
         self.preferred: frozenset[PeerName] = frozenset()
         self.client_cache: dict[IPAddress, Host] = {}
         """The host that last sent the client a gratuitous ARP for each VIP."""

@@ -6,9 +6,6 @@ After each fault, or burst of faults, has settled:
 * the client's ARP cache names the owner;
 * a fault of another host has not moved the VIP, nor interrupted its owner;
 * an owner that has released a VIP on purpose has sent its connections to the new owner, before and after the move.
-
-The previous release lets a host that returns from isolation take a VIP. So the last three properties are not checked
-for an isolation while such a router runs.
 """
 
 import argparse
@@ -33,7 +30,6 @@ Repair = Callable[[], None]
 def restart(lan: Lan, host: Host) -> None:
     host.stop(is_restart=True)
     lan.run(lan.rng.uniform(1.1, 10))
-    host.is_released = host.is_released and lan.rng.random() < 0.5  # an upgrade
     host.start()
 
 
@@ -128,8 +124,7 @@ class Scenario:
     def __init__(self, seed: int) -> None:
         rng = Random(seed)
         hosts = rng.choice((2, 2, 3, 3, 4))
-        released = rng.randrange(1, hosts) if rng.random() < 0.3 else 0
-        self.lan = Lan(rng, hosts, rng.choice((1, 1, 2)), released=released, has_gateway=rng.random() < 0.8)
+        self.lan = Lan(rng, hosts, rng.choice((1, 1, 2)), has_gateway=rng.random() < 0.8)
         if rng.random() < 0.2:
             self.lan.preferred = frozenset({rng.choice(self.lan.hosts).name})
         self.counts = Counter[str]()
@@ -173,14 +168,11 @@ class Scenario:
         lan = self.lan
         host = lan.rng.choice([*lan.hosts, *self._repairs])
         before = {vip: owner for vip in lan.vips for owner in lan.owners(vip)}
-        is_mixed = any(host.is_released for host in lan.hosts)
         is_healthy = not self._repairs
         was_outranked = {owner for owner in before.values() if self._is_outranked(owner)}
         log_start, started_at = len(lan.log), lan.now
         fault, is_repair = self._change(host)
         lan.run(SETTLE_S)
-        if is_mixed and (fault in PARTITIONS or any(other in PARTITIONS for other, _ in self._repairs.values())):
-            return
         for vip, owner in before.items():
             history = [(at, actor, effect) for at, actor, effect in lan.log[log_start:] if _concerns(effect, vip)]
             is_hit = owner is host and not is_repair and fault not in HARMLESS_TO_OWNER
@@ -189,7 +181,7 @@ class Scenario:
                 withdrawals = [actor for _, actor, effect in history if isinstance(effect, events.Withdraw)]
                 assert owner not in withdrawals, f"{owner} has interrupted {vip} without a cause"
                 self.counts["VIPs kept"] += 1
-            elif is_hit and is_healthy and not is_mixed:
+            elif is_hit and is_healthy:
                 self._check_move(vip, owner, fault, [(at - started_at, actor, effect) for at, actor, effect in history])
 
     def _is_outranked(self, owner: Host) -> bool:

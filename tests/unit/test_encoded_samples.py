@@ -1,4 +1,7 @@
-"""Messages and rows keep their bytes. `encoded_samples.jsonl` has bytes, and the values that a release decodes."""
+"""Messages and rows keep their bytes. `encoded_samples.jsonl` has bytes, and the values that a release decodes.
+
+A sample has `current_hex` if today's encoding differs. The last release decodes those bytes to the same value.
+"""
 
 import json
 from collections.abc import Callable, Mapping
@@ -146,7 +149,7 @@ def test_released_bytes_decode_to_the_same_value_and_encode_to_the_same_bytes(sa
     decode, encode = FORMATS[sample["format"]]
     value = decode(bytes.fromhex(sample["hex"]))
     assert without_new_fields(describe(value), sample["value"]) == sample["value"]
-    assert encode(value).hex() == sample["hex"]
+    assert encode(value).hex() == sample.get("current_hex", sample["hex"])
 
 
 def test_every_format_has_a_sample() -> None:

@@ -136,17 +136,3 @@ class LwwMap[K, V](PerPeerMap[K, VersionedValue[V]]):
         if winner[0] != peer:
             return peer not in self.conflicting_values(key)
         return entries[peer].value is None and len(entries) == 1
-
-    def won_tie_against_tombstone(self, key: K, peer: PeerName) -> bool:
-        """Return whether a peer's value was written concurrently with a deletion, and won the tie-break.
-
-        The peer must then republish the value with a higher version, because older routers break the tie differently
-        for egress rules: they let the deletion win.
-        """
-        winner = self.winning_write(key)
-        return (
-            winner is not None
-            and winner[0] == peer
-            and winner[1].value is not None
-            and any(value is None for value in self.highest_version_values(key).values())
-        )

@@ -22,9 +22,9 @@ from weave.dns.entry import decode_name_entry
 from weave.ipam.encoding.entries import decode_entry
 from weave.ipam.retention import peers_to_retain
 from weave.mesh import channels
+from weave.mesh.compatibility import CLUSTER_CAPABILITIES, LINK_CAPABILITIES
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
-from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS
 from weave.mesh.limits import MAX_ADDRESSES
@@ -89,7 +89,8 @@ def build_mesh_core(
             addresses=tuple(str(address) for address in addresses),
             version=__version__,
             features={
-                COLLECTS_DEPARTED: True,
+                **LINK_CAPABILITIES,
+                **({} if is_inter_cluster else CLUSTER_CAPABILITIES),
                 ENCRYPTED: bool(settings.passwords),
                 CAN_SLEEVE: has_tap(),
                 CAN_VXLAN: not settings.no_vxlan,

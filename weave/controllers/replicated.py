@@ -124,17 +124,11 @@ class ReplicatedMap[K, V](GossipTable[K, VersionedValue[V]]):
             await self._write(key, value, above_version, extra_rows)
 
     async def compact(self) -> None:
-        """Withdraw this peer's superseded entries and unneeded tombstones.
-
-        If a value of this peer has the same version as another peer's tombstone, republish the value with a higher
-        version, because older routers may let the tombstone win.
-        """
+        """Withdraw this peer's superseded entries and unneeded tombstones."""
         async with self._lock:
             for key in self._lww_map.published_by(self._local_peer):
                 if self._lww_map.is_obsolete(key, self._local_peer):
                     self.publish(key, None)
-                elif self._lww_map.won_tie_against_tombstone(key, self._local_peer):
-                    await self._write(key, self._lww_map.get(key))
 
     async def _write(self, key: K, value: V | None, above_version: int = 0, extra_rows: Sequence[Change] = ()) -> None:
         entry = VersionedValue(max(self._lww_map.next_version(key), above_version + 1), value)

@@ -40,9 +40,8 @@ from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStor
 from weave.controllers.hosts.controller import HostController
 from weave.controllers.ipam_controller import IpamController
 from weave.controllers.links.link_manager import LinkManager
-from weave.controllers.links.link_modes import PROVES
 from weave.controllers.links.linked_peers import MultiClusterMeshView
-from weave.controllers.links.multicast import PUBLISHES_GROUPS, MulticastController
+from weave.controllers.links.multicast import MulticastController
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.sleeve_sessions import sleeve_config
 from weave.controllers.links.underlay import LocalLinkCapabilities
@@ -531,7 +530,6 @@ class RouterCore:
         self.mesh.on_commit_to_store.subscribe(self.store_writer.enqueue)
         self.mesh.on_local_event.subscribe(self._on_local_mesh_event)
         if self.inter_cluster is not None:
-            self.inter_cluster.core.add_features({PROVES: True, PUBLISHES_GROUPS: True})
             self.inter_cluster.on_unicast.subscribe(self._deliver_inter_cluster_message)
         if self.secure_links is not None:
             self.secure_links.on_send.subscribe(self._send_key_exchange)

@@ -2,7 +2,7 @@
 
     request   map {"q": request ID, ...}
     response  map {"a": request ID, ...}
-    refusal   map {"a": 0, "restart": request ID}    no request has the ID 0, so older routers ignore a refusal
+    refusal   map {"a": 0, "restart": request ID}    no request has the ID 0
 
 The caller defines the other keys. By default, a router handles at most `MAX_CONCURRENT` requests at a time and queues
 `MAX_QUEUED` more. It drops and counts further requests, whose senders time out.

@@ -13,7 +13,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.install import joining, validation
 from weave.install.layout import render_password_file
 from weave.mesh.handshake.hello import Hello
-from weave.mesh.handshake.reasons import HandshakeRefused, RefusalReason
+from weave.mesh.handshake.reasons import HandshakeRefused, Refusal, RefusalReason
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
 from weave.model.addresses import IPNetwork, parse_network
 from weave.model.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster, check_cluster_name
@@ -158,7 +158,7 @@ def _redeem_with_offered_range(
 
 
 def _fetch_settings(request: ClusterJoinRequest, token: str, validate: Validator) -> JoinSettings:
-    def check(hello: Hello) -> RefusalReason | None:
+    def check(hello: Hello) -> RefusalReason | Refusal | None:
         if CLUSTER not in hello.features:
             return RefusalReason.NO_CLUSTER
         return joining.make_settings_validator(lambda preview: validate(request, preview))(hello)
@@ -178,8 +178,8 @@ def _fetch_offered_ipam_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
     offer = joining.fetch_hello(host, token).features.get(FREE_RANGES)
     if not isinstance(offer, str):
         raise LocalError(
-            f"{host} offers no range: it has no open invitation (a router restart ends all invitations), or runs an "
-            "earlier release; run `weave cluster invite` there again, or specify the range with --ipalloc-range"
+            f"{host} offers no range: it has no open invitation (a router restart ends all invitations); "
+            "run `weave cluster invite` there again, or specify the range with --ipalloc-range"
         )
     if not offer:
         raise LocalError(f"the --network-range of {host} has no free range; enlarge it in all clusters")

@@ -13,11 +13,12 @@ import trio
 
 from weave.config.options import DEFAULT_CONTROL_PORT
 from weave.errors import LocalError, RemoteError
+from weave.mesh.compatibility import check_router_version
 from weave.mesh.dialing.dial_address import normalize_address, split_address
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, HandshakeResult, Hello
 from weave.mesh.handshake.hello import MAX_NICKNAME_CHARACTERS
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
-from weave.mesh.handshake.reasons import RefusalReason
+from weave.mesh.handshake.reasons import Refusal, RefusalReason
 from weave.mesh.identity import SEED_BYTES, Identity
 from weave.mesh.invitations import JOIN_PREVIEW, JOINING_PEER, MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
 from weave.mesh.link import ConnectionClosed, run_handshake
@@ -40,7 +41,7 @@ RESPONSE_TIMEOUT_S = 10.0
 _UNKNOWN_TOKEN = frozenset(
     {RefusalReason.WRONG_PASSWORD, RefusalReason.PASSWORD_MISSING_HERE, RefusalReason.PASSWORD_MISSING_THERE}
 )
-Check = Callable[[Hello], RefusalReason | None]
+Check = Callable[[Hello], RefusalReason | Refusal | None]
 """Inspects the inviting router before the token is used. It may return a refusal, or raise `LocalError`."""
 
 
@@ -77,7 +78,7 @@ def fetch_hello(host: str, token: str) -> Hello:
 
 
 def make_settings_validator(validate: Callable[[JoinSettings], None]) -> Check:
-    """Return a check that validates the options in the inviting router's hello. Earlier releases send no options."""
+    """Return a check that validates the options in the hello of a router that has an open invitation."""
 
     def check(hello: Hello) -> None:
         if isinstance(preview := hello.features.get(JOIN_PREVIEW), bytes):
@@ -93,7 +94,9 @@ async def _request_settings(
     key = normalize_address(host, DEFAULT_CONTROL_PORT)
     errors: list[LocalError] = []
 
-    def authorize(hello: Hello) -> RefusalReason | None:
+    def authorize(hello: Hello) -> RefusalReason | Refusal | None:
+        if (refusal := check_router_version(hello)) is not None:
+            return refusal
         try:
             return None if check is None else check(hello)
         except LocalError as exc:  # raised below, once the inviting router has received the refusal

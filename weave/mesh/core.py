@@ -37,8 +37,8 @@ from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.heartbeats import HeartbeatScheduler
 from weave.mesh.members import removal
-from weave.mesh.members.admission import NetworkAdmission, RingProbe
-from weave.mesh.members.network_identity import AddressSpace, RingRef, Verdict
+from weave.mesh.members.admission import NetworkAdmission
+from weave.mesh.members.network_identity import AddressSpace, Verdict
 from weave.mesh.membership import MeshMembership
 from weave.mesh.messages import (
     Digest,
@@ -76,7 +76,6 @@ PREVIOUS_KIND = "earlier"
 TOO_MANY = "too many connections to one peer"
 SURPLUS = "no longer needed"
 SILENT = f"no message received for {limits.DEAD_AFTER_S:g} s"
-PROBE_UNANSWERED = "the other end has not named its network"
 
 _REFUSALS = {Verdict.DROP_ADDRESS: RefusalReason.ADDRESS_REUSED, Verdict.REFUSE: RefusalReason.OTHER_NETWORK}
 
@@ -122,7 +121,6 @@ class MeshCore(MeshStatus):
             DialPlanner(local_peer=local_peer.name, rng=rng, config=chosen, address_owners=self._address_owners),
         )
         self._admission = NetworkAdmission(local_peer.name, address_space, gossip, self._dial_planner)
-        self._ring_probes: dict[int, RingProbe] = {}
         self._last_event_at = now
         self._effects = effects
         self._pending_store_changes: list[Change] = []
@@ -274,43 +272,22 @@ class MeshCore(MeshStatus):
         self._last_event_at = now
         connection = MeshConnection(connection_id, remote, address, outbound, opened_at=now, last_received_at=now)
         verdict = self._admission.verdict(remote, target)
-        if verdict is Verdict.PROBE:
-            probe = self._ring_probes[connection_id] = RingProbe(connection, target)
-            self._next_timeout_at = min(self._next_timeout_at, probe.deadline)
-            self._sender.send(connection, self._admission.build_probe_request(remote.name))
-        else:
-            self._apply_verdict(verdict, connection, target)
-        return self._collect_effects()
-
-    def _apply_verdict(
-        self, verdict: Verdict, connection: MeshConnection, target: str | None, probed_rings: Collection[RingRef] = ()
-    ) -> None:
         if (reason := _REFUSALS.get(verdict)) is not None:
-            self._refuse(connection, target, reason.to_failure(), retry=reason.is_retryable)
-            return
-        if rings := self._admission.admit(connection.remote, verdict, probed_rings):
+            self._refuse(connection, target, reason)
+            return self._collect_effects()
+        if rings := self._admission.admit(remote, verdict):
             self._effects.append(NetworkJoined(rings))
         self._add_connection(connection, target)
+        return self._collect_effects()
 
-    def _refuse(
-        self, connection: MeshConnection, target: str | None, failure: ConnectionFailure, *, retry: bool
-    ) -> None:
+    def _refuse(self, connection: MeshConnection, target: str | None, reason: RefusalReason) -> None:
         """Close a connection that was not admitted."""
-        self._ring_probes.pop(connection.connection_id, None)
+        failure = reason.to_failure()
         self._sender.send(connection, Disconnect(str(failure)[: limits.MAX_REASON_CHARS]))
         self._effects.append(CloseConnection(connection.connection_id, str(failure)))
         if target is not None:
-            self._dial_planner.on_dial_failure(target, failure, retry, self._last_event_at)
+            self._dial_planner.on_dial_failure(target, failure, reason.is_retryable, self._last_event_at)
             self._is_dial_plan_due = True
-
-    def _advance_probe(self, probe: RingProbe, message: Message) -> None:
-        verdict = self._admission.advance_probe(probe, message)
-        if verdict is Verdict.PROBE:
-            return
-        del self._ring_probes[probe.connection.connection_id]
-        self._apply_verdict(verdict, probe.connection, probe.target, probe.rings)
-        for held in probe.held_messages:
-            self._receive(probe.connection.connection_id, held)
 
     def _add_connection(self, connection: MeshConnection, target: str | None) -> None:
         now = self._last_event_at
@@ -338,9 +315,6 @@ class MeshCore(MeshStatus):
 
     def on_connection_down(self, connection_id: int, reason: ConnectionFailure, now: float) -> list[Effect]:
         """Remove a closed connection; do nothing if this peer initiated the close."""
-        probe = self._ring_probes.pop(connection_id, None)
-        if probe is not None and probe.target is not None:
-            return self.on_dial_failure(probe.target, reason, True, now)
         connection = self._connections.get(connection_id)
         if connection is None:
             return []
@@ -407,8 +381,6 @@ class MeshCore(MeshStatus):
             connection = self._connections.get(view.connection_id)
             if connection is not None and view.peer in evicted:
                 self._close(connection, reason)
-        for probe in list(self._ring_probes.values()):
-            self._refuse(probe.connection, probe.target, ConnectionFailure(reason), retry=True)
         self._membership.forget_peers(sorted(evicted), now)
         self._stop_dialling(evicted)
         self._refresh_topology_graph()
@@ -487,10 +459,7 @@ class MeshCore(MeshStatus):
     def _close_timed_out_connections(self) -> None:
         for connection in self._connections.expired_connections(self._last_event_at):
             self._close(connection, SILENT, notify=False)
-        for probe in [probe for probe in self._ring_probes.values() if probe.deadline <= self._last_event_at]:
-            self._refuse(probe.connection, probe.target, ConnectionFailure(PROBE_UNANSWERED), retry=True)
-        probe_deadlines = (probe.deadline for probe in self._ring_probes.values())
-        self._next_timeout_at = min([self._connections.next_timeout_at(), *probe_deadlines])
+        self._next_timeout_at = self._connections.next_timeout_at()
 
     def _on_links_changed(self) -> None:
         self._membership.on_local_links_changed(self._last_event_at)
@@ -535,10 +504,7 @@ class MeshCore(MeshStatus):
     def handle_message(self, connection_id: int, message: Message, now: float) -> list[Effect]:
         """Process a message that arrived on a connection."""
         self._last_event_at = now
-        if (probe := self._ring_probes.get(connection_id)) is not None:
-            self._advance_probe(probe, message)
-        else:
-            self._receive(connection_id, message)
+        self._receive(connection_id, message)
         return self._collect_effects()
 
     def _receive(self, connection_id: int, message: Message) -> None:

@@ -3,8 +3,7 @@
 The inter-cluster mesh has its own connections, topology and gossip channels. It shares the TCP port, the identity and
 the passwords of the cluster's own mesh. A flag in the initiator's hello selects the mesh of a connection.
 
-Invariant: the two meshes exchange no entries. So the IPAM ring, services and VIP elections stay in their cluster, and
-routers of earlier releases receive nothing from other clusters.
+Invariant: the two meshes exchange no entries. So the IPAM ring, services and VIP elections stay in their cluster.
 """
 
 from collections.abc import Sequence

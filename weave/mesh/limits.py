@@ -120,16 +120,8 @@ MAX_DEPARTED = 1024
 """The maximum number of departed peers whose entries are retained, and of those that left tombstones of configuration.
 Together they fill a quarter of `MAX_OWNERS`.
 """
-MAX_COLLECTED_ENTRIES = 1 << 16
-"""How many collected entries are recognised if an older router offers them again: eight for each of `MAX_OWNERS`."""
 MAX_REMOVED = 256
 """How many of its latest `weave rmpeer` commands a router publishes: 2 kB in its peer record."""
-RING_PROBE_TIMEOUT_S = 10.0
-"""How long an older router may take to send its IPAM rings, which needs one round trip."""
-MAX_RING_PROBES = 256
-"""How many unknown older routers are remembered until their second dial."""
-MAX_PROBE_MESSAGES = 64
-"""How many messages are kept while a connection waits for that reply. Anti-entropy repairs the loss of further ones."""
 FORGET_CHECK_S = 60.0
 """The time between two checks for peers to forget."""
 FLOOR_DELAY_S = 5.0

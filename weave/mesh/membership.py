@@ -11,7 +11,7 @@ from math import inf
 from weave.mesh import limits
 from weave.mesh.connections import Connections
 from weave.mesh.effects import ChannelChanged, CommitToStore, Effect, PeersChanged, PolicyStatusChanged
-from weave.mesh.gossip.departed import COLLECTS_DEPARTED, DepartedPeerTracker
+from weave.mesh.gossip.departed import DepartedPeerTracker
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.gossip.replication import EntryRemovalResult, Gossip
 from weave.mesh.peers import LocalPeer, MeshConfig
@@ -160,18 +160,10 @@ class MeshMembership:
         self.next_departed_peer_gc_at = inf
         present = self._topology_view.reachable_peers.union(connection.peer for connection in self._connections)
         departed = self._departed_peers
-        if self._supports_departed_peer_gc(self._local_peer):
-            departed.update(present, self._gossip.peers_with_withdrawn_record(), now)
-        has_older_router = not all(map(self._supports_departed_peer_gc, self._topology_view.reachable_peers))
-        if not has_older_router:
-            self._gossip.clear_purged_entry_filter()
-        for name in departed.pop_peers_to_purge(now, has_older_router=has_older_router):
-            self._emit_entry_removals(self._gossip.purge_departed_peer(name, is_offered_again=has_older_router), now)
-        self._exclude_from_anti_entropy(frozenset() if has_older_router else departed.departed_peers())
-
-    def _supports_departed_peer_gc(self, name: PeerName) -> bool:
-        record = self._topology_view.peer_record(name)
-        return record is None or COLLECTS_DEPARTED in (record.features or ())
+        departed.update(present, self._gossip.peers_with_withdrawn_record(), now)
+        for name in departed.pop_peers_to_purge(now):
+            self._emit_entry_removals(self._gossip.purge_departed_peer(name), now)
+        self._exclude_from_anti_entropy(departed.departed_peers())
 
     def _exclude_from_anti_entropy(self, departed: frozenset[PeerName]) -> None:
         self._anti_entropy_exclusions = departed

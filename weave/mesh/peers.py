@@ -5,11 +5,9 @@ from dataclasses import dataclass, field
 
 from weave.mesh.channels import ALL_DURABLE, ALL_UNCONDITIONAL
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
+from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.model.names import PeerName
 from weave.wire import Plain
-
-PROTOCOL_VERSION = 3
-"""The version of the mesh protocol. Weave Net used 1 and 2."""
 
 type RetentionRule = Callable[[Iterable[tuple[PeerName, bytes, bytes]]], set[PeerName]]
 """Given the (owner, key, value) entries of a durable channel, returns the peers that must not be garbage-collected."""
@@ -32,8 +30,8 @@ class LocalPeer:
     control_port: int
     addresses: tuple[str, ...] = ()
     """Underlay addresses without port. If empty, other peers use the observed source address."""
-    protocol_min: int = PROTOCOL_VERSION
-    protocol_max: int = PROTOCOL_VERSION
+    protocol_min: int = PROTOCOL_MIN
+    protocol_max: int = PROTOCOL_MAX
     version: str = ""
     features: Mapping[str, Plain] = field(default_factory=dict)
     trusted_subnets: tuple[str, ...] = ()
@@ -60,7 +58,7 @@ class MeshConfig:
     negotiated_channels: frozenset[str] = frozenset()
     """Further channels, which are gossiped only to neighbours whose hello has a feature of the channel's name.
 
-    An older router would log each entry as refused, and would never answer an anti-entropy exchange."""
+    A router without the channel would log each entry as refused, and would never answer an anti-entropy exchange."""
     retention_by_channel: Mapping[str, RetentionRule] = field(default_factory=dict)
     """The retention rules by channel. A durable channel without a rule retains every entry that is not a tombstone."""
     decoders_by_channel: Mapping[str, Decoder] = field(default_factory=dict)

@@ -21,6 +21,7 @@ from weave.errors import EnvironmentFailure, RemoteError
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.logs import RateLimit, fields
 from weave.mesh import limits
+from weave.mesh.compatibility import check_router_version
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.dial_address import host_of
 from weave.mesh.effects import (
@@ -582,15 +583,24 @@ class MeshService:
             select_psk=lambda responder: self._select_psk(previous_psk, responder),
             initiator=initiator,
             ephemeral=secrets.token_bytes(32),
-            authorize=lambda hello, psk: self._authorize(AuthenticatedPeer(hello, psk, dials_inter_cluster), target),
+            authorize=lambda hello, psk: self._authorize(
+                AuthenticatedPeer(hello, psk, dials_inter_cluster), target, is_join_request=psk in tokens
+            ),
         )
 
     def is_trusted_address(self, address: IPAddress) -> bool:
         """Return whether container traffic may travel unencrypted to this underlay address."""
         return any(address in subnet for subnet in self._config.trusted_subnets)
 
-    def _authorize(self, peer: AuthenticatedPeer, target: str | None) -> RefusalReason | Refusal | None:
-        """Return the reason to refuse an authenticated peer, or None to admit the peer."""
+    def _authorize(
+        self, peer: AuthenticatedPeer, target: str | None, *, is_join_request: bool
+    ) -> RefusalReason | Refusal | None:
+        """Return the reason to refuse an authenticated peer, or None to admit the peer.
+
+        A join request comes from the command line, so its hello names no channels and no network.
+        """
+        if not is_join_request and (refusal := check_router_version(peer.hello)) is not None:
+            return refusal
         if (reason := self._refusal_reason(peer)) is not None:
             return reason
         identity = peer.hello.identity
@@ -598,7 +608,9 @@ class MeshService:
             return RefusalReason.DUPLICATE_NAME
         if INTER_CLUSTER in peer.hello.features:
             return None if self.inter_cluster_mesh is not None else (RefusalReason.NO_CLUSTER, "")
-        return None if peer.is_inter_cluster_dial else self.core.refusal_reason(_remote_peer(peer.hello), target)
+        if is_join_request or peer.is_inter_cluster_dial:
+            return None
+        return self.core.refusal_reason(_remote_peer(peer.hello), target)
 
     def _log_rejected_entries(self, connection_id: int) -> None:
         """Log the gossip entries that were rejected since the last call. Rejected entries do not close a connection."""

@@ -22,7 +22,6 @@ from weave.controllers.component import (
     start_component_tasks,
 )
 from weave.controllers.containers.runtime_labels import build_ignored_label_component
-from weave.controllers.links.link_modes import PROVES
 from weave.controllers.names import former_addresses
 from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
@@ -258,7 +257,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
     )
     links = (
         core.link_manager.component,
-        Component(name="proof of plain VXLAN", tasks=(core.vxlan_prober.run,), capabilities={PROVES: True}),
+        Component(name="proof of plain VXLAN", tasks=(core.vxlan_prober.run,)),
         core.direct_routing_component,
         core.multicast.component,
         Component(

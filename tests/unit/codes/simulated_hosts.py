@@ -157,7 +157,7 @@ def nameserver(address: str, **response: Any) -> Callable[..., DnsResponse]:
     return query
 
 
-def service(*, vip_owner: str = "", outdated_peers: Sequence[str] = (), **changes: Any) -> Change:
+def service(*, vip_owner: str = "", **changes: Any) -> Change:
     """Return the service `front`, whose backend is c2. With `vip_owner`, the service has the external IP `VIP`."""
     vips = [{"Address": VIP, "For": ["service front"], "Holder": vip_owner, "Hosts": []}] if vip_owner else []
     rows: Any = [{**SERVICE, "Ports": ["80:80/tcp"], "Outside": vips, **changes}]
@@ -166,7 +166,7 @@ def service(*, vip_owner: str = "", outdated_peers: Sequence[str] = (), **change
         check=CheckInputs(
             virtual_servers=lambda: services.virtual_servers(rows),
             findings=lambda: services.service_findings(rows),
-            explain_unreachable=lambda *ends: services.explain_failure(rows, outdated_peers, *ends, NetworkMap()),
+            explain_unreachable=lambda *ends: services.explain_failure(rows, *ends, NetworkMap()),
         ),
     )
     return everywhere(component=component, report_rows={"Services": rows, "Outside": rows[0]["Outside"]})

@@ -90,8 +90,6 @@ from weave.wire import pack
 
 RANGE = ip_network("10.32.0.0/12")
 SETTINGS_OF_ROUTER = parse_settings([], {})
-OLD_PEER = peer()
-"""A router that advertises no capability."""
 
 
 def endpoint(container: str, *addresses: str) -> Endpoint:
@@ -302,9 +300,6 @@ async def test_services_that_some_containers_cannot_use(
     await host.services.commands.add(SHOP)
     host.attachments.append(replace(host.attach("client", "10.32.0.1"), container="adopted", netns=None))
     assert_replayed("service-netns-unknown", BROKEN, host.services.status.component.warnings())
-    host.attachments.pop()
-    host.services.status._mesh.core.peers = lambda: [replace(OLD_PEER, name=NAME)]
-    assert_replayed("service-version-mismatch", WARNING, host.services.status.component.warnings())
 
 
 async def test_a_full_return_path(
@@ -320,9 +315,9 @@ async def test_a_full_return_path(
     assert_replayed("return-path-full", BROKEN, host.dnat.component.warnings())
 
 
-async def test_an_egress_rule_for_a_container_on_an_old_router(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_container_that_bypasses_its_egress_ip(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bank = replace(endpoint("bank", "10.40.0.1/12"), labels={"app": "bank"})
-    mesh = MeshWithPeers(OLD_PEER)
+    mesh = MeshWithPeers(peer())
     rules = EgressRuleStore(mesh, ME, MemoryStore(), tmp_path / "weave.sock", is_state_outdated=False)
     interfaces = ForeignInterfaceTracker("weave", list, lambda: None)
     egress = EgressController(
@@ -332,7 +327,7 @@ async def test_an_egress_rule_for_a_container_on_an_old_router(tmp_path: Path, m
         planner=SimpleNamespace(local_peer=ME, find_working_owner=lambda _address, _rule: ME),
         tables=SimpleNamespace(is_egress_in_use=True, vip_requests={}, trigger_reconcile=Hook()),
         routing=SimpleNamespace(
-            bypass_detector=SimpleNamespace(containers_bypassing_egress={}),
+            bypass_detector=SimpleNamespace(containers_bypassing_egress={bank.container}),
             rerouter=SimpleNamespace(has_default_route=lambda _endpoint: True),
         ),
         mesh=mesh,
@@ -371,12 +366,6 @@ async def test_a_host_that_has_lost_the_policies(tmp_path: Path, autojump_clock:
     with pytest.raises(RouterNotReady):
         await replica.wait_before_attach()
     assert_replayed("policy-set-unknown", BROKEN, replica.component.warnings())
-
-
-async def test_a_router_that_is_older_than_the_policies(tmp_path: Path) -> None:
-    replica = policy_set(tmp_path, OLD_PEER)
-    await replica.change({"default/db": "{}"})
-    assert_replayed("policy-router-too-old", BROKEN, replica.component.warnings())
 
 
 async def test_concurrent_edits_of_a_policy(tmp_path: Path) -> None:

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 import trio
 
-from tests.unit.api.fake import SERVICE, YOU
 from tests.unit.codes.assertions import WARNING_BESIDE_FAILURE, Verdict, assert_checked, assert_traced, case
 from tests.unit.codes.network_readings import DENIAL, INGRESS_DENIED, MAC, container, link, runtime
 from tests.unit.codes.probe_readings import (
@@ -339,13 +338,6 @@ NAMES = [
 SERVICES = [
     case("port-not-forwarded", BROKEN, "c1 front 443", LOST, service()),
     case("port-range-not-tested", WARNING, "c1 front", service(Ports=["80-89/tcp"])),
-    case(
-        "services-unsupported",
-        BROKEN,
-        "c2 front 80",
-        LOST,
-        service(outdated_peers=[YOU], Backends=[{**SERVICE["Backends"][0], "Address": H1.container_ip}]),
-    ),
     case("service-in-other-subnet", BROKEN, TO_SERVICE, LOST, service(), h1(edit_report=move_c1_to_smaller_subnet)),
 ]
 FROM_THE_LAN = [

@@ -57,7 +57,6 @@ def test_compaction_keeps_the_value_and_leaves_at_most_one_entry(writes: list[Wr
 def test_in_a_tie_a_value_wins_over_a_tombstone_and_then_the_lowest_name() -> None:
     values = replica([(H1, VersionedValue(2, None)), (H2, VersionedValue(2, "a")), (H3, VersionedValue(2, "b"))])
     assert values.live_values() == {"key": "a"}
-    assert [values.won_tie_against_tombstone("key", peer) for peer in PEERS] == [False, True, False]
 
 
 def test_a_peer_table_reports_only_real_changes() -> None:

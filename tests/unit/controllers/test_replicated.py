@@ -116,13 +116,13 @@ async def test_concurrent_writes_get_different_versions() -> None:
     assert host.values.next_version("key") == 4
 
 
-async def test_compaction_withdraws_superseded_entries_and_settles_a_tie_with_a_tombstone() -> None:
+async def test_compaction_withdraws_superseded_entries_and_keeps_a_value_that_ties_with_a_tombstone() -> None:
     host = Host()
     for key in ("superseded", "tied"):
         await host.map.put(key, "a")
     host.map.receive([ChannelChange(OTHER, b"superseded", b"2 b"), ChannelChange(OTHER, b"tied", b"1 ")])
     await host.map.compact()
-    assert host.values.published_by(host.me) == {"tied": VersionedValue(2, "a")}
+    assert host.values.published_by(host.me) == {"tied": VersionedValue(1, "a")}
 
 
 async def test_a_gossip_table_ignores_entries_of_the_previous_router_process() -> None:

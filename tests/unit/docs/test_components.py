@@ -13,6 +13,7 @@ import pytest
 
 from tests.unit.docs.test_docs import REFERENCE, ROOT
 from weave.controllers.presence.observations import BOOT_FEATURE
+from weave.mesh.compatibility import CLUSTER_CAPABILITIES, LINK_CAPABILITIES
 from weave.mesh.members import removal
 from weave.net.crypt.candidates import TunnelSupport, features_of
 from weave.router.metrics import KERNEL
@@ -66,9 +67,12 @@ def test_the_wire_formats_list_exactly_the_advertised_capabilities() -> None:
     advertised = {
         BOOT_FEATURE,
         removal.FEATURE,
-        *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}), receives_probes_in_vxlan=True)),
+        *LINK_CAPABILITIES,
+        *CLUSTER_CAPABILITIES,
+        *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}))),
     }
     for path in modules("weave/router", "weave/controllers", "weave/features", "weave/diagnosis"):
         advertised.update(capabilities_in(path))
     table = (ROOT / "docs/dev/wire-formats.md").read_text().partition("| capability |")[2].partition("\n\n")[0]
-    assert set(re.findall(r"^\| `([^`]+)` \|", table, re.MULTILINE)) == advertised
+    first_column = " ".join(row.split("|")[1] for row in table.splitlines())
+    assert set(re.findall(r"`([^`]+)`", first_column)) == advertised

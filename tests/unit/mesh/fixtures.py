@@ -1,7 +1,6 @@
 """A few peers wired back to back in virtual time: every message is really encoded, decoded and delivered in order."""
 
 import heapq
-from dataclasses import replace
 from itertools import count
 from random import Random
 
@@ -18,7 +17,6 @@ from weave.mesh.effects import (
     PeersChanged,
     SendOnConnection,
 )
-from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.gossip.entries import GossipEntry, write_entry
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
 from weave.model.connection_failures import ConnectionFailure
@@ -102,8 +100,6 @@ class Wiring:
         config = options.pop("config", MeshConfig(discovery=discovery))
         assert isinstance(config, MeshConfig)
         me = local_peer(number, incarnation=incarnation, uid=uid)
-        if options.pop("collects", False):
-            me = replace(me, features={COLLECTS_DEPARTED: True})
         core = MeshCore(
             local_peer=me,
             signer=FakeSigner(me.identity),

@@ -5,7 +5,6 @@ import pytest
 from tests.unit.mesh.fixtures import Peer, Wiring, name, roots
 from weave.mesh import limits
 from weave.mesh.gossip import rows
-from weave.mesh.messages import GossipDelta
 from weave.mesh.peers import MeshConfig
 from weave.model.names import PeerName, peer_name_from_bytes
 
@@ -19,7 +18,7 @@ COLLECTED_S = 200.0
 
 
 def add(wiring: Wiring, number: int, **options: object) -> Peer:
-    return wiring.add(number, config=CONFIG, collects=True, **options)
+    return wiring.add(number, config=CONFIG, **options)
 
 
 def visit(
@@ -118,29 +117,6 @@ def test_collected_peer_that_returns_is_replicated_again() -> None:
     wiring.connect(host, returning)
     wiring.run(10)
     assert (stored(host), roots(host)) == ({name(9)}, roots(returning))
-
-
-def test_hashes_agree_with_an_older_router() -> None:
-    wiring = Wiring()
-    host, older = add(wiring, 1), wiring.add(2, config=CONFIG)
-    wiring.connect(host, older)
-    visit(wiring, host, 9)
-    wiring.run(COLLECTED_S)
-    assert (stored(host), roots(host)) == ({name(9)}, roots(older))
-
-
-def test_older_router_cannot_bring_back_peers_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_DEPARTED", 2)
-    wiring = Wiring()
-    host, older = add(wiring, 1), wiring.add(2, config=CONFIG)
-    wiring.connect(host, older)
-    for number in (7, 8, 9):
-        visit(wiring, host, number)
-    wiring.run(5)
-    changes, older.sent = len(host.changes), []
-    wiring.run(COLLECTED_S)
-    assert any(isinstance(message, GossipDelta) and message.batches for message in older.sent)
-    assert (stored(host), len(host.changes), len(stored(older))) == (set(), changes, 3)
 
 
 def test_number_of_peers_with_tombstones_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:

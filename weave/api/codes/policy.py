@@ -228,12 +228,6 @@ POLICY_SET_NOT_ENFORCED = FindingType(
     "weave-npc does not enforce version {version} of the network's policies",
     remedy="fix what `weave policy status` reports; after an upgrade, restart weave-npc",
 )
-POLICY_ROUTER_TOO_OLD = FindingType(
-    "policy-router-too-old",
-    "policy",
-    "the router on {hosts} is too old to enforce the network's policies, so the containers there are open",
-    remedy="upgrade weave on {hosts}",
-)
 POLICY_EDIT_LOST = FindingType(
     "policy-edit-lost",
     "policy",

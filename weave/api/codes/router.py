@@ -152,9 +152,6 @@ SERVICE_FAULT = FindingType(
     remedy="add the service {service} again, with `--external-ip any`, another external IP or another port",
     meaning="two services use one port of an external IP",
 )
-SERVICE_VERSION_MISMATCH = FindingType(
-    "service-version-mismatch", "router", "{message}", meaning="a host's router is too old for a service's options"
-)
 SERVICE_TABLE_FAILED = FindingType(
     "service-table-failed",
     "router",

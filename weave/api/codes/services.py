@@ -160,12 +160,6 @@ CLIENT_BLOCKED = FindingType(
     remedy="on {host}, {text}",
     basis=Basis.INFERRED,
 )
-SERVICES_UNSUPPORTED = FindingType(
-    "services-unsupported",
-    "service",
-    "the weave version on {peer} has no services, so its containers cannot use the service {service}",
-    remedy="upgrade weave on {peer}",
-)
 SERVICE_IN_OTHER_SUBNET = FindingType(
     "service-in-other-subnet",
     "service",

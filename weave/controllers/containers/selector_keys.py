@@ -3,7 +3,7 @@
 Every host has all services and egress rules. Only `weave-npc` knows a host's policies, and these can select the
 containers of other hosts. So each router stores the keys that its `weave-npc` reports, and advertises them.
 
-A label is withheld again only when all selectors are known: not before the sync, and not while a peer is older.
+A label is withheld again only when all selectors are known: after the sync, and once all peers have sent their keys.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,6 @@
 """The nicknames and addresses of all hosts, including hosts that are down, and their encoding. No I/O.
 
-A host lists its addresses in its peer record, under `addrs`. An older router relays that list but publishes none,
-so only its advertised underlay addresses are known.
+A host lists its addresses in its peer record, under `addrs`.
 
 The mesh forgets a host that is down, but the host may still run other servers. So the directory keeps the host, also in
 the state file, for as long as the host owns address space, or until `weave rmpeer` or `weave reset`.

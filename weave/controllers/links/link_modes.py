@@ -56,7 +56,6 @@ ENCRYPTED = "encrypted"
 CAN_SLEEVE = "sleeve"
 CAN_VXLAN = "vxlan"
 CARRIES = "mtu"
-PROVES = "proves"
 """Features that a peer publishes in the mesh."""
 
 
@@ -213,7 +212,6 @@ class LinkModeSelector:
         self.sleeve_capable_peers = {
             peer.name for peer in peers if peer.supports_sleeve and self._capabilities.supports_sleeve
         }
-        provers = {peer.name for peer in peers if peer.answers_vxlan_probes}
         rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
         slow_s = max(pass_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
@@ -225,9 +223,7 @@ class LinkModeSelector:
                 max(slow_s, rtts.get(link.peer) or 0.0),
             )
             for link in links
-            if link.mode == MODE_VXLAN
-            and link.underlay_address is not None
-            and link.peer in self.sleeve_capable_peers & provers
+            if link.mode == MODE_VXLAN and link.underlay_address is not None and link.peer in self.sleeve_capable_peers
         }
         self.vxlan_paths_to_probe = to_prove
         broken = self._vxlan_prober.broken()
@@ -324,7 +320,6 @@ class LinkModeSelector:
                     has_password=bool(peer.features.get(ENCRYPTED)),
                     supports_sleeve=bool(peer.features.get(CAN_SLEEVE)),
                     allows_vxlan=peer.features.get(CAN_VXLAN) is not False,
-                    answers_vxlan_probes=peer.features.get(PROVES) is True,
                     trusts_local_host=trusts if isinstance(trusts, bool) else None,
                     trusted_subnets=_parse_skipping_invalid(peer.trusted_subnets, ip_network),
                     verified_address=self._verified_addresses.verified_address_by_peer.get(peer.name),

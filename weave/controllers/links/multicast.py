@@ -4,7 +4,7 @@ Each host publishes the MACs of the groups that have members on it (`weave.net.b
 withheld from a host without members only if both conditions hold:
 
 * the group has been known for a while, so that the first members have been published;
-* the host publishes its groups, and has been reachable for a while.
+* the host has been reachable for a while.
 
 All other multicast goes to all hosts. When this router stops, every group is flooded again.
 
@@ -41,8 +41,6 @@ from weave.wire import WireError, pack
 log = logging.getLogger("weave.multicast")
 
 CHANNEL = channels.MULTICAST_GROUPS
-PUBLISHES_GROUPS = "groups"
-"""The feature of a peer that publishes in this channel."""
 ALL_GROUPS = b"\0"
 SETTLE_S = 5.0
 """How long a host or a group must be known before we prune. Published entries reach all hosts within a second."""
@@ -67,7 +65,7 @@ class GroupMembershipTable:
     def __init__(self) -> None:
         self.local_membership = MulticastMembership(frozenset(), everything=False)
         self._groups_by_peer: dict[PeerName, set[bytes]] = {}
-        self._multicast_aware_since: dict[PeerName, float] = {}
+        self._reachable_since: dict[PeerName, float] = {}
         self._group_first_seen_at: dict[Mac, float] = {}
         self._next_flood_expiry = inf
 
@@ -87,15 +85,15 @@ class GroupMembershipTable:
         self._groups_by_peer.setdefault(owner, set()).add(key)
         return True
 
-    def set_multicast_aware_peers(self, peers: Collection[PeerName], now: float) -> None:
-        """Set the reachable peers that report multicast membership. All other peers receive every multicast group."""
-        self._multicast_aware_since = {peer: self._multicast_aware_since.get(peer, now) for peer in peers}
+    def set_reachable_peers(self, peers: Collection[PeerName], now: float) -> None:
+        """Set the reachable peers. All other peers receive every multicast group."""
+        self._reachable_since = {peer: self._reachable_since.get(peer, now) for peer in peers}
         self._groups_by_peer = {peer: keys for peer, keys in self._groups_by_peer.items() if keys}
 
     def receivers_by_group(self, remotes: Collection[PeerName], now: float) -> Receivers:
         """Map each multicast group that is not flooded to the peers in `remotes` that must receive its traffic."""
         peers = frozenset(remotes)
-        reporting = {peer for peer in peers if self._multicast_aware_since.get(peer, now) + SETTLE_S <= now}
+        reporting = {peer for peer in peers if self._reachable_since.get(peer, now) + SETTLE_S <= now}
         unfiltered = {
             peer for peer in peers if peer not in reporting or ALL_GROUPS in self._groups_by_peer.get(peer, ())
         }
@@ -103,9 +101,7 @@ class GroupMembershipTable:
         self._group_first_seen_at = {
             mac: self._group_first_seen_at.get(mac, now) for mac in sorted(claimed | self.local_membership.macs)
         }
-        waits = [
-            since + SETTLE_S for since in (*self._group_first_seen_at.values(), *self._multicast_aware_since.values())
-        ]
+        waits = [since + SETTLE_S for since in (*self._group_first_seen_at.values(), *self._reachable_since.values())]
         self._next_flood_expiry = min((until for until in waits if until > now), default=inf)
         by_mac = {
             mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._groups_by_peer.get(peer, ())})
@@ -144,10 +140,7 @@ class MulticastController:
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
         return Component(
-            name="multicast groups",
-            tasks=(self.run,),
-            gossip_handlers={CHANNEL: self.apply_membership_gossip},
-            capabilities={PUBLISHES_GROUPS: True},
+            name="multicast groups", tasks=(self.run,), gossip_handlers={CHANNEL: self.apply_membership_gossip}
         )
 
     def apply_membership_gossip(self, changes: Sequence[ChannelChange]) -> None:
@@ -161,9 +154,7 @@ class MulticastController:
     def receivers_by_group(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
         """Map multicast groups to the peers that must receive their traffic. Omit groups that are flooded."""
         now = trio.current_time()
-        self.membership_table.set_multicast_aware_peers(
-            [peer.name for peer in peers if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now
-        )
+        self.membership_table.set_reachable_peers([peer.name for peer in peers if peer.reachable], now)
         return self.membership_table.receivers_by_group(remotes, now)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

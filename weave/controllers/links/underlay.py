@@ -40,8 +40,6 @@ class PeerUnderlay:
     """The peer can use the sleeve."""
     allows_vxlan: bool = True
     """The peer allows plain VXLAN."""
-    answers_vxlan_probes: bool = False
-    """The peer answers probes of plain VXLAN."""
     local_reflexive_address: IPAddress | None = None
     """This host's address as the peer observes it; None without a direct connection."""
     verified_address: IPAddress | None = None

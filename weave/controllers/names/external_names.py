@@ -1,14 +1,14 @@
 """The DNS names of external addresses (`weave dns add ADDRESS`), which are configuration of the network.
 
 The names are in a durable channel, without the domain. Every host resolves them from its own replica, and
-any host may remove them. Older routers and joined clusters read only the channel `dns`. So the writer of a name also
+any host may remove them. Joined clusters read only the channel `dns`. So the writer of a name also
 publishes the name there; while the writer is unreachable, the reachable host with the lowest peer name does.
 
-The writer also stores the name in the table of `NameRegistrar`, where an older release reads and changes it. At
+The writer also stores the name in the table of `NameRegistrar`, where weave 3.1 uses it after a rollback. At
 start-up, that table therefore decides which names this host has added or removed.
 
 A name outside the weave domain is in the same channel, with its final dot. It may be a wildcard, and its target may be
-the name of a container or a service. Older routers do not resolve such names.
+the name of a container or a service.
 """
 
 from collections import Counter
@@ -33,7 +33,6 @@ from weave.dns.own_domains import Target, is_own_name, parse_target, qualify_own
 from weave.dns.record_store import RecordStore
 from weave.errors import LocalError
 from weave.mesh import channels
-from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
@@ -42,7 +41,7 @@ from weave.system.reconciler import Reconciler
 from weave.wire import WireError
 
 CHANNEL = channels.EXTERNAL_NAMES
-"""Also the capability of a router that serves these names."""
+"""Also the capability of a router that serves these names, which a router with `--no-dns` lacks."""
 DEBOUNCE_S = 0.02
 
 ExternalName = tuple[str, Target]
@@ -96,9 +95,7 @@ class ExternalNameController:
             mesh, local_peer, store, CODEC, self._names, lambda _names: self._reconciler.trigger()
         )
         self._restored_entries = mesh.core.gossip_entries_of(CHANNEL, local_peer)
-        self._remote_records: dict[tuple[PeerName, bytes], bytes] = {}
-        """The external names that other peers publish in the channel `dns`."""
-        self._served_records: dict[tuple[PeerName, bytes], bytes] = {}
+        self._served_keys: set[bytes] = set()
         self._published_keys: set[bytes] = set()
         self._stored_keys: set[bytes] = set()
         self._compact_at = inf
@@ -110,7 +107,7 @@ class ExternalNameController:
             name="external names",
             restore_state=self._import_stored_names,
             tasks=(self._reconciler.run,),
-            gossip_handlers={CHANNEL: self._replica.receive, names.CHANNEL: self._apply_dns_gossip},
+            gossip_handlers={CHANNEL: self._replica.receive},
             capabilities={CHANNEL: True},
             on_peers_changed=self._on_peers_changed,
             rejected_message_counts=lambda: Counter({"bad external name": self._replica.invalid_entry_count}),
@@ -171,7 +168,7 @@ class ExternalNameController:
         return parse_target(self._without_domain(f"{text.lower().removesuffix('.')}.").removesuffix("."))
 
     async def _import_stored_names(self) -> None:
-        """Apply the changes that an older release, a restored backup or a new domain has made to the stored names."""
+        """Apply the changes that weave 3.1, a restored backup or a new domain has made to the stored names."""
         stored = set[ExternalName]()
         for key, value in (await self._store.read(names.TABLE)).items():
             with suppress(WireError):  # `NameRegistrar` has logged the row
@@ -186,14 +183,6 @@ class ExternalNameController:
             if self._writer_of(name) == self._local_peer and not is_own_name(name[0]):
                 await self._replica.put(name, None)
 
-    def _apply_dns_gossip(self, changes: Sequence[ChannelChange]) -> None:
-        for change in changes:
-            if change.value is not None and is_external_entry(change.value):
-                self._remote_records[change.owner, change.key] = change.value
-            elif self._remote_records.pop((change.owner, change.key), None) is None:
-                continue
-            self._reconciler.trigger()
-
     def _on_peers_changed(self, _reachable: frozenset[PeerName]) -> None:
         if self._names.all_keys():
             self._reconciler.trigger()
@@ -202,7 +191,7 @@ class ExternalNameController:
         self._serve_own_names()
         records = self._records_of(list(self._names.all_keys()))
         writers = {record: writer for name, record in records.items() if (writer := self._writer_of(name)) is not None}
-        self._serve(writers, {key for key, _ in records.values()})
+        self._serve(writers)
         self._publish(dict(record for record, writer in writers.items() if self._is_publisher_for(writer)))
         await self._store_own_names(dict(record for record, writer in writers.items() if writer == self._local_peer))
         await self._compact_when_due()
@@ -213,14 +202,13 @@ class ExternalNameController:
             targets.setdefault(name, []).append(parse_target(target))
         self._record_store.set_own_names(targets)
 
-    def _serve(self, writers: dict[tuple[bytes, bytes], PeerName], replicated_keys: set[bytes]) -> None:
-        """Update the record store. A name that only the channel `dns` has belongs to an older router."""
-        desired = {(self._local_peer, key): value for key, value in writers}
-        desired |= {entry: value for entry, value in self._remote_records.items() if entry[1] not in replicated_keys}
+    def _serve(self, writers: dict[tuple[bytes, bytes], PeerName]) -> None:
+        """Update the record store."""
+        desired = dict(writers.keys())
         changes: list[tuple[PeerName, bytes, bytes | None]] = [
-            (*entry, desired.get(entry)) for entry in sorted(self._served_records.keys() ^ desired.keys())
+            (self._local_peer, key, desired.get(key)) for key in sorted(self._served_keys ^ desired.keys())
         ]
-        self._served_records = desired
+        self._served_keys = set(desired)
         self._record_store.set_origins({key: writer for (key, _), writer in writers.items()})
         if changes:
             self._record_store.entries_changed(changes)

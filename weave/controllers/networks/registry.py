@@ -17,7 +17,7 @@ value  a `NetworkEntry`; unknown keys are skipped
 
 import logging
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from shlex import quote
 
@@ -60,8 +60,6 @@ MAX_SERVICES = 128
 MAX_SERVICE_CHARACTERS = 63
 """The limits for the Compose services in one gossip entry. A full entry is 13 kB."""
 HOST_SEPARATOR = "@"
-HAS_SIBLING_SUBNETS = "sibling_subnets"
-"""The capability of a router that connects the subnets of one network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +76,7 @@ class NetworkEntry:
     """The running Compose services."""
     unhealthy_container_ips: tuple[IPAddress, ...] = ()
     is_internal: bool | None = None
-    """None until the setting has been read from the runtime, and for older routers."""
+    """None until the setting has been read from the runtime."""
     is_shared_by_default: bool = False
     """Whether the network uses the common subnet without the option `subnet=common`."""
     has_automatic_subnets: bool = False
@@ -272,22 +270,13 @@ class NetworkRegistry:
             for version in {subnet.version for subnet in others}:
                 remote = next(subnet for subnet in others if subnet.version == version)
                 local = [subnet for subnet in network.subnets if subnet.version == version]
-                if (local or not network.subnets) and not self._is_connected(local, remote):
+                if (local or not network.subnets) and remote not in self.network_map.with_siblings(local):
                     warnings.add(
                         codes.DOCKER_SUBNET_MISMATCH.finding(
                             network=network.name, local=local[0] if local else "the common subnet", remote=remote
                         )
                     )
         return frozenset(warnings)
-
-    def _is_connected(self, local: Collection[IPNetwork], remote: IPNetwork) -> bool:
-        if remote in local:
-            return True
-        if remote not in self.network_map.with_siblings(local):
-            return False
-        hosts = {peer for peer, network in self._list_peer_network_pairs() if remote in network.subnets}
-        peers = (peer for peer in self._mesh.core.peers() if peer.reachable and peer.name in hosts)
-        return all(HAS_SIBLING_SUBNETS in peer.features for peer in peers)
 
     # --- networks of all hosts -----------------------------------------------------------------------------------
 

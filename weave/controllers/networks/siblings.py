@@ -15,7 +15,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.report import FeatureRows
 from weave.controllers.component import Component
 from weave.controllers.containers.on_link_routes import OnLinkRoutes
-from weave.controllers.networks.registry import HAS_SIBLING_SUBNETS, NetworkRegistry
+from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.model.networks import Siblings
@@ -58,7 +58,6 @@ class SiblingSubnetController:
             name="sibling subnets",
             restore_state=self._restore,
             tasks=(self._routes.reconciler.run, self._release_restored_siblings),
-            capabilities={HAS_SIBLING_SUBNETS: True},
             report_rows=self._report_rows,
             prepare_container=self._routes.add_container_routes,
             on_containers_changed=self.schedule_reconcile,

@@ -13,7 +13,7 @@ from weave.api.presence import HostState
 from weave.controllers.component import Component
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.presence.core import PresenceCore, Probes
-from weave.controllers.presence.observations import ANNOUNCEMENTS, announcement_kinds, observe_mesh
+from weave.controllers.presence.observations import ANNOUNCEMENTS, RESTART_KIND, STOP_KIND, observe_mesh
 from weave.controllers.presence.view import Hosts, Presence
 from weave.controllers.synced import InitialGossipSync
 from weave.hooks import Hook
@@ -105,8 +105,7 @@ class PresenceController:
     def announce_stop(self, *, is_restart: bool) -> None:
         """Notify all connected hosts that this router is about to exit, and whether it will start again."""
         for peer in sorted(self.all_clusters.connected - {self.current.local_peer}):
-            for kind in announcement_kinds(is_restart=is_restart):
-                self._linked.send(peer, kind, b"")
+            self._linked.send(peer, RESTART_KIND if is_restart else STOP_KIND, b"")
 
     def _record_announcement(self, state: HostState, peer: PeerName, _payload: bytes) -> None:
         self._core.record_announcement(peer, state, trio.current_time())

@@ -1,7 +1,7 @@
 """What presence gossips, and what it reads from a mesh. No I/O.
 
 A router publishes its boot in the feature `boot` of its peer record and of its hello. A stopping router sends
-unicast messages without a payload. Routers that predate presence publish no boot, and announce only some restarts.
+unicast messages without a payload.
 """
 
 from collections.abc import Collection, Mapping
@@ -13,12 +13,10 @@ from weave.model.names import PeerName
 from weave.wire import Plain
 
 BOOT_FEATURE = "boot"
-ANNOUNCEMENTS = {
-    "dns-restart": HostState.RESTARTING,
-    "services-restart": HostState.RESTARTING,
-    "router-stop": HostState.STOPPED,
-}
-"""The state that each kind of message announces. Older routers need both restart messages."""
+RESTART_KIND = "services-restart"
+STOP_KIND = "router-stop"
+ANNOUNCEMENTS = {RESTART_KIND: HostState.RESTARTING, "dns-restart": HostState.RESTARTING, STOP_KIND: HostState.STOPPED}
+"""The state that each kind of message announces. Only weave 3.1 sends `dns-restart`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +40,6 @@ class MeshObservation:
     uid: int = 0
     """The id of the router process."""
     boot: Boot | None = None
-
-
-def announcement_kinds(*, is_restart: bool) -> list[str]:
-    """Return the kinds of the messages that a stopping router sends to each peer."""
-    announced = HostState.RESTARTING if is_restart else HostState.STOPPED
-    return [kind for kind, state in ANNOUNCEMENTS.items() if state is announced]
 
 
 def observe_mesh(mesh: MeshStatus, only: Collection[PeerName] | None = None) -> dict[PeerName, MeshObservation]:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import trio
 
-from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, FlowsReport, HttpRequestCountReport, merge_flows
+from weave.api.flows import FlowQuery, FlowReport, FlowsReport, HttpRequestCountReport, merge_flows
 from weave.api.services import ServiceReport
 from weave.controllers.component import Component
 from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
@@ -20,20 +20,14 @@ from weave.features.flows.messages import (
     encode_flows,
 )
 from weave.features.flows.probes import AgedProbe, ProbeLog, mark_probes
-from weave.features.traffic.services.definitions.compatibility import HAS_SERVICES
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
 from weave.nft.hooks import FLOWS
 from weave.nft.managed import ManagedTable
 from weave.wire import Plain
 
-TOO_OLD = "runs a version that does not count connections; upgrade it"
 COUNTS_FLOWS = "flows"
-"""The feature flag of a router that counts flows."""
-KEEPS_FLOW_HISTORY = "flow-days"
-"""The feature flag of a router that keeps a flow history for days."""
-NO_HISTORY = "runs a version that keeps flows for an hour only; upgrade it"
-LACKS_SERVICES = "runs a version that does not support services; upgrade it"
+"""The capability of a router that counts flows. Its value is false with `--no-flows`."""
 RPC_TIMEOUT_S = 3.0
 OFF = "does not count connections (--no-flows)"
 
@@ -91,16 +85,10 @@ class FlowController:
                 continue
             if not peer.reachable:
                 missing[host] = "is not reachable"
-            elif not peer.features.get(COUNTS_FLOWS):
-                missing[host] = OFF if COUNTS_FLOWS in peer.features else TOO_OLD
+            elif peer.features.get(COUNTS_FLOWS) is False:
+                missing[host] = OFF
             else:
                 counting[host] = peer.name
-                if query.since_s > COUNTED_S and not peer.features.get(KEEPS_FLOW_HISTORY):
-                    missing[host] = NO_HISTORY
-                if (query.source_backends, query.destination_backends) != (None, None) and not peer.features.get(
-                    HAS_SERVICES
-                ):
-                    missing[host] = LACKS_SERVICES
 
         probes: list[AgedProbe] = []
         watched = [] if self._collector is None else [*self._collector.watched_seconds(flows, query.since_s).items()]

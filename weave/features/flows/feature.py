@@ -7,7 +7,7 @@ from weave.dns.labels import reverse_name_of
 from weave.features.flows import routes
 from weave.features.flows.cache.controller import FlowCacheController
 from weave.features.flows.collector import FlowCollector, flow_snapshot_path
-from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY, FlowController
+from weave.features.flows.controller import COUNTS_FLOWS, FlowController
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history_file import FlowHistoryFile, history_path
 from weave.features.traffic.services.controller import ServiceController
@@ -24,7 +24,7 @@ def build(core: RouterCore, services: ServiceController, cache: FlowCacheControl
         controller=flows,
         parts=(flows.component,),
         api_operations=routes.api_operations(flows),
-        capabilities={COUNTS_FLOWS: not settings.no_flows, KEEPS_FLOW_HISTORY: not settings.no_flows},
+        capabilities={COUNTS_FLOWS: not settings.no_flows},
     )
 
 

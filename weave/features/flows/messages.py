@@ -122,7 +122,7 @@ def _intern_endpoint(endpoint: FlowEndpointReport, endpoints: dict[tuple[str, ..
 
 
 def decode_http_request_counts(body: Mapping[str, object], host: str) -> list[HttpRequestCountReport]:
-    """Decode a host's HTTP request counts, which older versions omit; raise `WireError` if they are invalid."""
+    """Decode a host's HTTP request counts; raise `WireError` if they are invalid."""
     return [
         {"Policy": policy, "Allowed": allowed, "Refused": refused, "Host": host}
         for policy, allowed, refused in _REQUEST_COUNTS.decode(body.get("r", []), "numbers of requests")
@@ -130,7 +130,7 @@ def decode_http_request_counts(body: Mapping[str, object], host: str) -> list[Ht
 
 
 def decode_probes(body: Mapping[str, object]) -> list[AgedProbe]:
-    """Decode a host's unanswered probes, which older versions omit; raise `WireError` if they are invalid."""
+    """Decode a host's unanswered probes; raise `WireError` if they are invalid."""
     return [
         (Probe(protocol, probe_id, destination, port), tenths / TENTHS)
         for protocol, probe_id, destination, port, tenths in _PROBES.decode(body.get("p", []), "probes")

@@ -2,8 +2,8 @@
 
 Any container can send with the TTL of a probe, so that TTL proves nothing. It only makes weave-npc report the denial
 separately, with the probe id: the source port, or the identifier of an echo request. The denial counts as a probe
-only if a router confirms that it has sent that probe at that time. All others stay ordinary denials, as do the probes
-of older routers, DNS queries, and the probes that a container sends to a published port or a Kubernetes Service.
+only if a router confirms that it has sent that probe at that time. All others stay ordinary denials, as do DNS
+queries and the probes that a container sends to a published port or a Kubernetes Service.
 """
 
 from collections import defaultdict

@@ -122,12 +122,7 @@ class NotifyController:
             raise LocalError("the name of a receiver has up to 32 lower-case letters, digits, dots, - and _")
         if len({*self.state.receivers(), name}) > MAX_RECEIVERS:
             raise Conflict(f"limit of {MAX_RECEIVERS} receivers reached; remove one with `weave notify rm`")
-        warnings = [
-            f"{peer.nickname or peer.name} runs weave {peer.version}: it cannot send notifications, pass this setting "
-            "on to other hosts, or report crashed containers; upgrade it"
-            for peer in self._mesh.core.peers()
-            if peer.uid and channels.NOTIFY not in peer.features
-        ]
+        warnings = []
         try:
             await delivery.resolve(parse_url(url))
         except EnvironmentFailure as exc:

@@ -159,7 +159,7 @@ _ADVERTISEMENT = map_of(integer(0, MAX_PENALTY))
 
 
 def decode_advertisement(features: Mapping[str, object]) -> Advertisement:
-    """Return the advertisement in a peer record; empty for an older router, or if the value is invalid."""
+    """Return the advertisement in a peer record; empty if the value is absent or invalid."""
     with suppress(WireError):
         return _ADVERTISEMENT.decode(features.get(channels.NOTIFY), "receivers")
     return {}

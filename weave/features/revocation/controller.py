@@ -237,25 +237,13 @@ class RevocationController:
         views = self._peer_views()
         unlisted = () if keep is None else {view.name for view in views} - {self._local_peer, *keep}
         remaining = peers_reachable_without(self._local_peer, views, {*peers, *unlisted})
-        outdated = sorted(
-            {
-                f"{view.nickname} ({view.name})"
-                for view in views
-                if view.name in remaining and PASSWORD_ID not in view.features
-            }
-        )
-        if outdated:
-            raise Conflict(
-                f"the routers of these hosts are too old to receive a new password: {', '.join(outdated)}; "
-                "upgrade them first, or revoke them too"
-            )
         self._require_known_peer_passwords(view for view in views if view.name in remaining)
         own = self._meshes[0].core.reachable_peers()
         for view in views:
             if view.name in remaining and view.name not in own and view.features.get(HIDDEN_PEER):
                 raise Conflict(
                     f"{sanitize_text(str(view.features[HIDDEN_PEER]))} in the cluster of {view.nickname} cannot "
-                    "receive a new password; upgrade its router and set its --cluster-name first",
+                    "receive a new password; set its --cluster-name first",
                     router_option="--cluster-name",
                 )
         return remaining

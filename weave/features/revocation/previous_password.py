@@ -1,7 +1,7 @@
 """Stop accepting the password that a cluster had before it joined, once all known hosts have switched.
 
 Each router publishes a tag of its primary password in its peer record. A known host without the local tag delays the
-expiry: the host has not switched yet, is offline, or runs an earlier release.
+expiry: the host has not switched yet, or is offline.
 """
 
 import hashlib

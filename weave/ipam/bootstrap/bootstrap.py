@@ -4,9 +4,9 @@ Each peer gossips the id of its ring, along with its free address count. A few p
 allocation. A peer without a ring joins the ring of the reachable peers. If there is no such ring, `--ipalloc-init`
 selects how to create it.
 
-Only a solo host switches rings (`IpamCore.switch_ring`). The mesh keeps all other networks separate, but older routers
-do not. If two rings meet in one mesh, one ring takes precedence (`RingBootstrap.ring_precedence`). Peers of the other
-ring keep their addresses, but stop allocating until an operator resolves the conflict.
+Only a solo host switches rings (`IpamCore.switch_ring`). The mesh keeps all other networks separate. If two rings
+meet in one mesh nevertheless, one ring takes precedence (`RingBootstrap.ring_precedence`). Peers of the other ring keep
+their addresses, but stop allocating until an operator resolves the conflict.
 """
 
 from collections.abc import Iterable

@@ -37,7 +37,7 @@ class SpaceRequest:
     start_address: int
     end_address: int
     is_used_by_sender: bool = False
-    """Whether the sender's containers already use all these addresses; older versions ignore this field."""
+    """Whether the sender's containers already use all these addresses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class PeerRangesResponse:
     ranges: tuple[OwnedRange, ...]
     in_use_intervals: tuple[tuple[int, int], ...] = ()
     """Half-open intervals covering the requested peer's in-use addresses, as known to the sender. The intervals may
-    include unused addresses. Older versions neither send nor read this field.
+    include unused addresses.
     """
 
 

@@ -120,10 +120,7 @@ class RangeHandover:
         return self._ownership.address_count_of(peer), peer
 
     def _probe_successor_candidates(self, handover: _HandoverState, now: float) -> None:
-        """Send a `PeerRangesRequest` to each candidate successor that has not answered yet, to check that it is alive.
-
-        `PeerRangesRequest` serves as the probe because routers of older weave versions also answer it.
-        """
+        """Send a `PeerRangesRequest` as a liveness probe to each candidate successor that has not answered yet."""
         if now >= handover.resend_at:
             handover.resend_at = now + limits.VIEW_RESEND_S
             for peer in sorted(handover.candidates_yet_to_reply):

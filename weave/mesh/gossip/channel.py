@@ -104,10 +104,6 @@ class GossipChannel:
             if held is not None:
                 self._xor_into_hashes(owner, held.hash)
 
-    def is_reachable(self, owner: PeerName) -> bool:
-        """Return whether a peer was reachable at the last call of `set_replicated_owners`."""
-        return owner in self._reachable_peers
-
     def may_send_entries_of(self, owner: PeerName) -> bool:
         """Return whether a neighbour that names this peer gets its entries. A departed peer's tombstones are served."""
         return self.is_durable or owner in self._reachable_peers

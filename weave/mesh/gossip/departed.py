@@ -4,9 +4,6 @@ A peer has *departed* if it is unreachable and none of its durable entries is ne
 which entries are needed; by default, every entry that is not a tombstone. The verdict depends only on replicated state,
 so all peers reach the same verdict, and stop hashing and offering the entries of a departed peer together. Each peer
 then deletes the entries on its own timer, and no peer sends them back.
-
-Older routers hash and offer all entries. While an older router is reachable, this peer does the same, and deletes
-entries only beyond `MAX_DEPARTED`.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -16,9 +13,6 @@ from weave.mesh.gossip.channel import GossipChannel
 from weave.mesh.gossip.entries import MIN_VERSION_KEY
 from weave.mesh.peers import RetentionRule
 from weave.model.names import PeerName
-
-COLLECTS_DEPARTED = "collects"
-"""The capability of a peer that garbage-collects departed peers."""
 
 
 class DepartedPeerTracker:
@@ -59,7 +53,7 @@ class DepartedPeerTracker:
                 limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S
             )
 
-    def pop_peers_to_purge(self, now: float, *, has_older_router: bool) -> list[PeerName]:
+    def pop_peers_to_purge(self, now: float) -> list[PeerName]:
         """Remove and return the departed peers whose entries must be deleted now.
 
         Tombstones of configuration do not expire, because a host that was off for months may still have the deleted
@@ -73,7 +67,7 @@ class DepartedPeerTracker:
         others = sorted(self._purge_at_by_peer.keys() - writers)
         if len(others) > limits.MAX_DEPARTED:
             due += others
-        elif not has_older_router:
+        else:
             due += [name for name in others if now >= self._purge_at_by_peer[name]]
         for name in due:
             del self._purge_at_by_peer[name]

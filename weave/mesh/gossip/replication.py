@@ -5,7 +5,7 @@ New entries are queued for the next hops, reported to the listeners and, in dura
 is counted and skipped; the other entries of the delta are not affected. The caller selects next hops (`NextHops`).
 """
 
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -133,8 +133,6 @@ class Gossip:
         self.negotiated_channels = config.negotiated_channels
         self._decoders_by_channel = {**config.decoders_by_channel, topology.CHANNEL: topology.decode_entry}
         self._peers_with_stored_identity: set[PeerName] = set()
-        self._purged_entry_digests: OrderedDict[int, None] = OrderedDict()
-        """The digests of garbage-collected entries that older routers still offer, the oldest first."""
         self.pinned_keys.pin(local_peer.name, local_peer.identity)
         for name in sorted({topology.CHANNEL, *config.channels, *config.negotiated_channels}):
             replica = ChannelReplica(GossipChannel(name, durable=name in config.durable_channels))
@@ -257,22 +255,9 @@ class Gossip:
         """Remove a peer's entries from all channels that are not persisted."""
         return self._remove_owner(owner, durable=False)
 
-    def purge_departed_peer(self, owner: PeerName, *, is_offered_again: bool) -> EntryRemovalResult:
-        """Remove a departed peer's entries from the durable channels.
-
-        If an older router will offer the entries again (`is_offered_again`), ignore them from now on.
-        """
-        for _, channel in self.channels():
-            held = channel.entries_of(owner)
-            if is_offered_again and channel.is_durable and held is not None:
-                self._purged_entry_digests.update((entry.digest, None) for entry in held.entries.values())
-        while len(self._purged_entry_digests) > limits.MAX_COLLECTED_ENTRIES:
-            self._purged_entry_digests.popitem(last=False)
+    def purge_departed_peer(self, owner: PeerName) -> EntryRemovalResult:
+        """Remove a departed peer's entries from the durable channels."""
         return self._remove_owner(owner, durable=True)
-
-    def clear_purged_entry_filter(self) -> None:
-        """Stop ignoring garbage-collected entries, because no older router offers them any more."""
-        self._purged_entry_digests.clear()
 
     def _remove_owner(self, owner: PeerName, *, durable: bool) -> EntryRemovalResult:
         """Remove a peer's entries from one kind of channel. Unpin its identity if it has no other entries."""
@@ -342,8 +327,6 @@ class Gossip:
     ) -> None:
         channel = replica.channel
         fresh = [entry for entry in group.entries if channel.is_newer_than_replica(entry)]
-        if self._purged_entry_digests and not channel.is_reachable(group.owner):
-            fresh = [entry for entry in fresh if entry.digest not in self._purged_entry_digests]
         if not fresh:
             return
         rejection = self.pinned_keys.rejection_reason(group.owner, group.owner_identity)

@@ -19,8 +19,8 @@ VERSIONS_END = len(MAGIC) + 2
 PREAMBLE_BYTES = VERSIONS_END + 1
 PROTOCOL_MIN = 3
 """The oldest protocol version that this release supports."""
-PROTOCOL_MAX = 3
-"""The newest protocol version that this release supports."""
+PROTOCOL_MAX = 4
+"""The newest protocol version that this release supports. It has the messages of version 3, and marks weave 4."""
 _ACCEPTS_PASSWORD = 1
 _ACCEPTS_OPEN = 2
 _SHOWN_BYTES = 24

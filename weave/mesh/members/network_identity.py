@@ -21,7 +21,7 @@ from weave.model.names import PeerName
 from weave.schema import BOOL, Key, Record, binary, integer, row_of, set_of, text
 
 HELLO_KEY = "network"
-"""The key of the `NetworkClaim` in a hello. Older routers do not send it."""
+"""The key of the `NetworkClaim` in a hello."""
 MAX_RINGS = 8
 """The maximum number of rings in a claim. A network has one ring for each address family."""
 
@@ -87,8 +87,6 @@ class Verdict(Enum):
     ADMIT = auto()
     JOIN = auto()
     """Admit the connection, and replace the local rings with those of the remote peer."""
-    PROBE = auto()
-    """The remote peer is an older router: ask for its rings, and then decide."""
     DROP_ADDRESS = auto()
     """A stored or discovered address no longer belongs to a member."""
     REFUSE = auto()

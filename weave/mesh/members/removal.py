@@ -1,6 +1,6 @@
 """The hosts that `weave rmpeer` has removed.
 
-The router on which the command ran lists the peer in its peer record, which older routers relay too. It stores the
+The router on which the command ran lists the peer in its peer record. It stores the
 list, so that a host that was down learns of the removal later. A listed peer counts as removed while it is unreachable
 and owns no address space. If the peer returns, the router takes it off the list.
 

@@ -19,7 +19,7 @@ LATER = NOW + SETTLE_S
 def groups(*reporting: PeerName, group: Mac = GROUP, member: PeerName = H2) -> GroupMembershipTable:
     """Return the state of a host that has long known both peers, and has just learned of a group member."""
     made = GroupMembershipTable()
-    made.set_multicast_aware_peers(reporting or PEERS, 0.0)
+    made.set_reachable_peers(reporting or PEERS, 0.0)
     made.receivers_by_group(PEERS, 0.0)
     assert made.set_membership(member, group, is_member=True)
     assert made.receivers_by_group(PEERS, NOW) == {}, "a fresh group goes to all"
@@ -67,11 +67,11 @@ def test_a_host_that_publishes_no_memberships_receives_all_groups(reporting: tup
 def test_a_reconnected_host_receives_all_groups_until_it_publishes() -> None:
     made = groups()
     made.receivers_by_group(PEERS, LATER)
-    made.set_multicast_aware_peers([H2], LATER)
+    made.set_reachable_peers([H2], LATER)
     assert made.receivers_by_group(PEERS, LATER) == {}
-    made.set_multicast_aware_peers(PEERS, LATER + 1)
+    made.set_reachable_peers(PEERS, LATER + 1)
     assert made.receivers_by_group(PEERS, LATER + 1) == {}
-    made.set_multicast_aware_peers(PEERS, LATER + 1 + SETTLE_S)
+    made.set_reachable_peers(PEERS, LATER + 1 + SETTLE_S)
     assert made.receivers_by_group(PEERS, LATER + 1 + SETTLE_S) == {GROUP: {H2}}
 
 

@@ -82,7 +82,7 @@ def start(tmp_path: Path):
     return start
 
 
-async def test_the_name_of_an_unreachable_writer_resolves_and_is_published_for_older_routers(start, autojump_clock):
+async def test_the_name_of_an_unreachable_writer_resolves_and_is_published_for_joined_clusters(start, autojump_clock):
     async with start(MemoryStore()) as host:
         await host.receive_write(1, True)
         await host.receive(names.CHANNEL, KEY, VALUE)
@@ -107,14 +107,6 @@ async def test_the_writer_forgets_a_name_that_another_host_has_removed(start, au
         assert (host.listed(), host.published(), await store.read(names.TABLE)) == ([], 0, {})
         await trio.sleep(COMPACT_INTERVAL_S)
         assert host.published(CHANNEL) == 0
-
-
-async def test_the_name_of_an_older_router_lasts_as_long_as_that_router_publishes_it(start, autojump_clock):
-    async with start(MemoryStore()) as host:
-        await host.receive(names.CHANNEL, KEY, VALUE)
-        assert host.listed() == [("printer.weave.local.", OTHER)]
-        await host.receive(names.CHANNEL, KEY, None)
-        assert host.listed() == []
 
 
 async def test_changes_of_an_older_release_take_effect_after_the_upgrade(start, autojump_clock):
@@ -159,7 +151,7 @@ async def test_a_restored_backup_revives_no_removed_name(start, autojump_clock):
         assert host.listed() == []
 
 
-async def test_a_name_in_another_domain_outlasts_a_restart_and_is_not_published_for_older_routers(
+async def test_a_name_in_another_domain_outlasts_a_restart_and_is_not_published_for_joined_clusters(
     start, autojump_clock
 ):
     store = MemoryStore()

@@ -1,7 +1,6 @@
 """Networks of several hosts: names, subnets, and what happens where hosts disagree."""
 
 from ipaddress import ip_address, ip_network
-from types import SimpleNamespace
 
 import pytest
 from trio.testing import MockClock
@@ -13,7 +12,7 @@ from tests.unit.controllers.host import ME, FakeMesh, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from weave.api.severity import BROKEN, WARNING
 from weave.controllers.networks.compose import ComposeServiceDigests
-from weave.controllers.networks.registry import HAS_SIBLING_SUBNETS, NETWORKS, NetworkEntry, NetworkRegistry
+from weave.controllers.networks.registry import NETWORKS, NetworkEntry, NetworkRegistry
 from weave.controllers.networks.spec import NetworkOptions
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.addresses import IPNetwork
@@ -23,10 +22,8 @@ OTHERS = [PeerName(f"02:00:00:00:00:0{number}") for number in (2, 3)]
 FRONT, BACK, ELSEWHERE = (ip_network(f"10.40.{number}.0/24") for number in (1, 2, 3))
 
 
-def made(store: MemoryStore, *capabilities: str) -> NetworkRegistry:
-    mesh = FakeMesh()
-    mesh.peer_views = tuple(SimpleNamespace(name=peer, reachable=True, features=capabilities) for peer in OTHERS)
-    return NetworkRegistry(store, mesh, ME)  # type: ignore[arg-type]
+def made(store: MemoryStore) -> NetworkRegistry:
+    return NetworkRegistry(store, FakeMesh(), ME)  # type: ignore[arg-type]
 
 
 def entry(owner: PeerName, name: str, *subnets: object) -> ChannelChange:
@@ -95,7 +92,7 @@ async def test_networks_survive_a_restart_and_are_forgotten_when_removed(autojum
 
 
 async def test_two_subnets_of_a_network_are_a_fault_only_if_another_network_has_one(autojump_clock: MockClock) -> None:
-    networks = made(MemoryStore(), HAS_SIBLING_SUBNETS)
+    networks = made(MemoryStore())
     await networks.put("a", NetworkEntry("shop", (BACK,), has_automatic_subnets=True))
     networks.apply_network_gossip([entry(OTHERS[0], "shop", FRONT)])
     assert networks.network_map.can_reach([BACK], FRONT[9])
@@ -106,7 +103,7 @@ async def test_two_subnets_of_a_network_are_a_fault_only_if_another_network_has_
 
 @pytest.mark.parametrize("automatic", [FRONT, ELSEWHERE])
 async def test_explicit_subnets_of_one_name_stay_isolated(autojump_clock: MockClock, automatic: IPNetwork) -> None:
-    networks = made(MemoryStore(), HAS_SIBLING_SUBNETS)
+    networks = made(MemoryStore())
     await networks.put("a", NetworkEntry("shop", (BACK,)))
     chosen = NETWORKS.encode(NetworkEntry("shop", (automatic,), has_automatic_subnets=True))
     networks.apply_network_gossip([ChannelChange(OTHERS[1], b"id", chosen)])
@@ -125,9 +122,9 @@ async def test_restored_siblings_count_until_they_are_released(autojump_clock: M
     assert (networks.network_map.siblings, networks.isolated_subnets()) == ({}, {FRONT})
 
 
-async def test_the_subnet_of_most_hosts_counts_and_older_routers_reach_no_other(autojump_clock: MockClock) -> None:
+async def test_the_subnet_of_most_hosts_counts(autojump_clock: MockClock) -> None:
     networks = made(MemoryStore())
-    await networks.put("a", NetworkEntry("shop", (FRONT,), has_automatic_subnets=True))
+    await networks.put("a", NetworkEntry("shop", (FRONT,)))
     networks.apply_network_gossip([entry(owner, "shop", ELSEWHERE) for owner in OTHERS])
     assert networks.subnets("shop") == (ELSEWHERE, FRONT)
     [warning] = warning_texts(networks.component)

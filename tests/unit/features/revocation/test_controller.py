@@ -280,19 +280,6 @@ async def test_a_router_that_crashed_before_removing_tunnels_removes_them_at_sta
         assert (a.removals, list(await a.store.read(TABLE))) == (1, [RECORD_KEY])
 
 
-async def test_an_older_router_blocks_a_revocation_unless_it_is_revoked() -> None:
-    a, x, older = Host("a"), Host("x"), make_service("older", psk=stretch(OLD))
-    async with network((x, a)), trio.open_nursery() as nursery:
-        await nursery.start(older.run)
-        older.connect([address_of(a.mesh)])
-        await until(lambda: len(a.mesh.core.reachable_peers()) == 3 and "older" in a.known())
-        with pytest.raises(Conflict, match="too old to receive a new password: older"):
-            await a.revocations.revoke({x.name})
-        assert a.password == OLD
-        assert nicknames(a.revocations.plan_revocation({a.revocations.resolve_peer("older")}), "Remaining") == "ax"
-        nursery.cancel_scope.cancel()
-
-
 async def test_impossible_revocations_are_refused() -> None:
     a = Host("a")
     with pytest.raises(Conflict, match="cannot revoke itself"):

@@ -12,7 +12,7 @@ from dataclasses import replace
 import trio
 
 from weave.api import codes
-from weave.api.errors import Conflict, FeatureDisabled, RouterNotReady
+from weave.api.errors import FeatureDisabled, RouterNotReady
 from weave.api.findings import Finding
 from weave.api.policy_set import LOCAL_PREFIX, ReplacementDecision
 from weave.api.text.formatting import abbreviate_list
@@ -185,15 +185,6 @@ class PolicySetController:
         """Raise `FeatureDisabled` on a Kubernetes node."""
         if self._is_kubernetes_node:
             raise FeatureDisabled("this host takes its policies from Kubernetes; use kubectl")
-
-    def require_all_hosts_capable(self) -> None:
-        """Raise `Conflict` if a host, reachable or not, is known to be too old to enforce the set."""
-        if hosts := [peer.nickname for peer in self._mesh.core.peers() if is_too_old(peer)]:
-            raise Conflict(
-                f"nothing was applied: the router on {abbreviate_list(sorted(hosts), MAX_LISTED)} is too old to "
-                "enforce the network's policies; upgrade it, or apply the policies on each host with "
-                "--policy-dir /etc/weave/policy"
-            )
 
     async def change(self, manifests: Mapping[str, str | None]) -> None:
         """Change objects on all hosts; None removes an object. Return once the change is stored locally."""
@@ -375,8 +366,6 @@ class PolicySetController:
             yield codes.POLICY_KEPT_LOCALLY.finding(policies=self.describe_local_policies())
         if self.policies.is_empty:
             return
-        if hosts := sorted(peer.nickname for peer in self._reachable_peers() if is_too_old(peer)):
-            yield codes.POLICY_ROUTER_TOO_OLD.finding(hosts=abbreviate_list(hosts, MAX_LISTED))
         conflicts = [(name, edit) for name in self.policies.edits for edit in self.policies.lost_edits(name)]
         for name, edit in conflicts[:MAX_LISTED]:
             yield codes.POLICY_EDIT_LOST.finding(
@@ -385,11 +374,6 @@ class PolicySetController:
                 edit="removal" if edit.manifest is None else "edit",
                 loser=edit.author.host,
             )
-
-
-def is_too_old(peer: PeerView) -> bool:
-    """Return whether a peer's router is from a release without the policy set."""
-    return bool(peer.uid) and FEATURE not in peer.features
 
 
 def _check_publishable(policies: PolicySet, *, is_removal: bool) -> None:

@@ -130,10 +130,10 @@ class ReplicaSummary:
     is_complete: bool
     is_wiped: bool = False
     """The host has policies, but does not enforce them since `weave-npc --wipe`."""
-    is_enforced: bool | None = None
-    """The kernel has the rules of this version; None from an older router."""
-    summary_id: int | None = field(default=None, compare=False)
-    """Identifies one advertisement of one router process; None from a router that ignores lists of confirmations."""
+    is_enforced: bool = False
+    """The kernel has the rules of this version."""
+    summary_id: int = field(default=0, compare=False)
+    """Identifies one advertisement of one router process; 0 until the summary is advertised."""
 
     def encode(self) -> Plain:
         """Return the value of the feature in the peer record."""
@@ -141,12 +141,10 @@ class ReplicaSummary:
 
 
 def decode_summary(feature: object) -> ReplicaSummary | None:
-    """Decode the feature in a peer record; None for a peer without a replica: an older router or a Kubernetes node."""
+    """Decode the feature in a peer record; None for a peer without a replica, such as a Kubernetes node."""
     match feature:
-        case [int(version), bytes(digest), bool(is_complete), *rest]:
-            is_enforced = rest[1] if len(rest) > 1 and isinstance(rest[1], bool) else None
-            summary_id = rest[2] if len(rest) > 2 and isinstance(rest[2], int) else None
-            return ReplicaSummary(version, digest, is_complete, rest[:1] == [True], is_enforced, summary_id)
+        case [int(version), bytes(digest), bool(is_complete), bool(is_wiped), bool(is_enforced), int(summary_id), *_]:
+            return ReplicaSummary(version, digest, is_complete, is_wiped, is_enforced, summary_id)
         case _:
             return None
 

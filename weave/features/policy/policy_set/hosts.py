@@ -21,7 +21,7 @@ from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import MAX_QUEUED, Body, RpcChannel, call_all_hosts
 from weave.errors import WeaveError
-from weave.features.policy.policy_set.controller import MAX_LISTED, PolicySetController, is_too_old
+from weave.features.policy.policy_set.controller import MAX_LISTED, PolicySetController
 from weave.features.policy.policy_set.gossip import FEATURE, Confirmations, decode_confirmations, decode_summary
 from weave.features.policy.policy_set.npc_process import QUERY_TIMEOUT_S, NpcProcess
 from weave.features.policy.policy_set.summaries import COLLECT_TIMEOUT_S
@@ -209,10 +209,10 @@ def _describe_host(nickname: str, peer: PeerView | None, response: _Response | N
     """Return a host's state. `response` is None if the host was not asked, or did not respond."""
     if response is not None:
         state = EnforcementState.FAILED if response.error else EnforcementState.ENFORCED
-    elif peer is None or not peer.reachable or _has_reachable_replica(peer):
-        state = EnforcementState.UNREACHABLE
+    elif peer is not None and peer.reachable and peer.features.get(FEATURE) is False:
+        state = EnforcementState.KUBERNETES
     else:
-        state = EnforcementState.TOO_OLD if is_too_old(peer) else EnforcementState.KUBERNETES
+        state = EnforcementState.UNREACHABLE
     return {
         "Name": nickname,
         "Local": peer is not None and peer.is_self,

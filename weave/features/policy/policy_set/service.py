@@ -62,10 +62,9 @@ class PolicySetService:
         return self._replica.manifests()
 
     async def prepare_change(self) -> None:
-        """Raise `WeaveError` unless this host has the set, and all known hosts can enforce it."""
+        """Raise `WeaveError` unless this host has the set."""
         self._replica.require_enabled()
         await self._replica.wait_until_complete()
-        self._replica.require_all_hosts_capable()
 
     async def change(self, manifests: Mapping[str, str | None]) -> None:
         """Change objects on all hosts, as one change; None removes an object."""

@@ -8,8 +8,8 @@ the confirmations before it gossips the set, and publishes one list of them:
                   ──list─────► all hosts: the list supersedes the summaries with these IDs
 
 A host's next summary has a new ID, so a list never hides a wipe, a join or a restart. A host advertises its own summary
-if it was not asked, if no list names it, or if an older router would need the summary. It also does so at each change
-of peers or connections, because the list may be lost with its publisher, and a new neighbour may not have the list yet.
+if it was not asked, or if no list names it. It also does so at each change of peers or connections, because the list
+may be lost with its publisher, and a new neighbour may not have the list yet.
 """
 
 import secrets
@@ -87,11 +87,8 @@ class SummaryExchange:
         self._awaited = None
 
     def list_hosts_to_collect(self) -> list[PeerName]:
-        """Return the hosts whose next confirmation a list can carry; none if an older router would ignore the list."""
-        summaries = self.by_peer()
-        if any(summary.summary_id is None for summary in summaries.values()):
-            return []
-        return [peer for peer, summary in summaries.items() if can_be_listed(summary) and summary.is_enforced]
+        """Return the hosts whose next confirmation a list can carry."""
+        return [peer for peer, summary in self.by_peer().items() if can_be_listed(summary) and summary.is_enforced]
 
     def expect_list(self, version: int) -> None:
         """Withhold the next summary, because a host collects the confirmations of a version that has not arrived."""
@@ -153,7 +150,7 @@ class SummaryExchange:
             if (summary := gossip.decode_summary(peer.features.get(FEATURE))) is None:
                 continue
             known = previous.get(peer.name)
-            if known is not None and summary.summary_id is not None and known.summary_id == summary.summary_id:
+            if known is not None and known.summary_id == summary.summary_id:
                 summary = known  # a confirmation outlasts its list, which an unreachable host cannot replace
             self._summaries[peer.name] = apply_confirmations(summary, self._lists)
 
@@ -171,8 +168,7 @@ class SummaryExchange:
 
 
 def _confirmation_of(summary: ReplicaSummary) -> Confirmations:
-    ids = () if summary.summary_id is None else (summary.summary_id,)
-    return Confirmations(summary.version, summary.digest, frozenset(ids))
+    return Confirmations(summary.version, summary.digest, frozenset({summary.summary_id}))
 
 
 def _with_new_id(summary: ReplicaSummary) -> ReplicaSummary:

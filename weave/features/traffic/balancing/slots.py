@@ -171,7 +171,7 @@ def _build_backend_hash_table(backends: Slots, is_sticky: bool) -> Slots:
 
 
 def _assign_by_maglev(backends: Slots) -> Slots:
-    """Assign backends to `SIZES[0]` hash table slots by Maglev hashing, as older routers do."""
+    """Assign backends to `SIZES[0]` hash table slots by Maglev hashing."""
     preferences = {backend: iter(_maglev_slot_permutation(backend)) for backend in backends[: SIZES[0]]}
     table: dict[int, bytes] = {}
     while len(table) < SIZES[0]:

@@ -20,31 +20,25 @@ from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.records import attachment_to_endpoint
 from weave.controllers.hosts.directory import HostDirectory
-from weave.controllers.rpc import EGRESS_PROBES_FEATURE
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.traffic.egress.clients import EgressClientTracker
 from weave.features.traffic.egress.container_routing import ContainerRoutingController
 from weave.features.traffic.egress.gossip import RULES
 from weave.features.traffic.egress.planner import EgressPlanner
-from weave.features.traffic.egress.report import (
-    duplicate_selector_warnings,
-    egress_reports,
-    via_host_warnings,
-    via_version_warnings,
-)
+from weave.features.traffic.egress.report import duplicate_selector_warnings, egress_reports, via_host_warnings
 from weave.features.traffic.egress.rule_store import EgressRuleStore
 from weave.features.traffic.egress.state import select_egress_ips, source_route_limit_warnings
-from weave.features.traffic.egress.table_controller import FEATURE, HOST_ADDRESSES, EgressTableController
+from weave.features.traffic.egress.table_controller import HOST_ADDRESSES, EgressTableController
 from weave.features.traffic.vip.controller import VipController
 from weave.logs import fields
-from weave.mesh.capabilities import require_capability, require_via_allowed
+from weave.mesh.capabilities import require_via_allowed
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, ip_address
 
 log = logging.getLogger("weave.egress")
 
 HAS_VIA = "egress-via"
-"""The capability of a router that supports rules with `--via`. Its value is false with `--no-via`."""
+"""The capability of a router that forwards for rules with `--via`. Its value is false with `--no-via`."""
 MAX_RULES = 1000
 
 
@@ -88,7 +82,7 @@ class EgressController:
             on_peers_changed=lambda _reachable: self._tables.trigger_reconcile(),
             on_containers_changed=self._tables.trigger_reconcile,
             before_attach=self.apply_rules_before_attach,
-            capabilities={FEATURE: True, EGRESS_PROBES_FEATURE: True, HAS_VIA: self._allows_via},
+            capabilities={HAS_VIA: self._allows_via},
             warnings=codes.EGRESS_FAULT.make_warnings_callback(self._warnings),
             check=CheckInputs(
                 virtual_servers=lambda: [
@@ -104,9 +98,7 @@ class EgressController:
 
     async def add(self, rule: EgressRule) -> EgressReport:
         """Add or change an egress rule. Wait until the egress IP has an owner, or no host is eligible."""
-        if rule.via_host:
-            require_capability(self._mesh.core.peers(), HAS_VIA, "--via")
-        elif any(rule.egress_ip in network for network in self._container_ranges):
+        if not rule.via_host and any(rule.egress_ip in network for network in self._container_ranges):
             raise LocalError(f"{rule.egress_ip} is in the container range; choose an unused address of the hosts' LAN")
         if self._rules.get(rule.egress_ip) is None:
             await self._check_new_rule(rule)
@@ -153,24 +145,17 @@ class EgressController:
         if not self._tables.is_egress_in_use:
             return []
         core = self._mesh.core
-        outdated = {
-            peer.name
-            for peer in core.peers()
-            if peer.reachable and not peer.is_self and peer.features.get(FEATURE) is not True
-        }
         reports = egress_reports(
             self._rules.all_rules(),
             self._clients.find_clients(),
             lambda address: self._planner.find_working_owner(address, self._rules.get(address)),
             core.nicknames(),
             self._local_peer,
-            outdated,
             self._routing.bypass_detector.containers_bypassing_egress,
             self._routing.rerouter.has_default_route,
         )
         for report in reports:
             if "Via" in report:
-                report["Problems"] += via_version_warnings(core.peers(), HAS_VIA, outdated)
                 report["Problems"] += via_host_warnings(
                     core.peers(), HAS_VIA, report["Via"], self._hosts.find(report["Via"])
                 )

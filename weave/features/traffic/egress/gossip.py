@@ -26,8 +26,7 @@ from weave.model.addresses import IPAddress, ip_network
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_map, expect_str, pack, unpack
 
 VIA_KEYS = ip_network("100::/64")
-"""The discard prefix (RFC 6666), which has the keys of the rules with `--via`. An older router takes such a key for an
-egress IP that no host can own, and so drops the outbound traffic of the selected containers."""
+"""The discard prefix (RFC 6666), which has the keys of the rules with `--via`."""
 
 
 def parse_via_rules(host: str, members: Sequence[str]) -> list[EgressRule]:

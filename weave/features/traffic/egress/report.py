@@ -17,15 +17,14 @@ def egress_reports(
     owner_of: Callable[[IPAddress], PeerName | None],
     nicknames: Mapping[PeerName, str],
     me: PeerName,
-    outdated: Collection[PeerName] = (),
     bypassing: Collection[str] = (),
     has_default_route: Callable[[str], bool] = lambda _container: True,
 ) -> list[EgressReport]:
     """Return a report for each egress IP, sorted by address.
 
     `owner_of` returns the owner of an egress IP, or the host of a rule with `--via` while that host is up.
-    `outdated` are the hosts whose router is too old to support egress IPs. `bypassing` are the containers whose default
-    route does not use the weave interface. A Docker or Podman container without any is internal on purpose.
+    `bypassing` are the containers whose default route does not use the weave interface. A Docker or Podman container
+    without any is internal on purpose.
     """
 
     def name(peer: PeerName) -> str:
@@ -36,8 +35,6 @@ def egress_reports(
             yield f"the host {via_host} is unreachable, so the outbound traffic of the selected containers is dropped"
         elif owner is None and users:
             yield "no host owns this egress IP, so the outbound traffic of its containers is dropped"
-        for host in sorted({client.endpoint.peer or me for client in users} & {*outdated}):
-            yield f"containers on {name(host)} do not use this egress IP; upgrade weave on {name(host)}"
         outbound = {
             client.endpoint.container
             for client in users
@@ -82,16 +79,6 @@ def egress_reports(
         if address in via_hosts:
             reports[-1]["Via"] = via_hosts[address]
     return reports
-
-
-def via_version_warnings(peers: Iterable[PeerView], capability: str, without_egress: Collection[PeerName]) -> list[str]:
-    """Return a warning for each host that has egress IPs, but lacks the `capability` for rules with `--via`."""
-    return [
-        f"the weave version on {peer.nickname or peer.name} is too old for --via, so that host drops the outbound "
-        "traffic of the selected containers; upgrade weave there"
-        for peer in peers
-        if peer.reachable and not peer.is_self and capability not in peer.features and peer.name not in without_egress
-    ]
 
 
 def via_host_warnings(peers: Iterable[PeerView], capability: str, via_host: str, match: HostMatch) -> list[str]:

@@ -37,8 +37,8 @@ from weave.nft.table import IP, Table
 
 EGRESS_CONTAINER = "weave:egress"
 """The addressless endpoint that receives egress traffic from other hosts."""
-FEATURE = "egress"
-"""The capability that this host advertises, and the source of its VIP requests."""
+REQUEST_SOURCE = "egress"
+"""The source of the VIP requests for egress IPs."""
 HOST_ADDRESSES = tuple(map(unspecified_address, IP))
 """Stand for the addresses of the `--via` hosts in the request for gateways."""
 TABLES = (EGRESS_REDIRECT, EGRESS)
@@ -100,7 +100,7 @@ class EgressTableController:
         vips.subscribe(self.trigger_reconcile)
         vips.on_lan_changed.subscribe(self.trigger_reconcile)
         vips.on_protected_addresses_changed.subscribe(lambda _addresses: self.trigger_reconcile())
-        vips.require_nft_tables_for_vips(FEATURE, self.managed.reconciler)
+        vips.require_nft_tables_for_vips(REQUEST_SOURCE, self.managed.reconciler)
 
     @property
     def is_egress_in_use(self) -> bool:
@@ -178,7 +178,8 @@ class EgressTableController:
         self._gateways.request(GatewayUser.EGRESS_HOSTS, dict.fromkeys(HOST_ADDRESSES if has_via_rule else (), ()))
         self._gateways.request(GatewayUser.EGRESS, dict.fromkeys(self.vip_requests, ()))
         self._vips.request_vips(
-            FEATURE, {vip: request for vip, request in self.vip_requests.items() if self._gateways.is_prepared(vip)}
+            REQUEST_SOURCE,
+            {vip: request for vip, request in self.vip_requests.items() if self._gateways.is_prepared(vip)},
         )
 
     def _read_kernel_egress_ips(self) -> set[IPAddress]:

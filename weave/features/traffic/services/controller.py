@@ -18,13 +18,6 @@ from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.controllers.synced import InitialGossipSync
 from weave.features.traffic.services.backends.backend_controller import BackendController
 from weave.features.traffic.services.definitions.commands import ServiceCommands
-from weave.features.traffic.services.definitions.compatibility import (
-    HAS_DNS_CHECK,
-    HAS_PUBLISH,
-    HAS_SERVICES,
-    HAS_SERVICES_V2,
-    HAS_SERVICES_V3,
-)
 from weave.features.traffic.services.definitions.placement import ServicePlacementController
 from weave.features.traffic.services.definitions.registry import ServiceRegistry
 from weave.features.traffic.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Service
@@ -88,13 +81,6 @@ class ServiceController:
                 BACKENDS.channel: backends.receive,
                 DRAINS.channel: drains.receive,
                 ENDPOINTS: self.tables.endpoints_changed,
-            },
-            capabilities={
-                HAS_SERVICES: True,
-                HAS_SERVICES_V2: True,
-                HAS_SERVICES_V3: True,
-                HAS_DNS_CHECK: True,
-                HAS_PUBLISH: True,
             },
             on_containers_changed=self.containers_changed,
             prepare_container=self.tables.wait_until_services_reachable,

@@ -145,7 +145,7 @@ def _build_controller(
         core.address_manager,
         core.address_claims.set_service_ips,
         tables.external_ips,
-        ServiceMemberFinder(mesh, core.address_manager, core.networks.registry, core.name_registrar, endpoints),
+        ServiceMemberFinder(core.address_manager, core.networks.registry, core.name_registrar, endpoints),
     )
     dns_names = ServiceNameRegistrar(state, core.name_registrar)
     tables.before_update.subscribe(dns_names.omit_unused_service_ips)

@@ -45,7 +45,6 @@ def virtual_servers(
 
 def explain_failure(
     services: Iterable[ServiceReport],
-    outdated: Collection[str],
     client: EndpointReport | None,
     destination: IPAddress,
     probed_service: str,
@@ -53,8 +52,7 @@ def explain_failure(
 ) -> Iterator[Finding]:
     """Yield the reasons why a client cannot use the service at `destination`.
 
-    `outdated` are the peers whose router is too old to support services. `probed_service` selects one of the
-    services that share an external IP; an empty name selects all.
+    `probed_service` selects one of the services that share an external IP; an empty name selects all.
     """
     for service in (row for row in services if str(destination) in _frontend_addresses(row)):
         name = service["Name"]
@@ -67,8 +65,6 @@ def explain_failure(
             yield finding.qualified(Qualifier.BLOCKS_PATH)
         elif client is None or (client["ContainerID"] == EXPOSE and str(destination) not in service["Addresses"]):
             continue  # a host DNATs an external IP to the backends of all subnets
-        elif client["Peer"] in outdated:
-            yield codes.SERVICES_UNSUPPORTED.finding(peer=client["NickName"], service=name)
         else:
             yield from _explain_subnet_mismatch(service, client, destination, healthy, networks)
 

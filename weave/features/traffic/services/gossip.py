@@ -2,13 +2,11 @@
 
 `services`   key    the name of the service
              value  map {"v": version, "a": service IPs with prefix length, "p": ports such as `80:8080/tcp`,
-                    "m": backend selector, "c": health check, "s": session affinity,
+                    "m": backend selector, "k": [health check, Host header, interval, timeout], "s": session affinity,
                     "n": whether clients prefer the backends on their own host,
                     "o": allocated external IPs, "w": requested external IPs,
                     "hp": preferred VIP owners, "hx": excluded VIP owners,
-                    "r": the full port list, present only if it contains a port range,
-                    "k": [health check, Host header, interval, timeout],
-                    "d": [port, interval, timeout] of a DNS check, "f": the `Placement`,
+                    "f": the `Placement`,
                     "t": targets outside the network, "tv": the hosts that forward to them, "ts": their site,
                     "ph": the hosts that publish the ports}
                     or {"v": version} for a tombstone
@@ -19,14 +17,15 @@
 `drains`     key    SERVICE/CONTAINER_ID
              value  map {"v": version, "d": true}, or {"v": version} for a tombstone
 
-Older routers reject a whole entry if "p" has a range, "c" is an HTTPS check, or a state is above 2. So those keys hold
-a fallback: some single ports of each range, a TCP check, and the state `DOWN`. "r", "k" and "d" override the fallback.
+Stored definitions of weave 3 may have "r" (ports) in place of "p", and "c" (health check) or "d" ([port, interval,
+timeout] of a DNS check) in place of "k". Their signatures rule out a migration.
+
+A draining backend has the state `DOWN` in "b", because weave 3.1 rejects a state above 2.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
-from itertools import islice
 
 from weave.api.services import (
     MAX_PORTS,
@@ -53,8 +52,6 @@ MAX_ADDRESSES = 16
 MAX_BACKENDS = 400
 """The maximum number of backends per service and host. A gossip entry holds 32 KiB."""
 MAX_REASON_CHARACTERS = 24
-DRAINING_REASON = "draining"
-"""The reason that older routers show for a draining backend, which they receive as down."""
 
 
 class BackendState(IntEnum):
@@ -106,7 +103,7 @@ class Backend:
     needs_masquerade: bool = False
     """Whether the container's replies bypass weave, so that external clients must be masqueraded."""
     prefix_length: int = 0
-    """Identifies the network of the address; 0 if the service has only one network, or the router is older."""
+    """Identifies the network of the address; 0 if the service has only one network."""
     container_number: int = 0
     """Is equal for the addresses of one container, among the backends of its host; 0 if unknown."""
 
@@ -122,28 +119,17 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
     """Encode a service or its tombstone."""
     body: dict[str, Plain] = {"v": entry.version}
     if (service := entry.value) is not None:
-        spec = service.spec
+        spec, check = service.spec, service.spec.health_check
         body |= {
             "a": [str(address) for address in service.addresses],
-            "p": [str(port) for port in legacy_port_list(spec.ports)],
+            "p": [str(port) for port in spec.ports],
             "m": spec.selector,
-            "c": str(legacy_health_check(spec)),
+            "k": [str(check), check.host, check.interval_s, check.timeout_s],
             "s": spec.is_sticky,
             "n": spec.prefers_local_backends,
         }
         if service.placement:
             body["f"] = int(service.placement)
-        if any(port.is_range for port in spec.ports):
-            body["r"] = [str(port) for port in spec.ports]
-        if spec.health_check.kind == "dns":  # older routers reject a service with an unknown check in "k"
-            body["d"] = [spec.health_check.port, spec.health_check.interval_s, spec.health_check.timeout_s]
-        elif spec.health_check != legacy_health_check(spec):
-            body["k"] = [
-                str(spec.health_check),
-                spec.health_check.host,
-                spec.health_check.interval_s,
-                spec.health_check.timeout_s,
-            ]
         if spec.external_ips:
             body |= {
                 "o": [str(address) for address in service.external_ips],
@@ -155,32 +141,6 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
         if spec.publish_hosts:
             body["ph"] = [*spec.publish_hosts]
     return pack(body)
-
-
-def legacy_port_list(ports: Sequence[ServicePort]) -> list[ServicePort]:
-    """Return the port list for older routers, with port ranges expanded to at most `MAX_PORTS` single ports."""
-    further = (
-        published.single_port_mapping(port)
-        for published in ports
-        for port in range(published.port + 1, published.last_port + 1)
-    )
-    return [
-        *(replace(published, port_count=1) for published in ports),
-        *islice(filter(None, further), MAX_PORTS - len(ports)),
-    ]
-
-
-def legacy_health_check(spec: ServiceSpec) -> HealthCheck:
-    """Return the health check for older routers.
-
-    A check that needs TLS or a Host header falls back to TCP. A DNS check falls back to the service's default check.
-    """
-    check = spec.health_check
-    if check.kind == "dns":
-        return parse_health_check("", spec.ports)
-    if check.kind == "https" or check.host:
-        return HealthCheck("tcp", check.port)
-    return HealthCheck(check.kind, check.port, check.path)
 
 
 def decode_definition(name: str, value: bytes) -> VersionedValue[Service]:
@@ -245,7 +205,7 @@ def encode_backends(backends: Iterable[Backend]) -> bytes:
     ]
     body: dict[str, Plain] = {
         "b": [
-            [backend.address.packed, int(BackendState.DOWN), DRAINING_REASON]
+            [backend.address.packed, int(BackendState.DOWN), ""]
             if backend.state == BackendState.DRAINING
             else [backend.address.packed, int(backend.state), backend.down_reason[:MAX_REASON_CHARACTERS]]
             for backend in kept

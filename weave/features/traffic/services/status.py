@@ -16,7 +16,6 @@ from weave.api.text.ids import short_id
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.presence.controller import PresenceController
 from weave.features.traffic.services import findings
-from weave.features.traffic.services.definitions.compatibility import HAS_SERVICES, version_warnings
 from weave.features.traffic.services.gossip import BackendState
 from weave.features.traffic.services.report import service_reports
 from weave.features.traffic.services.state import ServiceState
@@ -132,13 +131,6 @@ class ServiceStatusReader:
             duplicate = codes.SERVICE_FAULT.finding(message=message, service="")
             yield replace(duplicate, remedy="").qualified(Qualifier.DEGRADED)
         yield from (conflict.to_finding() for conflict in self._tables.external_ips.port_conflicts())
-        hosts = [
-            (peer.nickname or peer.name, peer.features)
-            for peer in self._mesh.core.peers()
-            if peer.reachable and peer.name != self._local_peer
-        ]
-        for message in version_warnings(self._state.services(), hosts):
-            yield codes.SERVICE_VERSION_MISMATCH.finding(message=message)
         for client, reason in self._tables.balancer.container_tables.errors_by_client.items():
             yield codes.SERVICE_TABLE_FAILED.finding(container=short_id(client.container), error=reason)
         for attachment in self._attachments() if reports else ():
@@ -148,12 +140,7 @@ class ServiceStatusReader:
     def _explain_failure(
         self, client: EndpointReport | None, destination: IPAddress, service: str
     ) -> Iterable[Finding]:
-        outdated = [
-            peer.name
-            for peer in self._mesh.core.peers()
-            if peer.reachable and not peer.is_self and HAS_SERVICES not in peer.features
-        ]
-        return findings.explain_failure(self.reports(), outdated, client, destination, service, self._state.network_map)
+        return findings.explain_failure(self.reports(), client, destination, service, self._state.network_map)
 
     def _metrics(self) -> Iterable[Metric]:
         for name in self._state.services():

@@ -74,7 +74,7 @@ def _build_entry(details: ContainerDetails, addresses: tuple[tuple[IPInterface, 
 
 
 def _select_site_labels(labels: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    if lacks_enable_label(labels):  # older routers reject the empty value too, and no login leaves the host
+    if lacks_enable_label(labels):  # no login leaves the host
         return (ENABLE_LABEL, ""), (SITE_LABEL, labels[SITE_LABEL])
     is_enabled = is_traefik_enabled(labels)
     return tuple(

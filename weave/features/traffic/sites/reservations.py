@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from weave.features.traffic.sites.gossip import MAX_ARGUMENTS, MAX_NAME, Arguments
 
 MAX_RULE_CHARACTERS = (MAX_ARGUMENTS - 1) * MAX_NAME
-"""What the arguments of a setting can store beside the project. Older routers reject longer settings."""
+"""What the arguments of a setting can store beside the project. Peers reject longer settings."""
 
 
 @dataclass(frozen=True, slots=True)

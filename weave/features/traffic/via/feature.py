@@ -11,7 +11,7 @@ from weave.controllers.lazy import OnDemandFeature
 from weave.controllers.networks.vip_gateways import GatewayUser
 from weave.controllers.router_core import RouterCore
 from weave.features.traffic.services.controller import ServiceController
-from weave.features.traffic.services.definitions.compatibility import HAS_VIA
+from weave.features.traffic.services.definitions.named_hosts import HAS_VIA
 from weave.features.traffic.services.gossip import Service
 from weave.features.traffic.via.controller import ViaController
 from weave.features.traffic.via.forwarders import ForwarderManager

@@ -60,7 +60,7 @@ class VipClaim:
     ineligibility_reason: IneligibilityReason | None = None
     """Why the host is ineligible; None if it is eligible."""
     has_default_route: bool = False
-    """Whether the host can reach clients beyond its LANs. Older routers do not report it."""
+    """Whether the host can reach clients beyond its LANs."""
     announcer: AnnouncerKind = AnnouncerKind.LAYER2
     reaches_gateway: bool | None = None
     """Whether the default gateway answers ARP or NDP. None if the host does not probe a gateway on the VIP's NIC."""

@@ -1,11 +1,11 @@
 """The wire format of the gossip channel `outside`, which carries the VIP election. Unknown map keys are skipped.
 
 key    the VIP, 4 or 16 bytes
-value  map {"t": term, "h": whether the host owns the VIP, "p": why the host is ineligible, as text for older routers,
+value  map {"t": term, "h": whether the host owns the VIP, "p": why the host is ineligible, as text,
             "c": the code of that reason, "a": its data, "r": whether the host has a default route,
             "g": whether its gateway answers, "n": whether its node is cordoned, "u": whether the claim is provisional}
 
-A host that advertises the VIP by BGP sends the reason `by-bgp`, which keeps it out of the election on older routers.
+A host that advertises the VIP by BGP sends the code `by-bgp`.
 
 key    m
 value  a `HostGossipEntry`
@@ -18,7 +18,7 @@ from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, VipOwnerPoli
 from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
 from weave.features.traffic.vip.election import AnnouncerKind, VipClaim
-from weave.features.traffic.vip.reasons import PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
+from weave.features.traffic.vip.reasons import TEMPLATES, IneligibilityCode, IneligibilityReason
 from weave.mesh import channels
 from weave.model.addresses import IPAddress, mac_bytes
 from weave.schema import BOOL, PACKED_IP, Key, Record, binary, list_of, set_of, text
@@ -32,10 +32,6 @@ MAX_REASON_DATA = 8
 MAX_MACS = 64
 MAC_BYTES = 6
 _BGP_CODE = "by-bgp"
-_BGP_TEXT = "it has no interface in the subnet, and announces the address by BGP"
-_PARTITIONED_TEXT = "the host is partitioned from all hosts with a backend; run `weave check`"
-"""Routers without reason codes send and compare these texts, so they must never change."""
-_CONFLICT_PREFIX = "the address is used by "
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +59,12 @@ def encode_claim(claim: VipClaim) -> bytes:
     body: dict[str, Plain] = {"t": claim.term, "h": claim.is_owner, "p": "", "r": claim.has_default_route}
     if (reason := claim.ineligibility_reason) is not None:
         body |= {
-            "p": _sanitise_reason_text(_legacy_reason_text(reason)),
+            "p": _sanitise_reason_text(reason.message or reason.code.value),  # an empty text means eligible
             "c": reason.code.value,
             "a": [*map(_sanitise_reason_text, reason.message_args)],
         }
     elif claim.announcer is AnnouncerKind.BGP:
-        body |= {"p": _BGP_TEXT, "c": _BGP_CODE, "a": []}
+        body["c"] = _BGP_CODE
     if claim.reaches_gateway is not None:
         body["g"] = claim.reaches_gateway
     body |= {key: True for key, is_set in (("n", claim.is_cordoned), ("u", claim.is_provisional)) if is_set}
@@ -78,7 +74,7 @@ def encode_claim(claim: VipClaim) -> bytes:
 def decode_claim(value: bytes) -> VipClaim:
     """Decode a host's claim for a VIP; raise `WireError` if it is invalid."""
     body = expect_map(unpack(value), "a VIP claim")
-    is_bgp = body.get("c") == _BGP_CODE or body.get("p") == _BGP_TEXT
+    is_bgp = body.get("c") == _BGP_CODE
     return VipClaim(
         expect_int(body.get("t"), "a term"),
         expect_bool(body.get("h"), "the owner flag"),
@@ -95,25 +91,13 @@ def _sanitise_reason_text(text: str) -> str:
     return (text if text.isprintable() else repr(text))[:MAX_REASON_CHARACTERS]
 
 
-def _legacy_reason_text(reason: IneligibilityReason) -> str:
-    if reason.code is IneligibilityCode.ADDRESS_CONFLICT:
-        return _CONFLICT_PREFIX + reason.message_args[0]
-    if reason == PARTITIONED:
-        return _PARTITIONED_TEXT
-    return reason.message or reason.code.value  # an empty text means eligible
-
-
 def _decode_reason(body: Mapping[str, object]) -> IneligibilityReason | None:
-    """Decode the reason of a claim. For an older or newer router without a known code, translate or keep its text."""
+    """Decode the reason of a claim. If a newer router sends an unknown code, keep its text."""
     text = _REASON_TEXT.decode(body.get("p", ""), "the reason in a VIP claim")
     code = expect_str(body.get("c", ""), "the code of a reason")
     data = list_of(_REASON_TEXT, MAX_REASON_DATA).decode(body.get("a", []), "the data of a reason")
     if code in TEMPLATES and len(data) >= TEMPLATES[IneligibilityCode(code)].count("{}"):
         return IneligibilityReason(IneligibilityCode(code), data)
-    if text.startswith(_CONFLICT_PREFIX):
-        return IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (text.removeprefix(_CONFLICT_PREFIX),))
-    if text == _PARTITIONED_TEXT:
-        return PARTITIONED
     return IneligibilityReason(IneligibilityCode.OTHER, (text,)) if text else None
 
 

@@ -56,9 +56,7 @@ from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_int, 
 log = logging.getLogger("weave.vip")
 
 CONNTRACK = "conntrack"
-"""The message kind of the RPC, and the capability of the routers that handle it."""
-AFFINITY = "conntrack-affinity"
-"""The capability of the routers that accept affinity entries."""
+"""The message kind of the RPC."""
 ROUND_TIMEOUT_S = 3.0
 """How long a round lasts at most during a shutdown, and how long a receiver may take for a request."""
 LONG_ROUND_TIMEOUT_S = 10.0
@@ -190,18 +188,12 @@ class ConnectionHandover:
             name="connection handover",
             tasks=(self._rpc.run, self._refresh_reconciler.run, self._cleanup_reconciler.run),
             message_handlers={CONNTRACK: self._rpc.receive_message},
-            capabilities={CONNTRACK: True, AFFINITY: True},
             metrics=self._metrics,
             rejected_message_counts=lambda: self._rpc.dropped_message_counts,
         )
 
-    def handover_capable_peers(self, capability: str = CONNTRACK) -> frozenset[PeerName]:
-        """Return the other reachable hosts whose routers support handovers."""
-        return frozenset(
-            peer.name
-            for peer in self._mesh.core.peers()
-            if peer.reachable and peer.name != self._local_peer and peer.features.get(capability) is True
-        )
+    def _reachable_peers(self) -> frozenset[PeerName]:
+        return self._mesh.core.reachable_peers() - {self._local_peer}
 
     def owner_changed(self, vip: IPAddress, owner: PeerName) -> None:
         """Record the new owner of a VIP. This also prepares this host's entries for a failback after a failover."""
@@ -252,7 +244,7 @@ class ConnectionHandover:
         self, vips: Collection[IPAddress], senders: Set[PeerName], receivers: Set[PeerName], *, is_first: bool
     ) -> None:
         """Make each sender send its entries to all receivers, because ECMP may move any connection."""
-        available = self.handover_capable_peers() | {self._local_peer}
+        available = self._reachable_peers() | {self._local_peer}
         ordered = sorted(senders & available)
         targets = sorted(receivers & available)[:MAX_RECEIVERS]
         round_s = min(EXCHANGE_TIMEOUT_S, self._max_round_s)
@@ -293,7 +285,7 @@ class ConnectionHandover:
             expected = [entry for entry in entries if peer in moved[vip_of(entry)]]
             closed.update(await self.find_closed_connections(peer, expected) or ())
 
-        await gather(ask, sorted(self.handover_capable_peers() & {peer for peers in moved.values() for peer in peers}))
+        await gather(ask, sorted(self._reachable_peers() & {peer for peers in moved.values() for peer in peers}))
         still_open = [entry for entry in entries if entry not in closed]
         await self._run_in_thread(conntrack.refresh_established_timeouts, still_open)
         return Counter(map(vip_of, still_open))
@@ -339,7 +331,7 @@ class ConnectionHandover:
 
     def _start_round(self, receivers: Receivers, timeout_s: float, *, with_copies: bool) -> _Round:
         progress = _Round(receivers, trio.current_time() + timeout_s, with_copies, {})
-        for peer in {*progress.peers} - self.handover_capable_peers():
+        for peer in {*progress.peers} - self._reachable_peers():
             progress.errors[peer] = "the router is unreachable, or its version accepts no connections"
         return progress
 
@@ -413,7 +405,7 @@ class ConnectionHandover:
                 else:
                     progress.missed_counts[peer] += len(keys)
 
-        await gather(send_to, sorted(self.handover_capable_peers(AFFINITY).intersection(progress.peers)))
+        await gather(send_to, sorted(self._reachable_peers().intersection(progress.peers)))
 
     async def _try_request(self, progress: _Round, peer: PeerName, request: Mapping[str, Plain]) -> bool:
         """Return whether a receiver has accepted a batch. After a failure, it gets no more batches in this round."""

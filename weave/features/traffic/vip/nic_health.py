@@ -9,7 +9,7 @@ owner test its NIC. The NIC is *disconnected* if all of this holds:
 * an eligible peer gets a reply from one of these neighbours.
 
 The owner then becomes ineligible, and releases the VIP before another host acquires it. So the VIP never has two
-owners, and the peers need only the probe RPC, which older routers answer too.
+owners.
 """
 
 import logging

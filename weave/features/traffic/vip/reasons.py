@@ -61,7 +61,7 @@ TEMPLATES = {
     ),
     IneligibilityCode.NO_ARP: "{} does not use ARP or NDP",
     IneligibilityCode.NO_CARRIER: "{} has no carrier",
-    IneligibilityCode.NO_CLAIM: "the router has just started, or its version does not support VIPs",
+    IneligibilityCode.NO_CLAIM: "the router has just started",
     IneligibilityCode.NO_CONTAINER_SUBNET: "the container network has no IPv{} subnet",
     IneligibilityCode.NO_DEFAULT_ROUTE: (
         "the host has no IPv{} default route, and another host has one; add a default route"

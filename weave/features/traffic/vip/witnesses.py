@@ -22,7 +22,7 @@ class ProbeResponse:
     is_answered: bool
     """Whether the peer got a reply, or claims the address as a VIP."""
     nic_address: IPAddress | None
-    """The peer's own address in the subnet. Older routers do not report it."""
+    """The peer's own address in the subnet; None if the peer has no usable NIC there."""
 
 
 class WitnessChannel:

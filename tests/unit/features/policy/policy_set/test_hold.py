@@ -59,8 +59,8 @@ def test_lag(lag: Lag | None, peer: PeerStatus, previous: PolicySet, is_overdue:
     assert lags.get(REMOTE) == expected
 
 
-@pytest.mark.parametrize("feature", [None, False, [1, b"", True, False], [1, b"", True, True, False]])
-def test_older_routers_kubernetes_nodes_and_wiped_hosts_are_not_held(feature: object) -> None:
+@pytest.mark.parametrize("feature", [None, False, [1, b"", True, True, False, 7]])
+def test_kubernetes_nodes_and_wiped_hosts_are_not_held(feature: object) -> None:
     assert not can_confirm(decode_summary(feature))
 
 

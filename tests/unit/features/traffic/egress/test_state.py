@@ -33,7 +33,7 @@ from weave.model.labels import LABELS_UNKNOWN
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 from weave.netlink.policy_routing import Rule
-from weave.wire import WireError, pack, unpack
+from weave.wire import WireError, pack
 
 H1, H2, H3 = (PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))
 FIXED, OTHER, SIX = map(ip_address, ("192.168.1.60", "192.168.1.61", "2001:db8::60"))
@@ -159,8 +159,6 @@ def test_the_report_shows_the_owner_and_the_clients() -> None:
         [BANK], [container("c1", "10.32.0.5/12", app="bank"), container("c2", "10.32.0.6/12", egress=str(OTHER))]
     )
     by_rule, by_label = egress_reports([BANK], found, {FIXED: H1}.get, {H1: "h1", H2: "h2"}, H1)
-    old, _ = egress_reports([BANK], found, {FIXED: H1}.get, {H1: "h1", H2: "h2"}, H1, outdated={H2, H3})
-    assert old["Problems"] == ["containers on h2 do not use this egress IP; upgrade weave on h2"]
     assert (by_rule["Address"], by_rule["From"], by_rule["Holder"]) == (str(FIXED), ["label:app=bank"], "h1")
     other, _ = egress_reports([BANK], found, {FIXED: H1}.get, {}, H1, bypassing={"c1", "c9"})
     assert ["c1 does not send outside" in problem for problem in other["Problems"]] == [True]
@@ -173,7 +171,7 @@ def test_the_report_shows_the_owner_and_the_clients() -> None:
 def test_a_container_in_an_internal_network_is_not_told_to_add_a_default_route() -> None:
     internal = replace(container("c1", "10.42.9.5/24", app="bank"), network_name="shop_back")
     found = find_egress_clients([BANK], [internal, container("c2", "10.32.0.6/12", app="bank")])
-    [report] = egress_reports([BANK], found, {FIXED: H1}.get, {}, H1, (), {"c1", "c2"}, lambda _container: False)
+    [report] = egress_reports([BANK], found, {FIXED: H1}.get, {}, H1, {"c1", "c2"}, lambda _container: False)
     assert [problem.split()[0] for problem in report["Problems"]] == ["c2"]
 
 
@@ -239,14 +237,9 @@ def test_a_label_cannot_choose_a_via_host() -> None:
     assert not client.via_host
 
 
-def test_an_older_router_reads_a_via_rule_as_an_egress_ip_that_drops_all_traffic() -> None:
-    encoded = encode_rule(VersionedValue(1, VIA_VPS))
-    assert decode_rule(VIA_VPS.egress_ip, encoded).value == VIA_VPS
-    known_keys = {key: value for key, value in unpack(encoded).items() if key != "h"}
-    rule = decode_rule(decode_vip(VIA_VPS.egress_ip.packed), pack(known_keys)).value
-    four, six = find_egress_clients([rule], [container("a", "10.32.0.5/12", "fd00::5/64", app="bank")])
-    assert four.egress_ip is None
-    assert six.egress_ip in VIA_KEYS
+def test_a_via_rule_survives_the_wire_under_a_key_in_the_discard_prefix() -> None:
+    assert decode_rule(VIA_VPS.egress_ip, encode_rule(VersionedValue(1, VIA_VPS))).value == VIA_VPS
+    assert VIA_VPS.egress_ip in VIA_KEYS
 
 
 def test_the_report_of_a_via_rule_says_that_its_host_is_down() -> None:

@@ -143,7 +143,6 @@ def client(address: str, peer: str = "new", container: str = "c") -> EndpointRep
         (SHOP, client("10.33.0.9/16"), "192.0.2.50", ""),
         (SHOP, client("10.33.0.9/16"), "10.32.0.77", "has no service IP in the client's subnet (10.33.0.0/16)"),
         (SHOP, client("10.32.0.65/26"), "10.32.0.77", "has no healthy backend in the client's subnet"),
-        (SHOP, client("10.32.0.9/16", "old"), "10.32.0.77", "the weave version on h3 has no services"),
         ({**SHOP, "Backends": SHOP["Backends"][1:]}, None, "192.0.2.50", "are draining"),
         ({**SHOP, "Backends": []}, None, "192.0.2.50", "has no backends"),
     ],
@@ -151,13 +150,11 @@ def client(address: str, peer: str = "new", container: str = "c") -> EndpointRep
 def test_a_service_explains_why_a_client_cannot_use_it(
     service: ServiceReport, source: EndpointReport | None, destination: str, text: str
 ) -> None:
-    found = [
-        step.text for step in explain_failure([service], ["old"], source, ip_address(destination), "", NetworkMap())
-    ]
+    found = [step.text for step in explain_failure([service], source, ip_address(destination), "", NetworkMap())]
     assert [text in line for line in found] == ([True] if text else [])
 
 
 @pytest.mark.parametrize(("probed", "count"), [("shop", 0), ("cache", 1), ("", 1)])
 def test_a_service_does_not_explain_the_failure_of_another_on_its_external_ip(probed: str, count: int) -> None:
     services: list[ServiceReport] = [SHOP, {**SHOP, "Name": "cache", "Backends": []}]
-    assert len([*explain_failure(services, [], None, ip_address("192.0.2.50"), probed, NetworkMap())]) == count
+    assert len([*explain_failure(services, None, ip_address("192.0.2.50"), probed, NetworkMap())]) == count

@@ -26,14 +26,7 @@ from weave.features.traffic.vip.gossip import (
     decode_vip,
     encode_claim,
 )
-from weave.features.traffic.vip.reasons import (
-    DRAINED,
-    NO_INTERFACE,
-    PARTITIONED,
-    TEMPLATES,
-    IneligibilityCode,
-    IneligibilityReason,
-)
+from weave.features.traffic.vip.reasons import DRAINED, NO_INTERFACE, IneligibilityCode, IneligibilityReason
 from weave.features.traffic.vip.report import vip_report
 from weave.model.names import PeerName
 from weave.wire import WireError, pack, unpack
@@ -151,19 +144,6 @@ def test_malformed_claims_are_refused(key, value):
         CLAIMS.decode(CLAIMS.decode_key(key), value)
 
 
-@pytest.mark.parametrize(
-    ("reason", "text"),
-    [
-        (PARTITIONED, "the host is partitioned from all hosts with a backend; run `weave check`"),
-        (CONFLICT, "the address is used by 02:00:00:00:00:09"),
-    ],
-)
-def test_older_routers_get_and_send_the_texts_that_they_compare_whatever_the_messages_say(reason, text, monkeypatch):
-    monkeypatch.setitem(TEMPLATES, reason.code, "nonsense")
-    assert unpack(encode_claim(VipClaim(ineligibility_reason=reason)))["p"] == text
-    assert decode_claim(pack({"t": 0, "h": False, "p": text})).ineligibility_reason == reason
-
-
 @pytest.mark.parametrize("fields", [{}, {"c": "newer-code"}, {"c": "no-carrier", "a": []}])
 def test_a_reason_without_a_usable_code_keeps_its_text(fields):
     assert (
@@ -176,7 +156,7 @@ def test_an_unprintable_error_is_escaped():
     assert decode_claim(encode_claim(claim)).ineligibility_reason.message == repr("two\nlines")
 
 
-def test_a_host_entry_survives_the_wire_and_older_routers_are_not_drained():
+def test_a_host_entry_survives_the_wire_and_is_not_drained_by_default():
     entry = HostGossipEntry(frozenset({"02:00:00:00:00:09"}), is_drained=True)
     assert HOST_ENTRY.unpack(HOST_ENTRY.pack(entry)) == entry
     assert HOST_ENTRY.unpack(pack({"m": []})) == HostGossipEntry(frozenset(), is_drained=False)
@@ -208,11 +188,13 @@ def test_a_host_outside_the_subnet_advertises_the_vip_by_bgp():
     ]
 
 
-def test_older_routers_read_and_write_the_bgp_announcer_as_a_reason():
-    text = "it has no interface in the subnet, and announces the address by BGP"
-    body = unpack(encode_claim(VipClaim(announcer=AnnouncerKind.BGP)))
-    assert (body["p"], body["c"]) == (text, "by-bgp")
-    assert decode_claim(pack({"t": 0, "h": False, "p": text})).is_anycast
+def test_the_bgp_announcer_is_sent_as_a_code():
+    encoded = encode_claim(VipClaim(announcer=AnnouncerKind.BGP))
+    assert (unpack(encoded)["c"], decode_claim(encoded).is_anycast) == ("by-bgp", True)
+
+
+def test_a_claim_has_the_text_of_its_reason_for_routers_that_lack_the_code():
+    assert unpack(encode_claim(VipClaim(ineligibility_reason=CONFLICT)))["p"] == CONFLICT.message
 
 
 @pytest.mark.parametrize("reaches_gateway", [None, False, True])

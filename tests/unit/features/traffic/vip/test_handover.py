@@ -12,8 +12,6 @@ from tests.unit.features.traffic.vip.test_nat_entries import HOST, TCP, VIP
 from weave.errors import EnvironmentFailure
 from weave.features.traffic.vip import affinity, conntrack
 from weave.features.traffic.vip.handover import (
-    AFFINITY,
-    CONNTRACK,
     ENTRIES_PER_REQUEST,
     ROUND_TIMEOUT_S,
     ConnectionHandover,
@@ -40,14 +38,16 @@ class Host:
         self.entries: dict[int, NatEntry] = {}
         self.imported = 0
         self.incoming: list[IPAddress] = []
-        self.features = {CONNTRACK: True, AFFINITY: True}
+        self.is_reachable = True
         self.affinity: list[affinity.AffinityEntry] = []
         self.incomplete: list[IncompleteHandover] = []
         self.import_s = 0.0
         self.is_responsive = True
         self.is_full = False
         self._hosts = hosts
-        mesh: Any = SimpleNamespace(send=self._send, core=SimpleNamespace(peers=self._peers, nicknames=dict))
+        mesh: Any = SimpleNamespace(
+            send=self._send, core=SimpleNamespace(reachable_peers=self._reachable_peers, nicknames=dict)
+        )
         self.handover = ConnectionHandover(mesh, name, (), run_in_thread=self._run)
         self.handover.shorten_rounds()
         self.handover.on_inbound_handover.subscribe(self.incoming.extend)
@@ -56,10 +56,8 @@ class Host:
     def open(self, *ports: int) -> None:
         self.entries |= {port: connection(port) for port in ports}
 
-    def _peers(self) -> list[SimpleNamespace]:
-        return [
-            SimpleNamespace(name=name, reachable=True, features=host.features) for name, host in self._hosts.items()
-        ]
+    def _reachable_peers(self) -> frozenset[PeerName]:
+        return frozenset(name for name, host in self._hosts.items() if host.is_reachable)
 
     def _send(self, peer: PeerName, kind: str, payload: bytes) -> None:
         if self._hosts[peer].is_responsive:
@@ -121,12 +119,12 @@ async def test_the_second_round_sends_only_the_new_connections(hosts: list[Host]
     assert (successor.imported, successor.incoming, other.entries) == (len(owner.entries), [VIP], {})
 
 
-async def test_an_older_router_gets_no_entries_and_causes_no_delay(
+async def test_an_unreachable_router_gets_no_entries_and_causes_no_delay(
     hosts: list[Host], autojump_clock: MockClock
 ) -> None:
     owner, successor, _ = hosts
     owner.open(1)
-    successor.features = {}
+    successor.is_reachable = False
     start = trio.current_time()
     await owner.handover.send_connections({VIP: {H2}})
     assert (trio.current_time(), successor.entries) == (start, {})
@@ -138,7 +136,9 @@ async def hand_over(owner: Host) -> None:
 
 
 @pytest.mark.parametrize(
-    "fault", [{"is_full": True}, {"is_responsive": False}, {"features": {}}], ids=["full", "unresponsive", "older"]
+    "fault",
+    [{"is_full": True}, {"is_responsive": False}, {"is_reachable": False}],
+    ids=["full", "unresponsive", "unreachable"],
 )
 async def test_a_failed_handover_is_reported_with_its_count(
     hosts: list[Host], autojump_clock: MockClock, fault: dict[str, object], caplog: pytest.LogCaptureFixture
@@ -166,15 +166,11 @@ async def test_tcp_comes_before_udp_and_finished_queries_are_not_missed(
     assert [report.missed_count for report in owner.incomplete] == missed_counts
 
 
-@pytest.mark.parametrize("is_supported", [True, False])
-async def test_the_affinity_table_is_sent_once_to_a_router_that_accepts_it(
-    hosts: list[Host], autojump_clock: MockClock, is_supported: bool
-) -> None:
+async def test_the_affinity_table_is_sent_once(hosts: list[Host], autojump_clock: MockClock) -> None:
     owner, successor, _ = hosts
     owner.affinity = [affinity.AffinityEntry(number.to_bytes(4), b"back", 1000) for number in range(2500)]
-    successor.features[AFFINITY] = is_supported
     await hand_over(owner)
-    assert (successor.affinity, owner.incomplete) == (owner.affinity if is_supported else [], [])
+    assert (successor.affinity, owner.incomplete) == (owner.affinity, [])
 
 
 async def test_before_an_ecmp_change_every_remaining_host_gets_all_connections(

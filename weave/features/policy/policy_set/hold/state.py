@@ -43,7 +43,7 @@ class PeerStatus(NamedTuple):
 
 def can_confirm(summary: ReplicaSummary | None) -> bool:
     """Return whether the host of a peer record will report that it enforces a set. Otherwise a hold would not end."""
-    return summary is not None and summary.is_enforced is not None and not summary.is_wiped
+    return summary is not None and not summary.is_wiped
 
 
 def update_lags(

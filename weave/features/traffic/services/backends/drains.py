@@ -2,8 +2,8 @@
 
     `weave service drain` on any host  ->  channel `drains`  ->  the backend's host  ->  channel `backends`: draining
 
-The backend's host publishes the result in `backends`, so older routers also stop using the backend. A drain
-belongs to a container ID: it survives a restart of the container, and does not apply to a replacement.
+The backend's host publishes the result in `backends`. A drain belongs to a container ID: it survives a restart
+of the container, and does not apply to a replacement.
 """
 
 import logging
@@ -19,7 +19,6 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.errors import LocalError, RemoteError
-from weave.features.traffic.services.definitions.compatibility import HAS_SERVICES_V2
 from weave.features.traffic.services.gossip import DRAINS, BackendState
 from weave.features.traffic.services.state import ServiceState
 from weave.hooks import Hook
@@ -111,8 +110,6 @@ class BackendDrainTable:
             aliases.setdefault(owners[address], set()).update(self._backend_ip_and_dns_names(address))
         container = find_container(service, selector, aliases)
         selected = [(peer, address) for peer, address in backends if owners[address] == container]
-        if is_drained:
-            self._check_hosts_support_drain(selector, {peer for peer, _ in selected})
         if bool(self._drains.get((service, container))) != is_drained:
             if is_drained:
                 await self._evict_stale_drain_if_full({*owners.values()})
@@ -138,7 +135,7 @@ class BackendDrainTable:
     async def collect_garbage(self) -> None:
         """Compact the gossip channel `drains`, and delete this peer's entries for services that no longer exist.
 
-        Such entries remain if an older router removed the service.
+        Such entries remain if a backend was drained during the removal of its service.
         """
         await self.replicated_drains.compact()
         for key in self._drains.published_by(self._local_peer):
@@ -152,15 +149,6 @@ class BackendDrainTable:
             else []
         )
         return [str(address), *names, *(name.partition(".")[0] for name in names)]
-
-    def _check_hosts_support_drain(self, selector: str, hosts: Collection[PeerName]) -> None:
-        for peer in self._mesh.core.peers():
-            if peer.name in hosts and peer.name != self._local_peer and HAS_SERVICES_V2 not in peer.features:
-                host = self._nickname(peer.name)
-                raise Conflict(
-                    f"cannot drain {selector}: the weave version on its host {host} cannot drain backends; "
-                    f"upgrade weave on {host}"
-                )
 
     async def _evict_stale_drain_if_full(self, running: Collection[str]) -> None:
         drains = sorted(self._drains.live_values())

@@ -9,7 +9,7 @@ from weave.api.via import check_target_addresses
 from weave.controllers.hosts.directory import HostDirectory
 from weave.features.traffic.services.backends.drains import BackendDrainTable
 from weave.features.traffic.services.definitions.changes import describe_changes
-from weave.features.traffic.services.definitions.compatibility import require_capable_hosts
+from weave.features.traffic.services.definitions.named_hosts import require_capable_hosts
 from weave.features.traffic.services.definitions.port_conflicts import PortConflict
 from weave.features.traffic.services.definitions.registry import ServiceRegistry
 from weave.features.traffic.services.dns_names import ServiceNameRegistrar

@@ -74,8 +74,6 @@ class ServiceNetworkPlanner:
 
     default_subnets: frozenset[IPNetwork]
     networks: NetworkMap
-    has_older_routers: bool
-    """Older routers give a client in the common network the backends of all nested networks."""
 
     def plan_for_command(
         self, spec: ServiceSpec, present: Service | None, containers: Iterable[Member]
@@ -98,13 +96,9 @@ class ServiceNetworkPlanner:
             )
         return Placement.FOLLOWS_BACKENDS, subnets
 
-    def find_missing_subnets(
-        self, service: Service, containers: Iterable[Member], *, has_backends: bool
-    ) -> list[IPNetwork]:
+    def find_missing_subnets(self, service: Service, containers: Iterable[Member]) -> list[IPNetwork]:
         """Return the networks of these selected containers in which a stored service must get an IP."""
         own = self._connected_subnets(service)
-        if self.has_older_routers and has_backends:
-            return []
         subnets = frozenset[IPNetwork]().union(
             *(
                 member
@@ -139,7 +133,7 @@ class ServiceNetworkPlanner:
         for subnets in containers:
             common = subnets & self.default_subnets
             isolated = frozenset(subnet for subnet in subnets if subnet in self.networks.names_by_subnet)
-            members.append(common if common and self.has_older_routers else common | isolated)
+            members.append(common | isolated)
         return [member for member in members if member]
 
 

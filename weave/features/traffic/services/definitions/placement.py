@@ -14,9 +14,7 @@ from weave.controllers.containers.addresses import EXPOSE_OWNER_ID, AddressManag
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.traffic.services.definitions.compatibility import HAS_SERVICES, HAS_SERVICES_V3
 from weave.features.traffic.services.definitions.networks import Member, ServiceNetworkPlanner
-from weave.mesh.service import MeshService
 from weave.model.addresses import IPNetwork
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
@@ -31,26 +29,20 @@ class ServiceMemberFinder:
 
     def __init__(
         self,
-        mesh: MeshService,
         address_manager: AddressManager,
         networks: NetworkRegistry,
         name_registrar: NameRegistrar,
         endpoints: Callable[[], Iterable[Endpoint]],
     ) -> None:
-        self._mesh = mesh
         self._address_manager = address_manager
         self._network_registry = networks
         self._name_registrar = name_registrar
         self._list_endpoints = endpoints
 
     def build_planner(self) -> ServiceNetworkPlanner:
-        """Return a planner for the current networks and routers."""
+        """Return a planner for the current networks."""
         networks = self._network_registry.network_map
-        has_older_routers = bool(networks.names_by_subnet) and any(
-            peer.reachable and HAS_SERVICES in peer.features and HAS_SERVICES_V3 not in peer.features
-            for peer in self._mesh.core.peers()
-        )
-        return ServiceNetworkPlanner(frozenset(self._address_manager.default_subnets), networks, has_older_routers)
+        return ServiceNetworkPlanner(frozenset(self._address_manager.default_subnets), networks)
 
     def find_members(self, spec: ServiceSpec) -> list[Member]:
         """Return the subnets of each container, on any host, that a service selects."""

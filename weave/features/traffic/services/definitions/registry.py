@@ -162,7 +162,7 @@ class ServiceRegistry:
         if not awaits_backend and not missing_subnets(present, frozenset().union(*members)):
             return
         planner = self._member_finder.build_planner()
-        missing = planner.find_missing_subnets(present, members, has_backends=bool(self._state.backends(name)))
+        missing = planner.find_missing_subnets(present, members)
         if not missing and not (awaits_backend and planner.has_known_network(members)):
             return
         async with self._lock:

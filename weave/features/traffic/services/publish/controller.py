@@ -173,7 +173,7 @@ class PortPublisher:
         """Return the hosts that may publish a service.
 
         This host does not publish under an ambiguous nickname. The other candidates keep their return path, because
-        their routers may be down or older.
+        their routers may be down.
         """
         matches = [self._hosts.find(host) for host in spec.publish_hosts]
         return frozenset[PeerName]().union(

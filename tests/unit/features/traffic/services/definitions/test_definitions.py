@@ -1,4 +1,4 @@
-"""Service definitions: gossip that older routers accept, warnings about those routers, changes, and drains."""
+"""Service definitions: gossip, stored forms, changes, and drains."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -14,14 +14,7 @@ from weave.controllers.presence.view import Presence
 from weave.errors import LocalError
 from weave.features.traffic.services.backends.drains import find_container
 from weave.features.traffic.services.definitions.changes import describe_changes
-from weave.features.traffic.services.definitions.compatibility import (
-    HAS_PUBLISH,
-    HAS_SERVICES,
-    HAS_SERVICES_V2,
-    HAS_VIA,
-    require_capable_hosts,
-    version_warnings,
-)
+from weave.features.traffic.services.definitions.named_hosts import HAS_VIA, require_capable_hosts
 from weave.features.traffic.services.gossip import (
     Backend,
     BackendState,
@@ -34,9 +27,8 @@ from weave.features.traffic.services.gossip import (
 from weave.mesh.views import PeerView
 from weave.model.addresses import parse_address, parse_ip_interface
 from weave.model.names import PeerName
-from weave.wire import expect_map, unpack
+from weave.wire import expect_map, pack, unpack
 
-HOSTS = [("h1", {HAS_SERVICES, HAS_SERVICES_V2}), ("h2", {HAS_SERVICES}), ("h3", set[str]())]
 CONTAINERS = {"c0ffee": {"web", "web1", "10.32.0.2"}, "c0de": {"web", "web2", "10.32.0.3"}}
 
 
@@ -45,46 +37,26 @@ def service(label: str) -> Service:
 
 
 @pytest.mark.parametrize(
-    ("label", "ports", "check"),
+    ("label", "stored"),
     [
-        ("shop 80:8080 http:/up check-interval=9", ["80:8080/tcp"], "http:8080/up"),
-        ("shop 80 http:/up check-host=shop.example", ["80/tcp"], "tcp:80"),
-        ("shop 443 https:/up", ["443/tcp"], "tcp:443"),
-        ("shop 53 53:5353/udp dns check-interval=9", ["53/tcp", "53:5353/udp"], "tcp:53"),
-        ("shop 53/udp dns", ["53/udp"], "none"),
-        ("shop 80-82 53/udp", ["80/tcp", "53/udp", "81/tcp", "82/tcp"], "tcp:80"),
-        ("shop 1-65535/udp", [f"{port}/udp" for port in range(1, 17)], "none"),
+        ("shop 80:8080 http:/up", {"p": ["80:8080/tcp"], "c": "http:8080/up"}),
+        ("shop 53/udp", {"p": ["53/udp"], "c": "none"}),
+        ("shop 443 https:/up", {"p": ["443/tcp"], "c": "tcp:443", "k": ["https:443/up", "", 2, 1]}),
+        ("shop 53/udp dns check-interval=9", {"p": ["53/udp"], "c": "none", "d": [53, 9, 1]}),
+        ("shop 80-81", {"p": ["80/tcp", "81/tcp"], "c": "tcp:80", "r": ["80-81/tcp"]}),
     ],
 )
-def test_older_routers_read_a_fallback_of_a_definition(label: str, ports: list[str], check: str) -> None:
+def test_a_definition_is_read_in_its_current_form_and_as_weave_3_stored_it(label: str, stored: dict) -> None:
     entry = VersionedValue(1, service(label))
-    body = expect_map(unpack(encode_definition(entry)), "a service")
-    assert (body["p"], body["c"]) == (ports, check)
     assert decode_definition("shop", encode_definition(entry)) == entry
+    common = {"v": 1, "a": ["10.32.0.9/12"], "m": entry.value.spec.selector, "s": False, "n": False}
+    assert decode_definition("shop", pack(common | stored)) == entry
 
 
-def test_older_routers_read_a_draining_backend_as_down() -> None:
+def test_a_draining_backend_is_listed_as_down() -> None:
     backend = Backend(parse_address("10.32.0.2"), BackendState.DRAINING)
-    assert expect_map(unpack(encode_backends([backend])), "backends")["b"] == [[backend.address.packed, 2, "draining"]]
+    assert expect_map(unpack(encode_backends([backend])), "backends")["b"] == [[backend.address.packed, 2, ""]]
     assert decode_backends(encode_backends([backend])) == (backend,)
-
-
-@pytest.mark.parametrize(
-    ("label", "expected"),
-    [
-        ("shop 80-82", []),
-        ("shop 80-99", ["the port ranges of service shop do not work on h2"]),
-        ("shop 443 https:/", ["the health check of service shop is limited on h2"]),
-        ("shop 53/udp dns", ["the DNS health check of service shop does not run on h1, h2"]),
-    ],
-)
-def test_warnings_name_the_hosts_that_are_too_old(label: str, expected: list[str]) -> None:
-    warnings = version_warnings({"shop": service(label)}, HOSTS)
-    assert [text.partition(":")[0] for text in warnings] == ["services do not work on h3", *expected]
-
-
-def test_old_hosts_cause_no_warning_without_services() -> None:
-    assert not [*version_warnings({}, HOSTS)]
 
 
 def test_a_change_names_the_options_that_were_omitted() -> None:
@@ -114,9 +86,8 @@ def test_an_ambiguous_or_unknown_backend_is_refused(word: str, error: type[Excep
 @pytest.mark.parametrize(
     ("label", "check"), [("dns 80 53:5353/udp dns", "dns:5353"), ("dns 53 dns", "dns:53"), ("dns 80 dns:54", "dns:54")]
 )
-def test_a_dns_check_uses_the_first_udp_port_and_is_hidden_from_older_routers(label: str, check: str) -> None:
+def test_a_dns_check_uses_the_first_udp_port(label: str, check: str) -> None:
     assert str(service(label).spec.health_check) == check
-    assert "k" not in expect_map(unpack(encode_definition(VersionedValue(1, service(label)))), "a service")
 
 
 def test_the_options_that_only_an_operator_sets_survive_gossip_and_are_listed_as_changes() -> None:
@@ -135,12 +106,10 @@ def test_the_options_that_only_an_operator_sets_survive_gossip_and_are_listed_as
         "via hosts changed from home1,home2 to none; to restore the old value, repeat the command with "
         "--via home1,home2"
     ) in describe_changes(after, before)
-    [warning] = version_warnings({"nas": after}, [("h1", {HAS_SERVICES, HAS_SERVICES_V2, HAS_VIA})])
-    assert warning.startswith("the option --publish of service nas does not work on h1")
 
 
-def peer_view(nickname: str, features: Mapping[str, object], *, is_reachable: bool = True) -> PeerView:
-    return PeerView(PeerName(nickname), nickname, 1, "", False, is_reachable, 6783, 3, 3, (), (), features, ())
+def peer_view(nickname: str, features: Mapping[str, object]) -> PeerView:
+    return PeerView(PeerName(nickname), nickname, 1, "", False, True, 6783, 3, 3, (), (), features, ())
 
 
 def require_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers: list[PeerView]) -> None:
@@ -150,7 +119,7 @@ def require_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers: list[Pe
     require_capable_hosts(spec, present, peers, directory)
 
 
-CURRENT = {HAS_VIA: True, HAS_PUBLISH: True}
+CURRENT = {HAS_VIA: True}
 VIA = replace(service("nas 445").spec, selector=forwarder_selector("nas"), targets=("nas.lan",), via_hosts=("home1",))
 PUBLISHED = replace(service("mail 25").spec, publish_hosts=("home1",))
 
@@ -159,8 +128,6 @@ PUBLISHED = replace(service("mail 25").spec, publish_hosts=("home1",))
 @pytest.mark.parametrize(
     ("peers", "error"),
     [
-        ([peer_view("Home1", CURRENT), peer_view("pi", {})], "the weave version on pi is too old"),
-        ([peer_view("home1", CURRENT), peer_view("pi", {}, is_reachable=False)], "version on pi is too old"),
         ([peer_view("home2", CURRENT)], "home1: no host has that nickname"),
         ([peer_view("home1", CURRENT), peer_view("HOME1", CURRENT)], "2 hosts have that nickname"),
     ],

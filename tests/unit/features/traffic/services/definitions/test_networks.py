@@ -31,7 +31,7 @@ from weave.model.networks import NetworkMap
 
 COMMON, WIKI, BLOG, ATTACHED = map(ip_network, ("10.32.0.0/12", "10.42.7.0/24", "10.42.8.0/24", "10.42.9.0/24"))
 NETWORKS = NetworkMap({WIKI: "wiki", BLOG: "blog"})
-PLANNER = ServiceNetworkPlanner(frozenset({COMMON}), NETWORKS, has_older_routers=False)
+PLANNER = ServiceNetworkPlanner(frozenset({COMMON}), NETWORKS)
 H1, H2 = PeerName("h1"), PeerName("h2")
 HOSTS = UsableBackendHosts(H1, frozenset({H1, H2}))
 SPEC = ServiceSpec("wiki", (ServicePort(80, 80),), "web", HealthCheck("none"))
@@ -135,11 +135,4 @@ def test_a_stored_service_spreads_only_as_its_placement_says(
     placement: Placement, selector: str, container: set[object], is_extended: bool
 ) -> None:
     service = Service(replace(SPEC, selector=selector), SERVICE.addresses[:1], placement=placement)
-    assert PLANNER.find_missing_subnets(service, [frozenset(container)], has_backends=True) == [WIKI] * is_extended
-
-
-def test_a_working_service_gets_no_nested_network_beside_older_routers() -> None:
-    planner = replace(PLANNER, has_older_routers=True)
-    service = Service(SPEC, SERVICE.addresses[:1], placement=Placement.FOLLOWS_BACKENDS)
-    assert not planner.find_missing_subnets(service, [frozenset({COMMON, WIKI})], has_backends=False)
-    assert planner.plan_for_command(SPEC, None, [frozenset({COMMON, WIKI})])[1] == {COMMON}
+    assert PLANNER.find_missing_subnets(service, [frozenset(container)]) == [WIKI] * is_extended
