@@ -29,7 +29,7 @@ PORT = 5555
 INTERVAL_S = 0.1
 MODULES = ("wireguard", "esp4", "esp6")
 FORBID = Path("/etc/modprobe.d/weave-vm.conf")
-PLAIN = "udp port 6784 or udp port 6786"
+PLAIN = "udp port 6784"
 """VXLAN and probes, which never leave a tunnel."""
 UNLOAD_DEADLINE_S = 120.0
 """The kernel frees security associations and namespaces asynchronously, after their deletion."""

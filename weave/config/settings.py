@@ -25,7 +25,7 @@ from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_lis
 from weave.model.clusters import Cluster
 from weave.model.durations import parse_duration
 from weave.model.names import PeerName, parse_peer_name
-from weave.net.crypt.limits import PROBE_PORT_OFFSET
+from weave.net.crypt.limits import WIREGUARD_PORT_OFFSET
 from weave.net.limits import MAX_MTU, MIN_MTU
 from weave.net.model import DatapathConfig
 from weave.net.naming import HOST_PREFIX, validate_interface_name
@@ -478,8 +478,8 @@ def _check_port(number: int, option: str, maximum: int = MAX_PORT) -> int:
 
 
 def _check_vxlan_port(number: int, control: int) -> int:
-    """Validate `--vxlan-port`. Raise `LocalError` if `--port` collides with the VXLAN, WireGuard or probe port."""
-    last = _check_port(number, "--vxlan-port", MAX_PORT - PROBE_PORT_OFFSET) + PROBE_PORT_OFFSET
+    """Validate `--vxlan-port`. Raise `LocalError` if `--port` collides with the VXLAN or WireGuard port."""
+    last = _check_port(number, "--vxlan-port", MAX_PORT - WIREGUARD_PORT_OFFSET) + WIREGUARD_PORT_OFFSET
     if number <= control <= last:
         raise LocalError(
             f"--port {control} is one of the UDP ports {number} to {last} that --vxlan-port {number} "

@@ -92,5 +92,5 @@ SEEDS: list[bytes] = [
     b"\2" + _FLOOR,
     b"\3" + probe_messages.encode(TunnelProbe(1, 2, True, b"e" * 8, b"t" * 8), b"k" * 32),
     b"\5" + probe.encode(probe.VxlanProbe(1, True, b"t" * 8), LOW, HIGH, vni=1)[_VXLAN_BYTES:],
-    b"\4" + pack({"wg": b"k" * 32, "wgp": 6785, "esp": [4, 6], "pp": 6786}),
+    b"\4" + pack({"wg": b"k" * 32, "wgp": 6785, "esp": [4, 6]}),
 ]

@@ -17,7 +17,7 @@ from weave.noise.keys import KeyPair
 pytestmark = LAB
 
 UNABLE = KernelCapabilities("no WireGuard", "no ESP", "no ESP")
-VXLAN_PORT, PROBE_PORT, OTHER_PORT = 6784, 6786, 5555
+VXLAN_PORT, OTHER_PORT = 6784, 5555
 TABLE = ("table", "inet", "weave_links")
 
 
@@ -79,16 +79,6 @@ async def test_deleted_table_is_restored(lan: Underlay) -> None:
             return not leaves(one, two, VXLAN_PORT)
 
         await eventually(closed)
-
-
-async def test_probes_from_the_underlay_are_dropped(lan: Underlay) -> None:
-    one, two = lan.host(1), lan.host(2)
-    async with running(one):
-        assert leaves(two, one, PROBE_PORT)
-        assert leaves(two, one, OTHER_PORT)
-    counters = one.place.run("nft", "list", *TABLE)
-    [line] = [line for line in counters.splitlines() if "probes outside tunnels" in line]
-    assert "packets 1 " in line
 
 
 async def test_inner_addresses_are_dropped_outside_wireguard(lan: Underlay) -> None:

@@ -75,9 +75,9 @@ def test_the_first_division(words, mode):
         (["--dns-address=169.254.1.1,169.254.1.1"], "of one"),
         (["--dns-ttl=2147483648"], "the maximum is 2147483647s"),
         (["--dns-ttl=-1"], "the minimum is 0s"),
-        (["--vxlan-port=65534"], "from 1 to 65533"),
-        (["--vxlan-port=6783"], "UDP ports 6783 to 6785"),
-        (["--port=6786"], "UDP ports 6784 to 6786"),
+        (["--vxlan-port=65535"], "from 1 to 65534"),
+        (["--vxlan-port=6783"], "UDP ports 6783 to 6784"),
+        (["--port=6785"], "UDP ports 6784 to 6785"),
         (["--mtu=65486"], "from 576 to 65485"),
         (["--bridge=toolongbridgename1"], "not a valid interface name"),
         (["--bridge=a/b"], "not a valid interface name"),
@@ -123,13 +123,13 @@ def test_a_range_of_addresses_that_no_container_can_have_is_refused(range_, says
 def test_the_last_values_that_work_are_taken():
     settings = parse(
         "--dns-ttl=2147483647",
-        "--vxlan-port=65533",
+        "--vxlan-port=65534",
         "--mtu=65485",
         "--bridge=fifteen-letters",
         "--ipalloc-init=consensus=8192",
         "--port=65532",
     )
-    assert (settings.dns_ttl, settings.vxlan_port, settings.mtu) == (2147483647, 65533, 65485)
+    assert (settings.dns_ttl, settings.vxlan_port, settings.mtu) == (2147483647, 65534, 65485)
     assert parse("--port=6787").port == 6787
 
 

@@ -102,7 +102,7 @@ TABLES = [
     ),
     nat_table([V4, V6], bridge="weave", local=frozenset([FIRST, SIX])),
     hold_table([HeldAddress(FIRST, is_ingress=True), HeldAddress(SIX, is_ingress=False)], lease_number=1),
-    encryption_filter_table([FIRST], [SIX], port=6784, probe_port=6786),
+    encryption_filter_table([FIRST], [SIX], port=6784),
     dns_forwarding_table([FIRST, SECOND], [FIRST, SECOND]),
     port_rewrite_table([FIRST, SIX]),
     anti_spoofing_table([], match_nd_target=can_match_nd_target("nftables v0.9.8")),

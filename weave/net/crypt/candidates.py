@@ -1,8 +1,7 @@
 """List the encrypted tunnel types that two hosts both support, and explain why other types are unavailable. No I/O.
 
 Each host announces its capabilities in gossiped, signed features: `wg` is its WireGuard key, `wgp` its WireGuard port,
-`esp` the address families with ESP, `pp` its UDP port for probes, and `pv` says that it receives probes inside VXLAN.
-Both ends compute the same list, in the order of `KernelTunnel`.
+and `esp` the address families with ESP. Both ends compute the same list, in the order of `KernelTunnel`.
 """
 
 import enum
@@ -59,22 +58,15 @@ class TunnelSupport:
     wireguard_port: int = 0
     esp: frozenset[int] = frozenset()
     """The underlay address families for which the host supports ESP."""
-    probe_port: int = 0
-    receives_probes_in_vxlan: bool = False
-    """False for an older router, which receives probes only at `probe_port`."""
 
 
-def build_tunnel_support(
-    capabilities: KernelCapabilities, wireguard_key: bytes, wireguard_port: int, probe_port: int
-) -> TunnelSupport:
+def build_tunnel_support(capabilities: KernelCapabilities, wireguard_key: bytes, wireguard_port: int) -> TunnelSupport:
     """Return the encrypted tunnel types that this host advertises to its peers."""
     families = {4: capabilities.esp4, 6: capabilities.esp6}
     return TunnelSupport(
         b"" if capabilities.wireguard else wireguard_key,
         wireguard_port,
         frozenset(version for version, unsupported_reason in families.items() if not unsupported_reason),
-        probe_port,
-        receives_probes_in_vxlan=True,
     )
 
 
@@ -85,15 +77,11 @@ def features_of(claim: TunnelSupport) -> Mapping[str, Plain]:
         features |= {"wg": claim.wireguard_key, "wgp": claim.wireguard_port}
     if claim.esp:
         features["esp"] = sorted(claim.esp)
-    if features and claim.receives_probes_in_vxlan:
-        features["pv"] = True
-    return features | {"pp": claim.probe_port} if features else {}
+    return features
 
 
 def read_features(features: Mapping[str, object]) -> TunnelSupport:
     """Decode the tunnel capabilities that a peer gossiped; raise `WireError` if they are invalid."""
-    if "pp" not in features:
-        return TunnelSupport()
     key = expect_bytes(features.get("wg", b""), "a WireGuard key", max_len=KEY_BYTES)
     if len(key) not in (0, KEY_BYTES):
         raise WireError(f"invalid WireGuard key: {len(key)} bytes, expected {KEY_BYTES}")
@@ -101,13 +89,8 @@ def read_features(features: Mapping[str, object]) -> TunnelSupport:
         expect_int(family, "a family", 4, 6)
         for family in expect_list(features.get("esp", []), "families of ESP", max_len=2)
     ]
-    return TunnelSupport(
-        key,
-        expect_int(features.get("wgp", 1), "a port", 1, MAX_PORT),
-        frozenset(families),
-        expect_int(features.get("pp"), "a port", 1, MAX_PORT),
-        receives_probes_in_vxlan=features.get("pv") is True,
-    )
+    port = expect_int(features.get("wgp"), "a port", 1, MAX_PORT) if key else 0
+    return TunnelSupport(key, port, frozenset(families))
 
 
 def common_tunnels(

@@ -233,10 +233,10 @@ class EncryptedTunnelCore:
         self.rejected_message_count += known.key_exchange.rejected_message_count - rejected_before
         return self._refresh_link_status(effects, now, [peer])
 
-    def handle_probe(self, data: bytes, source: IPAddress | None, now: float) -> list[Effect]:
+    def handle_probe(self, data: bytes, now: float) -> list[Effect]:
         """Authenticate and process a tunnel probe or probe reply; count authentication failures.
 
-        `source` is None for a probe inside VXLAN, whose source the nftables tables have checked as for any data.
+        A probe arrives inside VXLAN, so the nftables tables have checked its source as for any data.
         """
         try:
             probe = probe_messages.decode(data)
@@ -252,7 +252,6 @@ class EncryptedTunnelCore:
             peer is None
             or epoch is None
             or probe.tunnel_type not in TUNNELS
-            or source not in (None, peer.vtep_address(KernelTunnel(probe.tunnel_type)))
             or not probe_messages.is_authentic(data, keys.probe_key(epoch.receive_key))
         ):
             self.rejected_message_count += 1

@@ -2,8 +2,6 @@
 
 WIREGUARD_PORT_OFFSET = 1
 """The offset of the WireGuard UDP port from the VXLAN port. By default, firewalls need one range: 6783 to 6785."""
-PROBE_PORT_OFFSET = 2
-"""The offset of the probe port (6786) from the VXLAN port. Only older routers receive probes at this port."""
 
 OFFER_RETRY_S = 1.0
 """The initial backoff between key offers. An answer takes milliseconds, or longer if a host is busy."""

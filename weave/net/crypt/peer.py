@@ -372,13 +372,16 @@ class PeerTunnels:
         remote = self.peer_config
         tunnel = KernelTunnel(probe.tunnel_type)
         datagram = probe_messages.encode(probe, keys.probe_key(epoch.send_key))
-        port = remote.claim.probe_port
-        if remote.claim.receives_probes_in_vxlan:
-            datagram = encapsulate_tunnel_probe(datagram, remote.peer, local.identity.name, vni=local.vni)
-            port = local.vxlan_port
+        datagram = encapsulate_tunnel_probe(datagram, remote.peer, local.identity.name, vni=local.vni)
         padded = datagram.ljust(size, b"\0")
         return SendProbe(
-            remote.peer, tunnel, probe.nonce, self.vtep_address(tunnel), port, padded, is_reply=probe.kind == ANSWER
+            remote.peer,
+            tunnel,
+            probe.nonce,
+            self.vtep_address(tunnel),
+            local.vxlan_port,
+            padded,
+            is_reply=probe.kind == ANSWER,
         )
 
     def _large_probe_bytes(self, tunnel: KernelTunnel) -> int:

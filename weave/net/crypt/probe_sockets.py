@@ -1,4 +1,4 @@
-"""The UDP sockets for probes through tunnels, one for each address family. Their datagrams are never fragmented."""
+"""The UDP sockets that send probes through tunnels, one for each address family. Probes are never fragmented."""
 
 import socket
 from typing import Any
@@ -7,7 +7,6 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address
-from weave.net.crypt.limits import PROBE_BUFFER_BYTES
 
 IP_MTU_DISCOVER = 10
 IPV6_MTU_DISCOVER = 23
@@ -46,35 +45,28 @@ async def receive_burst(sock: socket.socket) -> list[tuple[bytes, Any]]:
 class ProbeSockets:
     """Owns the UDP sockets for tunnel probes in one network namespace."""
 
-    def __init__(self, port: int, *, enabled: bool = True) -> None:
+    def __init__(self, *, enabled: bool = True) -> None:
         """If `enabled`, open a UDP probe socket per IP version that the host has, in the calling thread's namespace."""
         self._sockets: dict[int, socket.socket] = {}
         if not enabled:
             return
         try:
-            self._open(4, socket.AF_INET, port)
+            self._open(4, socket.AF_INET)
         except OSError as exc:
             self.close()
-            raise EnvironmentFailure(
-                f"cannot open UDP port {port} for probes of encrypted links: {exc.strerror}; "
-                "is another router or process using it? Choose other ports with "
-                "--vxlan-port",
-                router_option="--vxlan-port",
-            ) from exc
+            raise EnvironmentFailure(f"cannot open a UDP socket for probes of encrypted links: {exc.strerror}") from exc
         try:
-            self._open(6, socket.AF_INET6, port)
+            self._open(6, socket.AF_INET6)
         except OSError:
             self._sockets.pop(6).close() if 6 in self._sockets else None
 
-    def _open(self, version: int, family: int, port: int) -> None:
+    def _open(self, version: int, family: int) -> None:
         sock = self._sockets[version] = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, PROBE_BUFFER_BYTES)
         if version == 6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_PROBE)
         else:
             sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_PROBE)
-        sock.bind(("", port))
 
     @property
     def ip_versions(self) -> tuple[int, ...]:
@@ -96,8 +88,3 @@ class ProbeSockets:
         except OSError as exc:
             return f"cannot send probes of {len(datagram)} bytes to {address}: {exc.strerror}"
         return ""
-
-    async def receive(self, version: int) -> list[tuple[bytes, IPAddress]]:
-        """Wait for datagrams, and return them with their source addresses."""
-        received = await receive_burst(self._sockets[version])
-        return [(data, ip_address(source[0].partition("%")[0])) for data, source in received]

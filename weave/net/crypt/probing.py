@@ -33,7 +33,7 @@ FAILED = "failed"
 NEVER_ANSWERED = "no probe was answered: a firewall or NAT may drop the packets"
 NO_LONGER_ANSWERED = "probes are no longer answered: a firewall or NAT may drop the packets"
 LARGE_DROPPED = "large packets vanish on the way: reduce --mtu, or fix the MTU of the underlay network"
-"""`weave check` matches the part before the colon, also in the reports of older routers."""
+"""`weave check` matches the part before the colon."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,10 @@
 """The nftables table `weave_links`, which drops VXLAN packets that bypass the encrypted tunnels. No I/O.
 
-    output   drop VXLAN and probes outside WireGuard and ESP, except VXLAN to a trusted peer
+    output   drop VXLAN outside WireGuard and ESP, except VXLAN to a trusted peer
              clear the mark of packets that enter WireGuard
     input    drop WireGuard's inner addresses on other devices
-             drop unencrypted probes, and unencrypted VXLAN from an ESP peer
-             from weave-wg, accept only VXLAN, probes and ICMPv6
+             drop unencrypted VXLAN from an ESP peer
+             from weave-wg, accept only VXLAN and ICMPv6
     forward  drop packets from or to weave-wg
 
 FDB entries and IPsec policies normally keep VXLAN in the tunnels. The table prevents leaks while they change, and after
@@ -25,9 +25,7 @@ _ICMPV6 = 58
 _DEVICE = f'"{WIREGUARD}"'
 
 
-def encryption_filter_table(
-    plain: Iterable[IPAddress], esp: Iterable[IPAddress], *, port: int, probe_port: int
-) -> Table:
+def encryption_filter_table(plain: Iterable[IPAddress], esp: Iterable[IPAddress], *, port: int) -> Table:
     """Return the nftables table that allows plain VXLAN for trusted peers, and requires ESP for IPsec peers."""
     protected = frozenset(esp)
     sets = [
@@ -39,39 +37,38 @@ def encryption_filter_table(
         for name, addresses in (("plain", frozenset(plain) - protected), ("esp", protected))
         for version in (4, 6)
     ]
-    ports = f"udp dport {{ {port}, {probe_port} }}"
+    vxlan = f"udp dport {port}"
     forward = [_drop_rule(f"iifname {_DEVICE}", "from WireGuard"), _drop_rule(f"oifname {_DEVICE}", "into WireGuard")]
     return Table(
         LINKS,
         sets,
         [
-            base_chain(LINKS, "output", _output_rules(ports, port)),
-            base_chain(LINKS, "input", _input_rules(ports, probe_port)),
+            base_chain(LINKS, "output", _output_rules(vxlan)),
+            base_chain(LINKS, "input", _input_rules(vxlan)),
             base_chain(LINKS, "forward", forward),
         ],
     )
 
 
-def _output_rules(ports: str, port: int) -> Iterable[str]:
+def _output_rules(vxlan: str) -> Iterable[str]:
     # A VXLAN packet inherits the mark of the container's packet. Later chains would take it for that packet.
-    yield _accept_rule(f"oifname {_DEVICE} ip6 daddr {INNER_NETWORK} {ports} meta mark set 0", "VXLAN in WireGuard")
+    yield _accept_rule(f"oifname {_DEVICE} ip6 daddr {INNER_NETWORK} {vxlan} meta mark set 0", "VXLAN in WireGuard")
     for version, ip in _FAMILIES:
-        yield _accept_rule(f"{ip} daddr @esp{version} {ports} rt ipsec exists", f"ESP over IPv{version}")
-        yield _drop_rule(f"{ip} daddr @esp{version} {ports}", f"ESP missing over IPv{version}")
-        yield _accept_rule(f"{ip} daddr @plain{version} udp dport {port}", f"trusted IPv{version} peers")
+        yield _accept_rule(f"{ip} daddr @esp{version} {vxlan} rt ipsec exists", f"ESP over IPv{version}")
+        yield _drop_rule(f"{ip} daddr @esp{version} {vxlan}", f"ESP missing over IPv{version}")
+        yield _accept_rule(f"{ip} daddr @plain{version} {vxlan}", f"trusted IPv{version} peers")
     yield _drop_rule(f'oifname != "lo" ip6 daddr {INNER_NETWORK}', "inner addresses outside WireGuard")
-    yield _drop_rule(ports, "VXLAN and probes in the clear")
+    yield _drop_rule(vxlan, "VXLAN in the clear")
 
 
-def _input_rules(ports: str, probe_port: int) -> Iterable[str]:
+def _input_rules(vxlan: str) -> Iterable[str]:
     for side in ("saddr", "daddr"):
         yield _drop_rule(
             f'iifname != {{ "lo", {_DEVICE} }} ip6 {side} {INNER_NETWORK}', f"{side} inner outside WireGuard"
         )
     for version, ip in _FAMILIES:
-        yield _drop_rule(f"{ip} saddr @esp{version} {ports} meta ipsec missing", f"ESP missing from IPv{version}")
-    yield _drop_rule(f"udp dport {probe_port} iifname != {_DEVICE} meta ipsec missing", "probes outside tunnels")
-    yield _accept_rule(f"iifname {_DEVICE} {ports}", "WireGuard")
+        yield _drop_rule(f"{ip} saddr @esp{version} {vxlan} meta ipsec missing", f"ESP missing from IPv{version}")
+    yield _accept_rule(f"iifname {_DEVICE} {vxlan}", "WireGuard")
     yield _accept_rule(f"iifname {_DEVICE} meta l4proto {_ICMPV6}", "errors in WireGuard")
     yield _drop_rule(f"iifname {_DEVICE}", "anything else in WireGuard")
 

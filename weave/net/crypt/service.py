@@ -79,16 +79,9 @@ class CryptConfig:
         return self.datapath.port + limits.WIREGUARD_PORT_OFFSET
 
     @property
-    def probe_port(self) -> int:
-        """Return the UDP port from which probes are sent, and at which the probes of older routers arrive."""
-        return self.datapath.port + limits.PROBE_PORT_OFFSET
-
-    @property
     def claim(self) -> TunnelSupport:
-        """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
-        return build_tunnel_support(
-            self.ability, wireguard_key_pair(self.static.private).public, self.wireguard_port, self.probe_port
-        )
+        """Return the tunnel types that this host supports, with its WireGuard public key and UDP port, for gossip."""
+        return build_tunnel_support(self.ability, wireguard_key_pair(self.static.private).public, self.wireguard_port)
 
 
 class SecureLinks:
@@ -148,7 +141,7 @@ class SecureLinks:
         async with AsyncExitStack() as stack:
             netlink = stack.enter_context(run_in_netns(netns, Netlink))
             sockets = run_in_netns(
-                netns, lambda: ProbeSockets(config.probe_port, enabled=config.ability.max_encryption_overhead_bytes > 0)
+                netns, lambda: ProbeSockets(enabled=config.ability.max_encryption_overhead_bytes > 0)
             )
             stack.enter_context(closing(sockets))
             links = cls(config, netlink, netns, sockets)
@@ -159,7 +152,7 @@ class SecureLinks:
 
     @property
     def claim(self) -> TunnelSupport:
-        """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
+        """Return the tunnel types that this host supports, with its WireGuard public key and UDP port, for gossip."""
         return self._config.claim
 
     @property
@@ -243,8 +236,6 @@ class SecureLinks:
             self._update_vxlan_filter()
         await self._vxlan_filter_table.apply()  # fail closed: without the table, the router must not start
         async with trio.open_nursery() as nursery:
-            for version in self._probe_sockets.ip_versions:
-                nursery.start_soon(self._receive_udp_probes, version)
             if self._probe_sockets.ip_versions:
                 nursery.start_soon(self._receive_vxlan_probes)
             nursery.start_soon(self._run_timers)
@@ -263,13 +254,7 @@ class SecureLinks:
             while True:
                 frames = await receive_frames(receiver, self._config.datapath.bridge)
                 for data in filter(None, map(decapsulate_tunnel_probe, frames)):
-                    self._apply_effects(self._core.handle_probe(data, None, trio.current_time()))
-
-    async def _receive_udp_probes(self, version: int) -> None:
-        """Receive the probes of older routers."""
-        while True:
-            for data, source in await self._probe_sockets.receive(version):
-                self._apply_effects(self._core.handle_probe(data, source, trio.current_time()))
+                    self._apply_effects(self._core.handle_probe(data, trio.current_time()))
 
     async def _run_timers(self) -> None:
         while True:
@@ -341,9 +326,7 @@ class SecureLinks:
         self._update_vxlan_filter()
         self._wireguard_reconciler.trigger()
         if self._ipsec is not None:
-            policies = desired_policies(
-                self._core.outbound_spis(), (self._config.datapath.port, self._config.probe_port)
-            )
+            policies = desired_policies(self._core.outbound_spis(), self._config.datapath.port)
             try:
                 self._ipsec.reconcile_policies(policies, self._core.adopted_ipsec_pairs())
             except EnvironmentFailure as exc:
@@ -358,11 +341,7 @@ class SecureLinks:
     def _desired_vxlan_filter(self) -> list[Table] | None:
         if self._allowed_vxlan_sources is None:
             return None
-        return [
-            encryption_filter_table(
-                *self._allowed_vxlan_sources, port=self._config.datapath.port, probe_port=self._config.probe_port
-            )
-        ]
+        return [encryption_filter_table(*self._allowed_vxlan_sources, port=self._config.datapath.port)]
 
     async def _reconcile_wireguard(self) -> None:
         desired = self._core.desired_wireguard()

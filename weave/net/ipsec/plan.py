@@ -1,6 +1,6 @@
 """Compare the desired XFRM (IPsec) policies with those in the kernel, and compute the changes. No I/O.
 
-Each peer has four policies: for VXLAN and for probes, outbound and inbound. An outbound policy selects the security
+Each peer has two policies for the VXLAN port, outbound and inbound. An outbound policy selects the security
 association (SA) to send with; an inbound policy accepts any of weave's SAs. Packets that match a policy travel in ESP
 or are dropped.
 
@@ -34,18 +34,15 @@ class XfrmPolicyChange:
         return bool(self.policies_to_set or self.policies_to_remove)
 
 
-def desired_policies(
-    esp_in_use: Mapping[UnderlayAddressPair, int], ports: Collection[int]
-) -> dict[PolicySelector, int]:
-    """Return an outbound and an inbound XFRM policy for each (local IP, peer IP) pair and each UDP port.
+def desired_policies(esp_in_use: Mapping[UnderlayAddressPair, int], port: int) -> dict[PolicySelector, int]:
+    """Return an outbound and an inbound XFRM policy for each (local IP, peer IP) pair, for one UDP port.
 
     Each outbound policy maps to the SPI that `esp_in_use` gives for its pair; each inbound policy maps to 0.
     """
     desired: dict[PolicySelector, int] = {}
     for pair, spi in esp_in_use.items():
-        for port in ports:
-            desired[PolicySelector(True, pair.own, pair.other, port)] = spi
-            desired[PolicySelector(False, pair.other, pair.own, port)] = 0
+        desired[PolicySelector(True, pair.own, pair.other, port)] = spi
+        desired[PolicySelector(False, pair.other, pair.own, port)] = 0
     return desired
 
 

@@ -22,7 +22,7 @@ from weave.net.crypt.effects import (
 )
 from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import UnderlayAddressPair
-from weave.net.crypt.keys import inner_address, wireguard_key_pair
+from weave.net.crypt.keys import wireguard_key_pair
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.vxlan_probe.probe import decapsulate_tunnel_probe
 from weave.net.wireguard.plan import DesiredWireGuardPeer
@@ -67,8 +67,6 @@ class Hosts:
         self.large_cut: set[KernelTunnel] = set()
         self.closed_ports: set[int] = set()
         """The UDP ports that the hosts' firewalls drop inside the tunnels."""
-        self.older: set[PeerName] = set()
-        """Hosts that do not receive probes inside VXLAN."""
         self.mesh_cut = False
         self.translated = False
         self.away: set[PeerName] = set()
@@ -84,8 +82,7 @@ class Hosts:
         return B if name == A else A
 
     def claim(self, name: PeerName) -> TunnelSupport:
-        claim = build_tunnel_support(self.abilities[name], wireguard_key_pair(STATIC[name].private).public, 6785, 6786)
-        return replace(claim, receives_probes_in_vxlan=name not in self.older)
+        return build_tunnel_support(self.abilities[name], wireguard_key_pair(STATIC[name].private).public, 6785)
 
     def start(self, name: PeerName, *, reboot: bool = True) -> None:
         """Start a host's router; without `reboot` it finds its kernel as it was."""
@@ -184,14 +181,9 @@ class Hosts:
                 core = self.nodes[to].core
                 if isinstance(what, bytes):
                     self.perform(to, core.handle_message(self.other(to), what, self.now))
-                elif what.port == VXLAN_PORT:
-                    assert to not in self.older
-                    probe = decapsulate_tunnel_probe(what.datagram[VXLAN_HEADER_BYTES:])
-                    self.perform(to, core.handle_probe(probe, None, self.now))
                 else:
-                    is_inner, other = what.tunnel is KernelTunnel.WIREGUARD, self.other(to)
-                    source = inner_address(other) if is_inner else ADDRESS[other]
-                    self.perform(to, core.handle_probe(what.datagram, source, self.now))
+                    probe = decapsulate_tunnel_probe(what.datagram[VXLAN_HEADER_BYTES:])
+                    self.perform(to, core.handle_probe(probe, self.now))
             for name, node in self.nodes.items():
                 if name in self.away:
                     continue

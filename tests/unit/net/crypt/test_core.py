@@ -244,7 +244,7 @@ def test_probes_without_genuine_keys_change_nothing() -> None:
     core = hosts.nodes[A].core
     before = core.rejected_message_count
     for datagram in (b"", bytes(36), b"\1\1\1\0" + bytes(100)):
-        assert core.handle_probe(datagram, inner_address(B), hosts.now) == []
+        assert core.handle_probe(datagram, hosts.now) == []
     assert core.rejected_message_count == before + 3
 
 
@@ -286,21 +286,12 @@ def test_a_key_exchange_needs_the_new_password_on_both_hosts(changed: tuple[Peer
     assert hosts.modes() == {KernelTunnel.WIREGUARD if len(changed) == 2 else None}
 
 
-@pytest.mark.parametrize(("port", "mode"), [(VXLAN_PORT, None), (6786, KernelTunnel.WIREGUARD)])
-def test_probes_meet_the_same_firewall_rules_as_the_data(port: int, mode: KernelTunnel | None) -> None:
+def test_probes_meet_the_same_firewall_rules_as_the_data() -> None:
     hosts = settled()
-    hosts.closed_ports.add(port)
+    hosts.closed_ports.add(VXLAN_PORT)
     hosts.run(SETTLED_S)
-    assert hosts.modes() == {mode}
-    assert hosts.nodes[A].core.link_status_by_peer()[B].has_wireguard_failed == (mode is None)
-
-
-def test_an_older_router_gets_its_probes_at_the_probe_port() -> None:
-    hosts = Hosts()
-    hosts.older.add(B)
-    hosts.want()
-    hosts.run(SETTLED_S)
-    assert hosts.modes() == {KernelTunnel.WIREGUARD}
+    assert hosts.modes() == {None}
+    assert hosts.nodes[A].core.link_status_by_peer()[B].has_wireguard_failed
 
 
 @pytest.mark.parametrize("host", [A, B])

@@ -26,7 +26,7 @@ from weave.wire import Plain, WireError, pack, unpack
 
 ONE, TWO, SIX = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
 SECRET = b"s" * 32
-CLAIM = TunnelSupport(b"k" * 32, 6785, frozenset({4, 6}), 6786)
+CLAIM = TunnelSupport(b"k" * 32, 6785, frozenset({4, 6}))
 ABLE = KernelCapabilities("", "", "")
 UNABLE = KernelCapabilities("no WireGuard here", "no ESP here", "no ESP over IPv6 here")
 
@@ -69,27 +69,20 @@ def test_each_peer_has_its_inner_address() -> None:
 # What both can
 
 
-@pytest.mark.parametrize("claim", [CLAIM, replace(CLAIM, esp=frozenset()), TunnelSupport(b"", 1, frozenset({6}), 6786)])
+@pytest.mark.parametrize("claim", [CLAIM, replace(CLAIM, esp=frozenset()), TunnelSupport(b"", 0, frozenset({6}))])
 def test_claim_round_trips(claim: TunnelSupport) -> None:
     read = read_features(unpack(pack({"encrypted": True, **features_of(claim)})))  # type: ignore[arg-type]
-    assert (read.wireguard_key, read.esp, read.probe_port) == (claim.wireguard_key, claim.esp, claim.probe_port)
+    assert read == claim
 
 
 def test_a_kernel_without_any_of_it_claims_nothing() -> None:
-    assert features_of(build_tunnel_support(UNABLE, b"k" * 32, 6785, 6786)) == {}
+    assert features_of(build_tunnel_support(UNABLE, b"k" * 32, 6785)) == {}
     assert read_features({"encrypted": True}) == TunnelSupport()
 
 
 @pytest.mark.parametrize(
     "features",
-    [
-        {"pp": 0},
-        {"pp": 1, "wg": b"short"},
-        {"pp": 1, "esp": [5, 5, 5]},
-        {"pp": 1, "wgp": 70000},
-        {"pp": "1"},
-        {"pp": 1, "esp": [3]},
-    ],
+    [{"wg": b"short", "wgp": 1}, {"wg": bytes(32)}, {"wg": bytes(32), "wgp": 70000}, {"esp": [5, 5, 5]}, {"esp": [3]}],
 )
 def test_invalid_features_are_rejected(features: dict[str, object]) -> None:
     with pytest.raises(WireError):
@@ -98,20 +91,8 @@ def test_invalid_features_are_rejected(features: dict[str, object]) -> None:
 
 @pytest.mark.slow
 @given(
-    st.builds(
-        TunnelSupport,
-        st.sampled_from([b"", b"k" * 32]),
-        st.just(6785),
-        st.frozensets(st.sampled_from([4, 6])),
-        st.just(6786),
-    ),
-    st.builds(
-        TunnelSupport,
-        st.sampled_from([b"", b"o" * 32]),
-        st.just(6785),
-        st.frozensets(st.sampled_from([4, 6])),
-        st.just(6786),
-    ),
+    st.builds(TunnelSupport, st.sampled_from([b"", b"k" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6]))),
+    st.builds(TunnelSupport, st.sampled_from([b"", b"o" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6]))),
     st.sampled_from([4, 6]),
     st.booleans(),
 )

@@ -82,34 +82,32 @@ def states(desired: dict[PolicySelector, int], reqid: int = REQID) -> list[Insta
     return [InstalledPolicy(key, reqid, spi) for key, spi in desired.items()]
 
 
-def test_address_pair_has_policies_for_both_ports_and_directions() -> None:
-    desired = desired_policies({PAIR: 77}, (6784, 6786))
+def test_address_pair_has_policies_for_both_directions() -> None:
+    desired = desired_policies({PAIR: 77}, 6784)
     assert {(key.outbound, key.source, key.port, spi) for key, spi in desired.items()} == {
         (True, ONE, 6784, 77),
-        (True, ONE, 6786, 77),
         (False, TWO, 6784, 0),
-        (False, TWO, 6786, 0),
     }
 
 
 def test_up_to_date_policies_need_no_change() -> None:
-    desired = desired_policies({PAIR: 77}, (6784,))
+    desired = desired_policies({PAIR: 77}, 6784)
     assert not plan_policies(desired, states(desired))
 
 
 def test_new_keys_change_what_is_out_and_nothing_else() -> None:
-    before, after = desired_policies({PAIR: 77}, (6784,)), desired_policies({PAIR: 78}, (6784,))
+    before, after = desired_policies({PAIR: 77}, 6784), desired_policies({PAIR: 78}, 6784)
     change = plan_policies(after, states(before))
     assert (change.policies_to_set, change.policies_to_remove) == (((PolicySelector(True, ONE, TWO, 6784), 78),), ())
 
 
 def test_an_end_is_ready_to_receive_before_it_sends() -> None:
-    change = plan_policies(desired_policies({PAIR: 77}, (6784,)), [])
+    change = plan_policies(desired_policies({PAIR: 77}, 6784), [])
     assert [key.outbound for key, _ in change.policies_to_set] == [False, True]
 
 
 def test_foreign_and_adopted_policies_stay() -> None:
-    there = desired_policies({PAIR: 77}, (6784,))
+    there = desired_policies({PAIR: 77}, 6784)
     assert len(plan_policies({}, states(there)).policies_to_remove) == 2
     assert not plan_policies({}, states(there, reqid=1))
     assert not plan_policies({}, states(there), preserved_pairs={PAIR})

@@ -10,7 +10,7 @@ ONE, TWO, SIX = map(ip_address, ("192.0.2.1", "192.0.2.2", "2001:db8::1"))
 
 
 def table(plain: list[IPAddress], esp: list[IPAddress]) -> Table:
-    return encryption_filter_table(plain, esp, port=6784, probe_port=6786)
+    return encryption_filter_table(plain, esp, port=6784)
 
 
 def elements(plain: list[IPAddress], esp: list[IPAddress]) -> dict[str, frozenset[str]]:
@@ -30,9 +30,9 @@ def test_esp_peer_never_gets_plain_vxlan() -> None:
     assert elements([ONE, TWO], [TWO])["plain4"] == {str(ONE)}
 
 
-def test_last_output_rule_drops_all_other_vxlan_and_probes() -> None:
+def test_last_output_rule_drops_all_other_vxlan() -> None:
     [output] = [chain for chain in table([], []).chains if chain.name == "output"]
-    assert output.rules[-1] == 'udp dport { 6784, 6786 } counter drop comment "VXLAN and probes in the clear"'
+    assert output.rules[-1] == 'udp dport 6784 counter drop comment "VXLAN in the clear"'
 
 
 def test_change_of_peers_changes_only_elements() -> None:

@@ -19,7 +19,7 @@ from weave.features.traffic.services.gossip import Service
 from weave.features.traffic.services.publish.gossip import HostPortConflict
 from weave.model.addresses import IPAddress, unspecified_address
 from weave.model.names import PeerName
-from weave.net.crypt.limits import PROBE_PORT_OFFSET
+from weave.net.crypt.limits import WIREGUARD_PORT_OFFSET
 from weave.netlink.sock_diag import Listener
 
 SSH_PORT = 22
@@ -34,7 +34,7 @@ def reserved_ports(control_port: int, vxlan_port: int) -> PortUsers:
         ServicePort(SSH_PORT, SSH_PORT): "SSH",
         ServicePort(control_port, control_port): "weave",
         ServicePort(control_port, control_port, "udp"): "weave",
-        ServicePort(vxlan_port, vxlan_port, "udp", PROBE_PORT_OFFSET + 1): "weave",
+        ServicePort(vxlan_port, vxlan_port, "udp", WIREGUARD_PORT_OFFSET + 1): "weave",
     }
 
 

@@ -37,7 +37,7 @@ def published(label: str, host: str = "vps") -> ServiceSpec:
         ("1-1024", "port 22/tcp on vps: it is reserved for SSH"),
         ("6783", "reserved for weave"),
         ("6783/udp", "reserved for weave"),
-        ("6786-7000/udp", "port 6786/udp on vps: it is reserved for weave"),
+        ("6785-7000/udp", "port 6785/udp on vps: it is reserved for weave"),
         ("24-30", "port 25/tcp on vps: it is published for the service mail"),
     ],
 )
