@@ -1,8 +1,38 @@
 """Parse the socket tables and the counters in /proc/net, such as tcp, udp6 and snmp (proc(5)). No I/O."""
 
 import sys
+from typing import NamedTuple
 
 from weave.model.addresses import IPAddress, ip_address
+
+TCP_ESTABLISHED = 1
+TCP_SYN_SENT = 2
+TCP_TIME_WAIT = 6
+TCP_CLOSE_WAIT = 8
+TCP_LISTEN = 10
+UDP_UNCONNECTED = 7
+
+
+class SocketRow(NamedTuple):
+    """One row of a socket table. Parsing an address is slow, so callers use `parse_socket_address` where needed."""
+
+    local: str
+    remote: str
+    state: int
+    recv_queue_length: int
+    retransmissions: int
+    """The number of consecutive retransmission timeouts."""
+    inode: int
+    """0 if no process has the socket open."""
+    udp_drop_count: int
+
+
+def parse_socket_row(line: str, protocol: str = "tcp") -> SocketRow:
+    """Parse a line below the heading of the table tcp, tcp6, udp or udp6."""
+    _, local, remote, state, queues, _, timeouts, _, _, inode, *rest = line.split()
+    recv_queue = queues.partition(":")[2]
+    drops = int(rest[-1]) if protocol == "udp" else 0
+    return SocketRow(local, remote, int(state, 16), int(recv_queue, 16), int(timeouts, 16), int(inode), drops)
 
 
 def parse_socket_address(text: str) -> tuple[IPAddress, int]:

@@ -6,11 +6,8 @@ from typing import NamedTuple
 
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, unmap_ipv4
-from weave.system.proc_net import parse_socket_address
+from weave.system.proc_net import parse_socket_address, parse_socket_row
 
-TCP_ESTABLISHED = 1
-TCP_TIME_WAIT = 6
-TCP_LISTEN = 10
 _TABLES = (Path("/proc/thread-self/net/tcp"), Path("/proc/thread-self/net/tcp6"))
 
 
@@ -35,9 +32,8 @@ def read_tcp_sockets() -> list[TcpSocket]:
 
 def parse_tcp_sockets(table: str) -> Iterator[TcpSocket]:
     """Yield the sockets in the text of one table."""
-    for line in table.splitlines()[1:]:
-        _, local, remote, state, *_ = line.split()
-        yield TcpSocket(*_parse_endpoint(local), *_parse_endpoint(remote), int(state, 16))
+    for row in map(parse_socket_row, table.splitlines()[1:]):
+        yield TcpSocket(*_parse_endpoint(row.local), *_parse_endpoint(row.remote), row.state)
 
 
 def _parse_endpoint(text: str) -> tuple[IPAddress, int]:

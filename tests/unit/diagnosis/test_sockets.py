@@ -84,7 +84,7 @@ def test_a_socket_is_stuck_only_without_progress(
 
     def read_sockets() -> tuple[ListeningSocket, ...]:
         table = "\n".join(["header", *next(tables, samples[-1])])
-        return tuple(kernel.parse_socket_table(table, protocol, "0A" if protocol == "tcp" else "07"))
+        return tuple(kernel.parse_socket_table(table, protocol))
 
     monkeypatch.setattr(kernel, "_read_proc_sockets", read_sockets)
     monkeypatch.setattr(kernel, "QUEUE_POLL_S", 0)
@@ -97,7 +97,7 @@ def test_a_socket_is_stuck_only_without_progress(
     ids=["waiting", "probe", "timed out"],
 )
 def test_a_request_is_abandoned_if_its_client_has_sent_data_and_closed(client: str, is_abandoned: bool) -> None:
-    [listener] = kernel.parse_socket_table("\n".join(["header", row("0A", queue=2, inode=7), client]), "tcp", "0A")
+    [listener] = kernel.parse_socket_table("\n".join(["header", row("0A", queue=2, inode=7), client]), "tcp")
     assert listener.has_abandoned_request == is_abandoned
 
 
@@ -132,7 +132,7 @@ def test_a_server_that_accepts_but_never_reads_is_a_warning(
     tables = iter([first])
 
     def read_sockets() -> tuple[ListeningSocket, ...]:
-        return tuple(kernel.parse_socket_table("\n".join(["header", *next(tables, later)]), "tcp", "0A"))
+        return tuple(kernel.parse_socket_table("\n".join(["header", *next(tables, later)]), "tcp"))
 
     monkeypatch.setattr(kernel, "_read_proc_sockets", read_sockets)
     monkeypatch.setattr(kernel, "QUEUE_POLL_S", 0)

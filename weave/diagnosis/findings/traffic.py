@@ -11,9 +11,8 @@ from weave.api import codes
 from weave.api.findings import Finding, FindingType
 from weave.api.text.formatting import abbreviate_list, format_age
 from weave.model.addresses import IPAddress, join_host_port, unmap_ipv4
-from weave.system.proc_net import parse_socket_address
+from weave.system.proc_net import TCP_ESTABLISHED, TCP_SYN_SENT, parse_socket_address, parse_socket_row
 
-_ESTABLISHED, _SYN_SENT = "01", "02"
 MIN_RETRANSMISSIONS = 3
 """The number of consecutive timeouts at which a connection is stalled. On a LAN, they take 1.4 s."""
 MAX_RETRANSMISSIONS = 9
@@ -113,12 +112,13 @@ class WaitingConnection:
 def parse_waiting_connections(rows: Iterable[str]) -> list[WaitingConnection]:
     """Return the waiting connections among the rows of `/proc/net/tcp` or `tcp6` (proc(5)) that a process has open."""
     connections = []
-    for row in rows:
-        _, _, remote, state, _, _, timeouts, _, _, inode, *_ = row.split()
-        if inode != "0" and (state == _SYN_SENT or (state == _ESTABLISHED and int(timeouts, 16))):
-            address, port = parse_socket_address(remote)
-            address = unmap_ipv4(address)
-            connections.append(WaitingConnection(int(inode), address, port, state == _ESTABLISHED, int(timeouts, 16)))
+    for row in map(parse_socket_row, rows):
+        is_established = row.state == TCP_ESTABLISHED
+        if row.inode and (row.state == TCP_SYN_SENT or (is_established and row.retransmissions)):
+            address, port = parse_socket_address(row.remote)
+            connections.append(
+                WaitingConnection(row.inode, unmap_ipv4(address), port, is_established, row.retransmissions)
+            )
     return connections
 
 

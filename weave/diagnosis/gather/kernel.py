@@ -34,7 +34,15 @@ from weave.nft.foreign.ruleset import FirewallRuleset
 from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET
 from weave.nft.kernel import Nftables
 from weave.nft.marks import VIA_EGRESS_IP
-from weave.system.proc_net import parse_counters, parse_socket_address
+from weave.system.proc_net import (
+    TCP_CLOSE_WAIT,
+    TCP_ESTABLISHED,
+    TCP_LISTEN,
+    UDP_UNCONNECTED,
+    parse_counters,
+    parse_socket_address,
+    parse_socket_row,
+)
 from weave.system.readings import THREAD_NET, read_text, run_command
 
 QUEUE_POLLS, QUEUE_POLL_S = 8, 0.25
@@ -59,8 +67,6 @@ _IPV6_MTU = 24
 _DISCARD_PORT = 9
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
-_TCP_LISTEN, _UDP_UNCONNECTED = "0A", "07"
-_TCP_ESTABLISHED, _TCP_CLOSE_WAIT = "01", "08"
 """In these states, only a connection in an accept queue has no inode."""
 
 
@@ -385,33 +391,35 @@ def read_listeners(*, polls_queues: bool = True) -> tuple[ListeningSocket, ...]:
 def _read_proc_sockets() -> tuple[ListeningSocket, ...]:
     return tuple(
         listener
-        for name, state in (("tcp", _TCP_LISTEN), ("udp", _UDP_UNCONNECTED))
+        for name in ("tcp", "udp")
         for suffix in ("", "6")
-        for listener in parse_socket_table(read_text(THREAD_NET / f"{name}{suffix}"), name, state)
+        for listener in parse_socket_table(read_text(THREAD_NET / f"{name}{suffix}"), name)
     )
 
 
-def parse_socket_table(table: str, protocol: str, state: str) -> Iterable[ListeningSocket]:
-    """Return the sockets in a state, from a file such as `/proc/net/tcp` (proc(5))."""
+def parse_socket_table(table: str, protocol: str) -> Iterable[ListeningSocket]:
+    """Return the listening sockets in a file such as `/proc/net/tcp` (proc(5))."""
     listeners: list[ListeningSocket] = []
     queued: dict[int, set[str]] = {}
     abandoned_ports: set[int] = set()
     unread: dict[int, set[tuple[str, int]]] = {}
     for line in table.splitlines()[1:]:
-        _, local, remote, socket_state, queues, _, _, _, _, inode, *rest = line.split()
-        length = int(queues.partition(":")[2], 16)
-        if socket_state == state:
-            drops = int(rest[-1]) if protocol == "udp" else 0
+        row = parse_socket_row(line, protocol)
+        length = row.recv_queue_length
+        has_unread_request = row.state == TCP_CLOSE_WAIT and length > 1  # the FIN counts as one byte
+        if row.state == (TCP_LISTEN if protocol == "tcp" else UDP_UNCONNECTED):
+            address, port = parse_socket_address(row.local)
             listeners.append(
-                ListeningSocket(protocol, *parse_socket_address(local), length, inode=int(inode), drop_count=drops)
+                ListeningSocket(protocol, address, port, length, inode=row.inode, drop_count=row.udp_drop_count)
             )
-        elif protocol == "tcp" and socket_state in (_TCP_ESTABLISHED, _TCP_CLOSE_WAIT) and inode == "0":
-            _, port = parse_socket_address(local)
-            queued.setdefault(port, set()).add(remote)
-            if socket_state == _TCP_CLOSE_WAIT and length > 1:  # the FIN counts as one byte
+        elif protocol == "tcp" and row.state in (TCP_ESTABLISHED, TCP_CLOSE_WAIT) and not row.inode:
+            _, port = parse_socket_address(row.local)
+            queued.setdefault(port, set()).add(row.remote)
+            if has_unread_request:
                 abandoned_ports.add(port)
-        elif protocol == "tcp" and socket_state == _TCP_CLOSE_WAIT and length > 1:  # a probe sends only its FIN
-            unread.setdefault(parse_socket_address(local)[1], set()).add((remote, length))
+        elif has_unread_request:
+            _, port = parse_socket_address(row.local)
+            unread.setdefault(port, set()).add((row.remote, length))
     return [
         replace(
             listener,

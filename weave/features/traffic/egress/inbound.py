@@ -27,9 +27,10 @@ from weave.netlink.nftables import NftSetElement, element_transaction
 from weave.nft.conntrack import read_entries
 from weave.nft.hooks import EGRESS_REDIRECT, INGRESS_ZONE, TRANSIT_ZONE
 from weave.nft.managed import ManagedTable
+from weave.system.proc_net import TCP_LISTEN, TCP_TIME_WAIT
 from weave.system.reconciler import Reconciler
 from weave.system.resources import raise_if_out_of_resources
-from weave.system.tcp_sockets import TCP_LISTEN, TCP_TIME_WAIT, TcpSocket, read_tcp_sockets
+from weave.system.tcp_sockets import TcpSocket, read_tcp_sockets
 
 log = logging.getLogger("weave.egress")
 

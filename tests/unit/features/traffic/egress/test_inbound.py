@@ -9,7 +9,8 @@ from weave.features.traffic.egress.ruleset import EgressTableContents
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
-from weave.system.tcp_sockets import TCP_ESTABLISHED, TCP_LISTEN, TCP_TIME_WAIT, TcpSocket
+from weave.system.proc_net import TCP_ESTABLISHED, TCP_LISTEN, TCP_TIME_WAIT
+from weave.system.tcp_sockets import TcpSocket
 
 CONTAINER, REMOTE, VIP, EGRESS_IP = map(ip_address, ("10.32.0.2", "192.0.2.90", "192.0.2.50", "192.0.2.60"))
 STATE = EgressTableContents(

@@ -197,5 +197,8 @@ async def test_conntrack_is_scanned_only_after_the_last_dnat_rule_is_gone(
 
 
 def test_listening_and_closed_sockets_are_no_connections() -> None:
-    rows = [f"0: 0100200A:{port:04X} 0200200A:9C40 {state}" for port, state in ((80, "01"), (81, "0A"), (82, "06"))]
+    rows = [
+        f"0: 0100200A:{port:04X} 0200200A:9C40 {state} 0:0 00:0 0 0 0 7"
+        for port, state in ((80, "01"), (81, "0A"), (82, "06"))
+    ]
     assert local_ports_of_connections(parse_tcp_sockets("\n".join(["sl local_address rem_address st", *rows]))) == {80}

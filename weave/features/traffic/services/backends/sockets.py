@@ -7,8 +7,9 @@ from weave.errors import WeaveError
 from weave.features.traffic.services.gossip import Backend, Service
 from weave.features.traffic.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.model.addresses import IPAddress
+from weave.system.proc_net import TCP_ESTABLISHED
 from weave.system.resources import raise_if_out_of_resources
-from weave.system.tcp_sockets import TCP_ESTABLISHED, TcpSocket, read_tcp_sockets
+from weave.system.tcp_sockets import TcpSocket, read_tcp_sockets
 
 Sockets = Counter[tuple[IPAddress, int]]
 """The number of established sockets at each local address and port."""

@@ -16,7 +16,7 @@ def line(local: str, port: int, remote: str, state: str = "01") -> str:
         packed = parse_address(address).packed if "ffff" not in address else bytes.fromhex(address)
         return "".join(f"{int.from_bytes(packed[at : at + 4], sys.byteorder):08X}" for at in range(0, len(packed), 4))
 
-    return f"   0: {words(local)}:{port:04X} {words(remote)}:9C40 {state} 00000000:00000000\n"
+    return f"   0: {words(local)}:{port:04X} {words(remote)}:9C40 {state} 00000000:00000000 00:0 0 0 0 7\n"
 
 
 def test_only_established_connections_of_other_machines_to_the_target_port_count() -> None:
