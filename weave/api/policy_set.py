@@ -105,7 +105,6 @@ class EnforcementState(StrEnum):
     ENFORCED = "enforced"
     FAILED = "failed"
     UNREACHABLE = "unreachable"
-    TOO_OLD = "too-old"
     KUBERNETES = "kubernetes"
     """The host takes its policies from the Kubernetes API."""
 

@@ -44,7 +44,6 @@ MAX_DEFINITIONS = 2 * MAX_OBJECTS
 _POLICY_KIND = re.compile(rb"""^[ \t]*#.*|(\bkind["']?[ \t]*:[ \t]*["']?\w*NetworkPolicy\b)""", re.MULTILINE)
 _NOT_ENFORCED = {
     EnforcementState.UNREACHABLE: "unreachable, and keeping the previous policies until they reconnect: {hosts}",
-    EnforcementState.TOO_OLD: "too old to enforce the network's policies: {hosts}",
     EnforcementState.KUBERNETES: "not affected, because they take their policies from Kubernetes: {hosts}",
 }
 
@@ -246,7 +245,7 @@ def print_enforcement(report: EnforcementReport) -> None:
 
 def warn_of_unenforced_denials(report: EnforcementReport, deny: Sequence[str]) -> None:
     """Warn that `--deny` does not hold on the hosts that keep the previous policies. Their containers are unknown."""
-    hosts = [*_host_names(report, EnforcementState.UNREACHABLE), *_host_names(report, EnforcementState.TOO_OLD)]
+    hosts = _host_names(report, EnforcementState.UNREACHABLE)
     if deny and hosts:
         warn(
             f"--deny {', '.join(deny)} is not in force for the containers on {', '.join(hosts)}: they stay open "
