@@ -10,15 +10,7 @@ from weave.api.report import Report
 from weave.controllers.component import Feature, Stage
 from weave.controllers.lazy import LazyFeature
 from weave.controllers.router_core import RouterCore
-from weave.controllers.rpc import (
-    CAPTURE,
-    CHECK,
-    CHECKS_FEATURE,
-    INGRESS_PROBES_FEATURE,
-    LAN_PROBES_FEATURE,
-    TRACE,
-    refuse_until_restart,
-)
+from weave.controllers.rpc import CAPTURE, CHECK, TRACE, refuse_until_restart
 from weave.features.flows.controller import FlowController
 from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.model.names import PeerName
@@ -72,6 +64,5 @@ def build(
         stage=Stage.AFTER_LINKS,
         controller=diagnosis,
         parts=(diagnosis.component,),
-        capabilities={CHECKS_FEATURE: True, LAN_PROBES_FEATURE: True, INGRESS_PROBES_FEATURE: True},
         message_handlers={kind: partial(receive_message, kind) for kind in (TRACE, CHECK, CAPTURE)},
     )

@@ -75,7 +75,7 @@ class IpamRowCodec:
         return Put(self._used, address.to_bytes(self._address_range.address_bytes), value)
 
     def put_reservation(self, address: int, peer: PeerName) -> Change:
-        """Return the database write that reserves an IP for another peer. Older routers read it as an allocation."""
+        """Return the database write that reserves an IP for another peer."""
         return self.put_allocation(address, Allocation(f"{RESERVED}{peer}", self._address_range.address_bits))
 
     def delete_address(self, address: int) -> Change:

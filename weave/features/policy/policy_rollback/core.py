@@ -137,7 +137,7 @@ class RollbackJournal:
 
 
 def encode_journal(journal: RollbackJournal) -> str:
-    """Return a journal as JSON. Local policies have their own key, or an older router would restore them to the set."""
+    """Return a journal as JSON. Local policies have their own key, which weave 3.1 reads after a rollback."""
     local = [record for record in journal.set_records if record.path.startswith(LOCAL_PREFIX)]
     shared = [record for record in journal.set_records if not record.path.startswith(LOCAL_PREFIX)]
     return json.dumps(

@@ -26,9 +26,9 @@ DISCONNECTED = IneligibilityReason(IneligibilityCode.NIC_DISCONNECTED, ("eth1",)
 class Lan:
     """A LAN as segments, such as "owner | h2 h3 client". The owner's neighbour table has the client."""
 
-    def __init__(self, segments, *, has_older_peers=False):
+    def __init__(self, segments, *, hides_peer_ips=False):
         self.segments = segments
-        self.has_older_peers = has_older_peers
+        self.hides_peer_ips = hides_peer_ips
         mesh = SimpleNamespace(publish=lambda *_: None)
         self.claims = VipClaimTable(mesh, PeerName("02:00:00:00:00:01"), lambda: None)
         self.claims.publish(VIP, VipClaim(1, is_owner=True))
@@ -53,7 +53,7 @@ class Lan:
         return any(self.reaches("owner", address) for address in addresses)
 
     async def request_probe(self, peer, address):
-        return ProbeResponse(self.reaches(PEERS[peer], address), None if self.has_older_peers else IPS[PEERS[peer]])
+        return ProbeResponse(self.reaches(PEERS[peer], address), None if self.hides_peer_ips else IPS[PEERS[peer]])
 
     async def verdict(self):
         self.monitor.suspect(VIP)
@@ -62,7 +62,7 @@ class Lan:
 
 
 @pytest.mark.parametrize(
-    ("segments", "has_older_peers", "reason"),
+    ("segments", "hides_peer_ips", "reason"),
     [
         ("owner | h2 h3 client", False, DISCONNECTED),
         ("owner | h2 h3 client", True, DISCONNECTED),
@@ -75,9 +75,9 @@ class Lan:
     ],
 )
 async def test_an_owner_gives_up_only_if_it_reaches_no_neighbour_and_a_peer_reaches_one(
-    segments, has_older_peers, reason, nursery, autojump_clock
+    segments, hides_peer_ips, reason, nursery, autojump_clock
 ):
-    lan = Lan(segments, has_older_peers=has_older_peers)
+    lan = Lan(segments, hides_peer_ips=hides_peer_ips)
     await nursery.start(lan.monitor.reconciler.run)
     assert await lan.verdict() == reason
 
