@@ -30,7 +30,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("GET", "/check?from=c1&to=c3&port=tcp/80", None, 200, "BROKEN container on h2: eth0 it is"),
     ("GET", "/flows?to=shop/db&since=60", None, 200, "c2            shop/db  tcp/5432         1204"),
     ("GET", "/flows?port=x", None, 400, "'x' is not a valid port"),
-    ("GET", "/flows?since=999999", None, 400, "'since' should be from 1 to 691200"),
+    ("GET", "/flows?since=999999", None, 400, "since '999999' is too long; the maximum is 8d"),
     ("PUT", "/policy/required", None, 200, '{"Required": true}'),
     ("DELETE", "/policy/required", None, 200, '{"Required": false}'),
     ("PUT", "/endpoints/selector-keys", None, 200, '{"keys": []}'),
