@@ -65,6 +65,19 @@ def test_an_owner_that_returns_from_isolation_takes_nothing_and_sends_its_connec
     assert (lan.owners(lan.vips[0]), actors(lan, events.FinishHandover)) == ([standby], [owner])
 
 
+@pytest.mark.xfail(reason="the new owner takes the returning host for an address conflict, and both withdraw")
+def test_an_owner_that_returns_from_isolation_does_not_interrupt_a_successor_outside_the_mesh():
+    lan, owner, standby = start(0, 2)
+    standby.power_off()
+    vips.leave_mesh(lan, standby)
+    repair = vips.isolate(lan, owner)
+    standby.start()
+    lan.run(60)
+    repair()
+    lan.run(20)
+    assert actors(lan, events.Withdraw) == [owner]
+
+
 def test_a_drained_owner_waits_for_a_successor_whose_router_is_restarting():
     lan, owner, standby = start(1, 2)
     standby.stop(is_restart=True)

@@ -222,7 +222,7 @@ class Host:
             case events.SendGratuitous(vip):
                 self._send_gratuitous(vip)
             case events.AskWitnesses(vip, peers):
-                for peer in peers:
+                for peer in filter(self.connected.__contains__, peers):  # a request to a lost peer gets no reply
                     self.later(PROBE_TIMEOUT_S, partial(self._ask_witness, vip, self.connected[peer]))
             case events.CheckLan(nic) if self._reaches_clients():
                 self.later(PROBE_TIMEOUT_S, partial(self.step, events.LanReached(nic)))
