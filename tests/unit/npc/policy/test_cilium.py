@@ -202,7 +202,7 @@ def test_a_trace_names_the_entry_of_the_manifest() -> None:
         )
     )
     for source, place in (("client", "spec.ingress[1]"), ("other", "spec.ingressDeny[1]")):
-        assert f"it, {place}\n" in connection_verdict_text(
+        assert f"in rule {place}\n" in connection_verdict_text(
             known, connect(PODS[source], PODS["server"], Protocol.TCP, 80)
         )
 

@@ -75,7 +75,7 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
         assert render_service_imports(west.exports.import_reports()).splitlines()[1].split()[:3] == [
             "db.east",
             str(ip),
-            "5432/tcp,70-72/udp",
+            "tcp/5432,udp/70-72",
         ]
         assert east.exports.import_reports() == []
         assert west.components.find_imported_service(ip) == VirtualServer(
