@@ -56,7 +56,7 @@ def set_cluster_name(name: str | None, network_range: str | None, undo: bool) ->
     if response["unconfirmed"]:
         click.echo(
             f"weave: these hosts have not stored the change: {', '.join(response['unconfirmed'])}; an offline host "
-            "follows when it reconnects, and an earlier release when it is upgraded; otherwise see `weave check`",
+            "follows when it reconnects; otherwise see `weave check`",
             err=True,
         )
 

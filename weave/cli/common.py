@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from weave.api.client import Client, Refused
+from weave.api.client import Client
 from weave.cli.tables import Terminal
 from weave.config.advice import config_command_hint
 
@@ -36,18 +36,13 @@ def router_client() -> Client:
 
 
 def fetch_secondary_interfaces() -> list[dict[str, Any]]:
-    """Return the containers' secondary interfaces; empty if the router is too old to support them."""
-    return fetch_api_list_or_empty("extras")
+    """Return the containers' secondary interfaces."""
+    return fetch_api_list("extras")
 
 
-def fetch_api_list_or_empty(path: str) -> list[Any]:
-    """Fetch a list from the API; empty if the router is too old to serve that path."""
-    try:
-        response = router_client().request_json("GET", path)
-    except Refused as error:
-        if error.status == 404:
-            return []
-        raise
+def fetch_api_list(path: str) -> list[Any]:
+    """Fetch a list from the API."""
+    response = router_client().request_json("GET", path)
     assert isinstance(response, list)
     return response
 

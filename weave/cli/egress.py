@@ -68,7 +68,7 @@ def add(
             "--prefer-host and --exclude-host choose the owner of an egress IP; omit them with --via"
         )
     lists = {"from": members, "prefer_hosts": prefer_hosts, "exclude_hosts": exclude_hosts}
-    body = {key: list(words) for key, words in lists.items() if words}  # older routers know only the first field
+    body = {key: list(words) for key, words in lists.items() if words}
     if (path := _via_path(addresses, via_host)) is not None:
         reports = cast("list[EgressReport]", router_client().request_json("POST", *path, body=body))
         for problem in dict.fromkeys(problem for report in reports for problem in report["Problems"]):

@@ -135,7 +135,7 @@ def add(
         "prefer_hosts": list(prefer_hosts),
         "exclude_hosts": list(exclude_hosts),
         "outside": list(external_ips),
-    }  # older routers know only this field name
+    }
     reply = router_client().request_json(
         "PUT",
         "service",

@@ -265,16 +265,11 @@ class PolicyController:
     @property
     def unknown_host_ips_warning(self) -> str:
         """Return a warning if policies select nodes or the Cilium entity `world`, but the host IPs are unknown."""
-        hosts = self.endpoint_store.mesh_hosts
-        is_known = hosts.hosts and hosts.is_complete
-        if self.compiler_input is None or is_known or not collect_references([self.policies]).has_node_peers:
+        if self.compiler_input is None or self.endpoint_store.mesh_hosts.is_complete:
             return ""
-        if not hosts.is_complete:
-            return "the router has not received the addresses of other hosts yet, so egress to external IPs is limited."
-        return (
-            "the router is too old to report the addresses of hosts, so policies treat most of these addresses as "
-            "external; upgrade the router."
-        )
+        if not collect_references([self.policies]).has_node_peers:
+            return ""
+        return "the router has not received the addresses of other hosts yet, so egress to external IPs is limited."
 
     def reload_policy_files(self, paths: Sequence[str]) -> None:
         """Load these policy files without a debounce, because their writer has finished."""
@@ -442,11 +437,10 @@ class PolicyController:
             [interface for pod, interface in placed.local_pods.foreign_interfaces if pod is not None],
         )
         cluster = strip_http_rules(placed.cluster) if steering is None else placed.cluster
-        holds_new_ports = self._has_container_policies(cluster) and self.endpoint_store.host_network.is_reported
         rules = replace(
             self._compiler.compile(cluster, placed.local_pods),
             proxy_redirects=steering,
-            holds_new_ports=holds_new_ports,
+            holds_new_ports=self._has_container_policies(cluster),
         )
         self.domain_learner.start_if_dns_diverted(rules)
         return placed, rules

@@ -73,8 +73,7 @@ class EndpointUpdate:
     """The endpoints in a response to `GET /endpoints`: all of them, or the changes since the previous response."""
 
     generation: int
-    revision: int | None
-    """None from the router of an earlier release, which sends no changes."""
+    revision: int
     endpoints: Sequence[NetworkEndpoint]
     removed_macs: Sequence[str] | None = None
     """None if `endpoints` is the complete list."""
@@ -105,8 +104,6 @@ class HostNetwork:
 
     foreign_interfaces: tuple[ForeignInterface, ...] = ()
     resolvers: tuple[IPAddress, ...] = ()
-    is_reported: bool = False
-    """False with the router of an earlier release, which identifies no bridge port."""
     bridge_services: BridgeServices = ()
     local_networks: tuple[IPNetwork, ...] | None = None
     """weave's ranges and the host's public on-link prefixes; None if the router has not reported them."""
@@ -118,7 +115,7 @@ def subnets_of(endpoints: Sequence[NetworkEndpoint]) -> list[IPNetwork]:
 
 
 def parse_mesh_hosts(value: object) -> MeshHostList:
-    """Parse the hosts in the response to `GET /endpoints`. Routers of earlier releases list no hosts."""
+    """Parse the hosts in the response to `GET /endpoints`."""
     try:
         assert isinstance(value, Mapping)
         return MeshHostList(
@@ -129,9 +126,9 @@ def parse_mesh_hosts(value: object) -> MeshHostList:
                     frozenset(ip_address(str(text)) for text in entry["addresses"]),
                     bool(entry["local"]),
                 )
-                for entry in value.get("hosts", ())
+                for entry in value["hosts"]
             ),
-            value.get("hosts_complete") is not False,
+            bool(value["hosts_complete"]),
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(
@@ -140,15 +137,14 @@ def parse_mesh_hosts(value: object) -> MeshHostList:
 
 
 def parse_host_network(value: object) -> HostNetwork:
-    """Parse the host's own network in the response to `GET /endpoints`. Routers of earlier releases omit it."""
+    """Parse the host's own network in the response to `GET /endpoints`."""
     try:
         assert isinstance(value, Mapping)
-        networks = value.get("local_networks")
+        networks = value["local_networks"]
         return HostNetwork(
-            tuple(map(foreign_interface_from_json, value.get("foreign_interfaces", ()))),
-            tuple(ip_address(str(text)) for text in value.get("resolvers", ())),
-            "foreign_interfaces" in value,
-            bridge_services_from_json(value.get("bridge_services", ())),
+            tuple(map(foreign_interface_from_json, value["foreign_interfaces"])),
+            tuple(ip_address(str(text)) for text in value["resolvers"]),
+            bridge_services_from_json(value["bridge_services"]),
             None if networks is None else tuple(ip_network(str(text)) for text in networks),
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
@@ -160,15 +156,13 @@ def parse_host_network(value: object) -> HostNetwork:
 
 def is_endpoint_list_complete(value: object) -> bool:
     """Return whether the response to `GET /endpoints` is from after the router's initial sync with its peers."""
-    return not isinstance(value, Mapping) or value.get("endpoints_complete") is not False
+    return isinstance(value, Mapping) and value.get("endpoints_complete") is True
 
 
-def parse_selector_keys(value: object) -> tuple[bool, frozenset[str] | None]:
-    """Return whether the response to `GET /endpoints` has `selector_keys`, and the keys if the router knows them."""
-    if not isinstance(value, Mapping) or "selector_keys" not in value:
-        return False, None
-    keys = value["selector_keys"]
-    return True, frozenset(map(str, keys)) if isinstance(keys, list) else None
+def parse_selector_keys(value: object) -> frozenset[str] | None:
+    """Parse the selector keys in the response to `GET /endpoints`; None if the router does not know them."""
+    keys = value.get("selector_keys") if isinstance(value, Mapping) else None
+    return frozenset(map(str, keys)) if isinstance(keys, list) else None
 
 
 def parse_cluster_identity(value: object) -> ClusterIdentity:
@@ -246,7 +240,11 @@ def parse_endpoint_update(value: object, *, accepts_changes: bool) -> EndpointUp
     generation, endpoints = parse_router_endpoints(value)
     assert isinstance(value, Mapping)
     first_revision = value.get("revision")
-    return EndpointUpdate(generation, first_revision if isinstance(first_revision, int) else None, endpoints)
+    if not isinstance(first_revision, int):
+        raise RemoteError(
+            "the router's endpoint list has no revision; run the same version of the router and weave-npc"
+        )
+    return EndpointUpdate(generation, first_revision, endpoints)
 
 
 def _parse_router_endpoint(entry: object) -> NetworkEndpoint:

@@ -52,7 +52,7 @@ async def is_enabled_by_operator(starter: Starter | None) -> bool:
 
 
 async def find_starter(status_socket: Path) -> Starter | None:
-    """Return the starter of the running `weave-npc`; None if none listens. Earlier releases name no starter."""
+    """Return the starter of the running `weave-npc`; None if none listens."""
     request = partial(Client(status_socket).request_json, "GET", "policy", "status", timeout_s=QUERY_TIMEOUT_S)
     try:
         status = await trio.to_thread.run_sync(request)

@@ -257,7 +257,7 @@ def _find_local_networks(endpoints: Sequence[NetworkEndpoint], host_network: Hos
 
 
 def _add_bridge_addresses(hosts: Sequence[MeshHost], endpoints: Sequence[NetworkEndpoint]) -> list[MeshHost]:
-    """Add each host's bridge IPs to its addresses. Older routers report them only in `endpoints`.
+    """Add each host's bridge IPs to its addresses. A new bridge IP appears in `endpoints` first.
 
     An IP that belongs to a container is dropped from every host's addresses, because the bridge IP of a removed host
     may have been reallocated to a container.

@@ -62,8 +62,6 @@ class RouterEndpointWatcher:
     _joined_endpoints_generation: int | None = field(default=None)
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
     _reported_policy_required: bool | None = field(default=None)
-    _takes_selector_keys: bool = False
-    """False for the router of an earlier release."""
     _selector_keys: frozenset[str] | None = None
     """The keys of Traefik's labels that the stored endpoints have for this host's policies."""
 
@@ -89,7 +87,7 @@ class RouterEndpointWatcher:
 
     async def report_selector_keys(self, keys: frozenset[str]) -> bool:
         """Report the keys of Traefik's labels that policies name; return whether the router has got a change."""
-        if self.error or not self._takes_selector_keys or keys == self._selector_keys:
+        if self.error or keys == self._selector_keys:
             return False
         path = request_path("endpoints", "selector-keys", query={"keys": sorted(keys)} if keys else None)
         response = await request_router_api(self.router_socket, "PUT", path)
@@ -101,6 +99,7 @@ class RouterEndpointWatcher:
         """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
         update = parse_endpoint_update(response, accepts_changes=self._endpoints_revision is not None)
         hosts = parse_mesh_hosts(response)
+        selector_keys = parse_selector_keys(response)
         identity = parse_cluster_identity(response)
         host_network = parse_host_network(response)
         joined_generation, joined = parse_joined_cluster_endpoints(response)
@@ -120,7 +119,7 @@ class RouterEndpointWatcher:
             self._endpoints_generation = update.generation
             self._endpoints_revision = update.revision
             self.endpoint_store.apply_update(update)
-            self._takes_selector_keys, self._selector_keys = parse_selector_keys(response)
+            self._selector_keys = selector_keys
             self.endpoint_store.mesh_hosts = hosts
             self.endpoint_store.host_network = host_network
             self.endpoint_store.cluster_identity = identity
@@ -142,7 +141,7 @@ class RouterEndpointWatcher:
 
     async def _long_poll_endpoints(self) -> object:
         query = {} if self._endpoints_generation is None else {"after": str(self._endpoints_generation)}
-        if query and self._joined_endpoints_generation is not None:  # older routers reject this parameter
+        if query and self._joined_endpoints_generation is not None:
             query["joined_after"] = str(self._joined_endpoints_generation)
         if self._endpoints_revision is not None:
             query["since"] = str(self._endpoints_revision)
@@ -164,7 +163,7 @@ class RouterEndpointWatcher:
 async def set_router_flag(socket: Path, flag: Literal["required", "wiped"], *, is_set: bool) -> None:
     """Report to the router that containers must wait for this controller after a boot, or that it must not run."""
     response = await request_router_api(socket, "PUT" if is_set else "DELETE", request_path("policy", flag))
-    if response.status not in (HTTPStatus.OK, HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND):  # older routers lack it
+    if response.status not in (HTTPStatus.OK, HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND):  # 404: a Kubernetes node
         raise EnvironmentFailure(f"the router cannot apply the setting: {response.text.strip()}")
 
 

@@ -1,6 +1,6 @@
 """Follow the network's policy set by long polling on the router's socket, and report the version that is in force.
 
-While the router is down, the last version stays in force. A router of an earlier release has no set.
+While the router is down, the last version stays in force. The router of a Kubernetes node has no set.
 """
 
 import json
@@ -26,8 +26,8 @@ from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.npc")
 
-OLD_ROUTER_POLL_S = 3.0
-"""The interval at which a router without a set is asked again, because it may be upgraded."""
+NO_SET_POLL_S = 3.0
+"""The interval at which a router without a set is asked again, because it may restart with other options."""
 
 
 @dataclass(slots=True)
@@ -113,7 +113,7 @@ class NetworkSetWatcher:
             self._generation = self._reported_version = None
             if self.assume_no_set():
                 self.on_changed()
-            await trio.sleep(OLD_ROUTER_POLL_S)
+            await trio.sleep(NO_SET_POLL_S)
         elif response.status != HTTPStatus.NO_CONTENT:
             raise EnvironmentFailure(f"the router answered {response.status}")
 

@@ -480,10 +480,7 @@ def _snapshot_to_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
 
 
 def _service_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
-    """Yield the manifests of services and EndpointSlices.
-
-    The response to `GET /policy/state` lists these manifests under a separate JSON key, which older CLIs ignore.
-    """
+    """Yield the manifests of services and EndpointSlices."""
     for service in cluster.services.values():
         yield {
             "apiVersion": "v1",

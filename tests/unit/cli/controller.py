@@ -43,3 +43,20 @@ def _serve(listener: socket.socket, answers: Sequence[object], asked: list[str])
                 + b"\r\nconnection: close\r\n\r\n"
                 + body
             )
+
+
+def npc_state(manifests: Sequence[object]) -> dict[str, object]:
+    """Return weave-npc's response to `GET /policy/state`, for a host that has only these manifests."""
+    return {
+        "synced": True,
+        "manifests": manifests,
+        "network_manifests": [],
+        "local_manifests": [],
+        "services": [],
+        "containers": {},
+        "foreign_addresses": [],
+        "host_dns": {"addresses": [], "resolvers": []},
+        "local_networks": None,
+        "domains": {},
+        "frontends": [],
+    }

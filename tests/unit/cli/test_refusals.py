@@ -120,4 +120,4 @@ def test_an_api_error_is_exit_status_1(
     assert result.exit_code == 1, result.output
     assert result.stderr.splitlines()[-1].startswith("weave: ")
     assert ERROR not in result.stdout
-    assert status == 404 or ERROR in result.stderr  # a command may explain a 404 as an older router
+    assert ERROR in result.stderr

@@ -61,3 +61,21 @@ def controller(tmp_path: Path) -> PolicyController:
     made.compiler_input = placed
     made.enforcer.loaded_ruleset = RulesetCompiler().compile(placed.cluster, placed.local_pods)
     return made
+
+
+def endpoints_response(**fields: object) -> dict[str, object]:
+    """Return the router's response to `GET /endpoints`, by default for a host without containers."""
+    return {
+        "generation": 1,
+        "revision": 1,
+        "endpoints": [],
+        "endpoints_complete": True,
+        "hosts": [],
+        "hosts_complete": True,
+        "selector_keys": [],
+        "foreign_interfaces": [],
+        "bridge_services": [],
+        "resolvers": [],
+        "local_networks": None,
+        **fields,
+    }

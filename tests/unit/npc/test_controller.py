@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from tests.unit.npc.fake_kernel import FakeKernel, OnePolicy
+from tests.unit.npc.idle_controller import endpoints_response
 from tests.unit.npc.source.updates import policy, upsert
 from weave.nft.hooks import OWN, STEERING
 from weave.npc import controller as controller_module
@@ -76,7 +77,7 @@ async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, 
     controller.set_watcher.assume_no_set()
     await trio.sleep(1)
     assert (controller.is_ready, kernel.loads) == (False, 0)
-    controller.router_watcher._store_endpoints_response({"generation": 1, "endpoints": [], "endpoints_complete": True})
+    controller.router_watcher._store_endpoints_response(endpoints_response())
     await controller.initial_policy_enforced.wait()
     assert kernel.loads == 1
 
@@ -101,7 +102,7 @@ async def test_rules_wait_for_the_withheld_labels_that_they_select_on(
     )
     for generation, keys in enumerate(([], [key])):
         controller.router_watcher._store_endpoints_response(
-            {"generation": generation, "endpoints": [], "selector_keys": keys}
+            endpoints_response(generation=generation, selector_keys=keys)
         )
         await trio.sleep(1)
         assert controller.initial_policy_enforced.is_set() == bool(keys)

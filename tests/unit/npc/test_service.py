@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from tests.unit.npc.containers import compose
-from tests.unit.npc.idle_controller import controller, endpoint
+from tests.unit.npc.idle_controller import controller, endpoint, endpoints_response
 from weave.api.client import Client, Refused
 from weave.cli.policy.controller import restore_containers
 from weave.model.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
@@ -64,7 +64,8 @@ async def test_the_router_is_followed_through_its_absence(tmp_path: Path) -> Non
         if path == "/dns-address":
             return 404, {}
         asked.append(path)
-        return 200, {"generation": min(len(asked), 2), "endpoints": [endpoint(f"10.32.0.{min(len(asked), 2)}")]}
+        number = min(len(asked), 2)
+        return 200, endpoints_response(generation=number, revision=number, endpoints=[endpoint(f"10.32.0.{number}")])
 
     endpoint_store = EndpointStore()
     watch = RouterEndpointWatcher(tmp_path / "s", endpoint_store, lambda: None)
@@ -84,7 +85,7 @@ async def test_the_router_is_followed_through_its_absence(tmp_path: Path) -> Non
         await until(lambda: watch.error)
         assert len(endpoint_store.endpoints(trio.current_time())) == 1
         nursery.cancel_scope.cancel()
-    assert asked[:3] == ["/endpoints", "/endpoints?after=1", "/endpoints?after=2"]
+    assert asked[:3] == ["/endpoints", "/endpoints?after=1&since=1", "/endpoints?after=2&since=2"]
 
 
 async def test_the_endpoints_of_other_clusters_are_kept_until_the_router_lists_them_again(tmp_path: Path) -> None:
@@ -99,8 +100,8 @@ async def test_the_endpoints_of_other_clusters_are_kept_until_the_router_lists_t
     def answers(path: str) -> tuple[int, object]:
         if path == "/dns-address":
             return 404, {}
-        asked.append((path.partition("after=1")[2], len(store.joined_cluster_endpoints)))
-        return 200, {"generation": 1, "endpoints": [], **(responses.pop(0) if responses else {})}
+        asked.append((path.partition("after=1")[2].removesuffix("&since=1"), len(store.joined_cluster_endpoints)))
+        return 200, endpoints_response(**(responses.pop(0) if responses else {}))
 
     async with trio.open_nursery() as nursery:
         async with fake_router(tmp_path / "s", answers):

@@ -3,18 +3,13 @@
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from http import HTTPStatus
 
 import click
 
 from weave.api.client import Client, Refused
 from weave.cli import completion
-from weave.cli.common import (
-    GroupWithSuggestions,
-    fetch_api_list_or_empty,
-    print_json,
-    router_client,
-    with_output_options,
-)
+from weave.cli.common import GroupWithSuggestions, fetch_api_list, print_json, router_client, with_output_options
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.status.commands import print_status
 from weave.defaults import EXTERN_OWNER_ID
@@ -33,8 +28,17 @@ def dns() -> None:
 def list_names(as_json: bool) -> None:
     """List the DNS names of all hosts."""
     print_status("dns", as_json=as_json)
-    for row in () if as_json else fetch_api_list_or_empty("own-name"):
+    for row in () if as_json else _fetch_external_names():
         click.echo(f"{row['Name']} -> {row['Target']}")
+
+
+def _fetch_external_names() -> list[dict[str, str]]:
+    try:
+        return fetch_api_list("own-name")
+    except Refused as error:
+        if error.status != HTTPStatus.NOT_FOUND:  # a router with --no-dns lacks the route
+            raise
+        return []
 
 
 @dns.command(name="add", epilog="Example: weave dns add 192.0.2.9 -h printer.weave.local")
@@ -133,7 +137,7 @@ def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
 
 
 def _warn_of_remote_names(router: Client, owner_id: str, addresses: Sequence[str], fqdn: str | None) -> None:
-    """Warn of each matching DNS record that remains, because it belongs to another host's container or older router."""
+    """Warn of each matching DNS record that remains, because it belongs to another host's container."""
     records = router.request_json("GET", "name")
     assert isinstance(records, list)
     for record in records:

@@ -57,7 +57,7 @@ def drain(undo: bool, wait: bool, timeout: int | None, as_json: bool) -> None:
 def _print_drain_result(report: DrainReport) -> None:
     for vip in report["Outside"]:
         click.echo(f"{vip['Address']} moved to {vip['Holder']}" if vip["Holder"] else f"{vip['Address']} has no owner")
-    if report.get("Connections"):
+    if report["Connections"]:
         click.echo(_describe_open_connections(report))
 
 
@@ -68,8 +68,6 @@ def _describe_open_connections(report: DrainReport) -> str:
 
 def _wait_for_connections_to_close(report: DrainReport, timeout_s: int) -> None:
     """Update the connections in `report` until there are none, or until the timeout."""
-    if "Connections" not in report:
-        raise LocalError("this host is drained, but its router is too old for --wait; restart the router to upgrade it")
     deadline = time.monotonic() + timeout_s
     while report["Connections"] and time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL_S)

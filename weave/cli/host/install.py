@@ -6,18 +6,16 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from getpass import getpass
-from http import HTTPStatus
 from itertools import islice
 from pathlib import Path
 
 import click
 
-from weave.api.client import Client, Refused, Unreachable
+from weave.api.client import Client, Unreachable
 from weave.defaults import SHARED_OPTIONS
 from weave.errors import LocalError
 from weave.install import clusters, environment, files, joining, kernel, kernel_features, running_router, validation
 from weave.install.environment import split_router_arguments
-from weave.install.installed_host import default_password_arguments
 from weave.install.joining import JoinSettings
 from weave.install.layout import PackageLayout, post_install_instructions, start_command
 from weave.install.membership import find_membership
@@ -127,9 +125,6 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     validate_peer_arguments(peers)
     if root == Path("/"):
         check_host(package, options)
-    if root == Path("/") and _would_close_open_network(options):
-        options = [*options, environment.NO_PASSWORD_OPTION]
-        click.echo("weave: this host's network has no password; adding --no-password to keep it connected", err=True)
     if options:
         validation.check_systemd_service_options(root, peers, None, options)
         _refuse_ipam_range_change(options, root)
@@ -175,20 +170,6 @@ def _start_service(message: str) -> None:
     click.echo(message)
 
 
-def _would_close_open_network(options: Sequence[str]) -> bool:
-    """Return whether the router has peers without a password, but would use the installed password after a restart.
-
-    In an older release, the lack of `--password-file` has turned the password off.
-    """
-    if not default_password_arguments([*files.router_arguments(Path("/")), *options], {}):
-        return False
-    try:
-        router = Client().report()["Router"]
-    except Unreachable:
-        return False
-    return not router["Encryption"] and sum(peer["Reachable"] for peer in router["Peers"]) > 1
-
-
 def _weave_executable(package: PackageLayout, root: Path) -> str:
     """Return the command that runs weave: `weave` if it is on the PATH, otherwise the program's full path."""
     is_linked = shutil.which("weave") if root == Path("/") else os.path.lexists(root / "usr/local/bin/weave")
@@ -211,10 +192,6 @@ def refuse_revoked_password(client: Client, password: str, host: str, next_step:
     try:
         verdict = client.request_json("POST", "password", "check", body={"password": password})
     except Unreachable:
-        return
-    except Refused as exc:
-        if exc.status != HTTPStatus.NOT_FOUND:  # earlier releases have no such route
-            raise
         return
     if verdict == {"revoked": True}:
         raise LocalError(

@@ -350,8 +350,6 @@ def _remove_docker_networks(*, force: bool) -> None:
             .text
         )
     except Refused as error:
-        if error.status == 404:  # an older router
-            return
         if not force:
             raise
         removed = f"{error}\n"

@@ -44,10 +44,9 @@ def invite(as_json: bool) -> None:
     if as_json:
         print_json(invitation)
     else:
-        id_ = f" (ID {invitation['id']})" if "id" in invitation else ""  # an older router sends no ID
         print_token(
             f"On the other host, run `sh dist/install.sh --join {invitation['host']}` (or, if weave is installed, "
-            f"`weave join {invitation['host']}`) and enter this token{id_} within "
+            f"`weave join {invitation['host']}`) and enter this token (ID {invitation['id']}) within "
             f"{invitation['valid_s'] // 60} minutes",
             invitation["token"],
         )

@@ -110,12 +110,8 @@ def _find_service(services: Sequence[ServiceReport], argument: str) -> ServiceRe
 
 
 def _fetch_services() -> list[ServiceReport]:
-    """Return all services; empty if no router runs, or if the router is too old to have services."""
+    """Return all services; empty if no router runs."""
     try:
         return cast("list[ServiceReport]", router_client().request_json("GET", "service"))
     except Unreachable:
         return []
-    except Refused as error:
-        if error.status == 404:
-            return []
-        raise

@@ -29,7 +29,7 @@ npc_option = click.option(
 )
 
 
-def query_npc(path: str, *arguments: str, **query: str) -> dict[str, object]:
+def query_npc(path: str, *arguments: str, **query: str) -> dict[str, Any]:
     """Send a GET request to the policy controller (weave-npc), and return the response."""
     try:
         response = Client(path).request_json("GET", "policy", *arguments, query=query)
@@ -48,40 +48,27 @@ def query_npc(path: str, *arguments: str, **query: str) -> dict[str, object]:
 def fetch_cluster_snapshot(path: str) -> ClusterSnapshot:
     """Return the pods, namespaces and policies that the running controller has loaded."""
     state = query_npc(path, "state")
-    manifests = state.get("manifests")
-    domains = state.get("domains") or {}
-    services = state.get("services", [])
-    if not isinstance(manifests, list) or not isinstance(services, list) or not isinstance(domains, dict):
-        raise RemoteError(
-            f"weave-npc at {path} did not return its manifests; restart it, so that it runs the same "
-            "version as this CLI"
-        )
-    dns = state.get("host_dns")  # earlier releases omit it
-    servers = [tuple(map(ip_address, dns[key])) for key in ("addresses", "resolvers")] if isinstance(dns, dict) else []
-    cluster = build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
+    cluster = build_snapshot([parse_manifest(manifest) for manifest in (*state["manifests"], *state["services"])])
     for key, origin in (("network_manifests", PolicyOrigin.NETWORK), ("local_manifests", PolicyOrigin.LOCAL)):
-        if isinstance(added := state.get(key), list):  # earlier releases omit these keys, and `containers`
-            cluster = add_network_policies(cluster, build_snapshot(list(map(parse_manifest, added))), origin)
-    containers = state.get("containers")
-    if isinstance(containers, dict) and containers:
-        cluster = restore_containers(replace(cluster, local_networks=_parse_local_networks(state)), containers)
-    learned = {name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()}
-    rows = state.get("frontends")  # earlier releases omit it
-    frontends = [ServiceFrontend.from_json(row) for row in rows] if isinstance(rows, list) else []
-    foreign = state.get("foreign_addresses")
+        cluster = add_network_policies(cluster, build_snapshot(list(map(parse_manifest, state[key]))), origin)
+    if containers := state["containers"]:
+        local_networks = _parse_local_networks(state["local_networks"])
+        cluster = restore_containers(replace(cluster, local_networks=local_networks), containers)
+    learned = {name: frozenset(map(ip_address, addresses)) for name, addresses in state["domains"].items()}
+    frontends = [ServiceFrontend.from_json(row) for row in state["frontends"]]
+    dns = state["host_dns"]
     return replace(
-        UnknownLabelRewriter().add_deny_rules(_prefer_weave_ips(cluster, foreign if isinstance(foreign, list) else [])),
+        UnknownLabelRewriter().add_deny_rules(_prefer_weave_ips(cluster, state["foreign_addresses"])),
         addresses_by_domain=learned,
         frontends_by_domain=find_domain_frontends(learned, frontends),
         cluster_identity=parse_cluster_identity(state),
         joined_cluster_endpoints=parse_joined_cluster_endpoints(state)[1] or (),
-        host_dns=HostDns(*servers),
+        host_dns=HostDns(tuple(map(ip_address, dns["addresses"])), tuple(map(ip_address, dns["resolvers"]))),
     )
 
 
-def _parse_local_networks(state: Mapping[str, object]) -> LocalNetworks | None:
-    networks = state.get("local_networks")  # earlier releases omit it
-    if not isinstance(networks, dict):
+def _parse_local_networks(networks: Mapping[str, Any] | None) -> LocalNetworks | None:
+    if networks is None:
         return None
     return LocalNetworks(networks["node"], tuple(map(ip_network, networks["prefixes"])))
 
@@ -93,7 +80,7 @@ def restore_containers(cluster: ClusterSnapshot, containers: dict[str, Any]) -> 
             pod,
             container_id=row["id"],
             is_also_in_default=row["also_in_default"],
-            bridge_services=bridge_services_from_json(row.get("bridge_services", ())),
+            bridge_services=bridge_services_from_json(row["bridge_services"]),
         )
         if (row := containers.get(str(key)))
         else pod

@@ -5,7 +5,6 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from http import HTTPStatus
 from pathlib import Path
 from typing import cast
 
@@ -50,22 +49,15 @@ _NOT_ENFORCED = {
 
 def fetch_policy_set() -> PolicySetReport:
     """Return the router's replica of the policy set."""
-    try:
-        return cast(PolicySetReport, router_client().request_json("GET", "policy", "set"))
-    except Refused as exc:
-        if exc.status == HTTPStatus.NOT_FOUND and exc.reason != "off":
-            raise Refused(
-                exc.status, exc.reason, "the router is too old to have policies; run `weave restart`"
-            ) from exc
-        raise
+    return cast(PolicySetReport, router_client().request_json("GET", "policy", "set"))
 
 
 def fetch_policy_set_if_supported() -> PolicySetReport | None:
-    """Return the router's replica of the policy set; None on a Kubernetes node, and with an older router."""
+    """Return the router's replica of the policy set; None on a Kubernetes node."""
     try:
         return fetch_policy_set()
     except Refused as exc:
-        if exc.status != HTTPStatus.NOT_FOUND:
+        if exc.reason != "off":
             raise
         return None
 

@@ -19,7 +19,7 @@ from weave.cli import completion
 from weave.cli.common import (
     ChoiceWithSuggestions,
     detect_terminal,
-    fetch_api_list_or_empty,
+    fetch_api_list,
     fetch_secondary_interfaces,
     print_json,
     router_client,
@@ -212,7 +212,7 @@ def ps(containers: Sequence[str], all_hosts: bool, as_json: bool) -> None:
         print_json(selected)
     elif screen is not None:
         click.echo(
-            "\n".join(render_containers(selected, state, fetch_api_list_or_empty("networks"), screen)),
+            "\n".join(render_containers(selected, state, fetch_api_list("networks"), screen)),
             color=screen.supports_colour,
         )
     else:

@@ -18,7 +18,7 @@ def ui(no_browser: bool, as_json: bool) -> None:
     """Open the web page of this host's router: hosts, traffic, addresses, names, and findings."""
     place = router_client().report()["Router"]["MetricsAddress"]
     if not place:
-        raise LocalError("the router serves no web UI (--metrics-addr off, or an older version)")
+        raise LocalError("the router serves no web UI (--metrics-addr off)")
     url = f"http://{place}/"
     if as_json:
         print_json({"url": url})

@@ -7,8 +7,7 @@
 announce the IPs. The optional key `excluded` names the local node if that node must not announce the IPs.
 
 The optional key `sources` has the `loadBalancerSourceRanges` of a service. Backends outside the pod network have
-`"host": true`. A service with `sources` or host backends lists its ports in `extended_ports`. An older router ignores
-that key and leaves the service to kube-proxy, so the source ranges still apply.
+`"host": true`.
 
 A pending service has no addresses and no ports. The router only reports it in `weave check`.
 """
@@ -106,7 +105,7 @@ def load_balancer_service_json(
         "local": spec.get("externalTrafficPolicy") == LOCAL,
         "sticky": spec.get("sessionAffinity") == "ClientIP",
         "nodes": sorted({endpoint.node for endpoint in _eligible_endpoints(endpoints)}),
-        **({"ports": [], "extended_ports": ports} if sources or on_host else {"ports": ports}),
+        "ports": ports,
         **({"sources": [*_valid_source_ranges(sources)]} if sources else {}),
     }
 

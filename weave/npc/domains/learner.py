@@ -171,8 +171,7 @@ class DomainLearner:
     async def restore_learned_addresses(self, rules: PolicyRuleset) -> None:
         """Restore the addresses that the previous controller process learned, before `rules` replace its ruleset.
 
-        The journal has them all, unless it is lost or that process was an earlier release. The kernel's sets supply the
-        rest.
+        The journal has them all, unless it is lost. The kernel's sets supply the rest.
         """
         self.journal.load()
         self.address_cache.import_nft_set_addresses(self._read_nft_set_addresses(rules), uptime())

@@ -49,7 +49,7 @@ POLICIES = frozenset(
 )
 REASON = "PolicyNotUnderstood"
 OPTIONAL = frozenset({*resource.CILIUM_POLICIES, *SERVICE_KINDS})
-"""The kinds that the RBAC roles of earlier releases do not grant."""
+"""The kinds whose absence from the API server is not reported."""
 MAY_BE_ABSENT = frozenset({resource.CLUSTER_NETWORK_POLICIES, *OPTIONAL})
 SELECTIONS = {
     resource.ENDPOINT_SLICES: {
@@ -100,17 +100,7 @@ class WatchHealthTracker:
                     self.forbidden_or_missing_kinds.add(kind)
                 elif change.is_healthy:
                     self.forbidden_or_missing_kinds.discard(kind)
-                if change.is_forbidden and kind in OPTIONAL:
-                    return self._skip_forbidden_kind(kind)
                 return [self._source_health()]
-
-    def _skip_forbidden_kind(self, kind: ApiResource) -> list[SourceChange]:
-        """Skip a resource kind that weave-npc cannot list, because an outdated RBAC role lacks the permission."""
-        self.errors.pop(kind.plural, None)
-        self.missing_kind_messages[kind.plural] = (
-            f"{kind.plural} may not be read; to grant access, apply this release's weave.yaml"
-        )
-        return [self._source_health(), *self._translate_watch_event(kind, reflector.InitialListDone())]
 
     def _source_health(self) -> SourceHealth:
         messages = [self.errors[kind] for kind in sorted(self.errors)] or [

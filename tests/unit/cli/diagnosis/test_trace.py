@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.api.fake import FakeControl, a_trace
 from tests.unit.cli.conftest import Run
-from tests.unit.cli.controller import PODS, controller
+from tests.unit.cli.controller import PODS, controller, npc_state
 from tests.unit.codes.assertions import assert_traced
 from weave.api.severity import BROKEN, OK, WARNING
 from weave.api.trace import render_trace
@@ -66,7 +66,7 @@ def test_prints_json_for_programs(router: FakeControl, npc_socket: Path, run: Ru
 def test_policy_is_evaluated_if_a_controller_runs(
     policies: list[object], words: str, code: int, router: FakeControl, npc_socket: Path, run: Run
 ) -> None:
-    with controller(npc_socket, [{"synced": True, "manifests": [*PODS, *policies]}] * 2):
+    with controller(npc_socket, [npc_state([*PODS, *policies])] * 2):
         result = run("trace", "c1", "c2", "tcp/5432")
         trace = json.loads(run("trace", "c1", "c2", "tcp/5432", "--json").stdout)
         if policies:

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.cli.conftest import Run
 from tests.unit.cli.controller import controller
 
-DRAINED = {"Drained": True, "Outside": [], "Warnings": []}
+DRAINED = {"Drained": True, "Outside": [], "Warnings": [], "Connections": []}
 
 
 @pytest.mark.parametrize(
@@ -29,12 +29,6 @@ def test_an_incomplete_handover_fails_the_command(socket_path: Path, run: Run) -
     with controller(socket_path, [{**DRAINED, "IncompleteHandovers": ["incomplete handover: 7 connections"]}]):
         done = run("drain")
     assert (done.exit_code, "this host is drained; incomplete handover: 7 connections" in done.stderr) == (1, True)
-
-
-def test_wait_fails_if_the_router_does_not_count_connections(socket_path: Path, run: Run) -> None:
-    with controller(socket_path, [DRAINED]):
-        done = run("drain", "--wait")
-    assert (done.exit_code, "its router is too old for --wait" in done.stderr) == (1, True)
 
 
 def test_wait_fails_if_the_drain_is_undone(socket_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import SHUT, Run
-from tests.unit.cli.controller import PODS, controller
+from tests.unit.cli.controller import PODS, controller, npc_state
 from weave.cli.app import weave
 from weave.cli.policy.destinations import (
     load_kubernetes_credentials,
@@ -103,7 +103,7 @@ def test_a_kubeconfig_comes_before_the_policies(monkeypatch: pytest.MonkeyPatch,
 def test_nothing_is_applied_if_denials_are_not_reported(run: Run, directory: Path, tmp_path: Path) -> None:
     change, socket = tmp_path / "shut.yaml", tmp_path / "npc"
     change.write_text(SHUT)
-    with controller(socket, [{"manifests": PODS}, {"mode": "containers", "reports": "this kernel has no nft_log"}]):
+    with controller(socket, [npc_state(PODS), {"mode": "containers", "reports": "this kernel has no nft_log"}]):
         done = run("policy", "--npc-socket", str(socket), "apply", str(change))
     assert (done.exit_code, "not being reported" in done.stderr) == (1, True)
     assert not (directory / "shut.yaml").exists()
@@ -117,7 +117,7 @@ def test_a_policy_that_is_not_enforced_in_time_is_rolled_back(
     change, socket = tmp_path / "shut.yaml", tmp_path / "npc"
     change.write_text(SHUT)
     status = {"mode": "containers", "source": {"directory": str(directory)}}
-    with controller(socket, [{"manifests": PODS}, status, {"manifests": PODS}]):
+    with controller(socket, [npc_state(PODS), status, npc_state(PODS)]):
         done = run("policy", "--npc-socket", str(socket), "apply", str(change))
     assert (done.exit_code, "weave-npc did not enforce the policies" in done.stderr) == (1, True)
     assert [*router.policy_changes.begun[0].manifests] == [str(directory / "shut.yaml")]
@@ -141,7 +141,7 @@ def test_nothing_is_applied_without_a_destination(
     router: FakeControl, tmp_path: Path, mode: str, options: list[str], message: str
 ) -> None:
     arguments = ["policy", "--npc-socket", str(tmp_path / "npc"), "apply", "-", *options]
-    with controller(tmp_path / "npc", [{"manifests": PODS}, {"mode": mode}]):
+    with controller(tmp_path / "npc", [npc_state(PODS), {"mode": mode}]):
         done = CliRunner().invoke(weave, arguments, input=SHUT, env={"KUBECONFIG": None, "HOME": str(tmp_path)})
     assert (done.exit_code, message in done.stderr, router.policy_changes.begun) == (1, True, [])
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from tests.unit.api.fake import SERVICE
 from tests.unit.cli.conftest import SHUT
-from tests.unit.cli.controller import PODS, controller
+from tests.unit.cli.controller import PODS, controller, npc_state
 from tests.unit.diagnosis.trace_inputs import joined
 from tests.unit.npc.explain.explained_policies import B
 from tests.unit.npc.random_clusters import WEST
@@ -192,10 +192,7 @@ def test_error_without_a_controller_suggests_alternatives(tmp_path, words):
 
 
 def test_running_controller_is_asked(tmp_path):
-    answers = [
-        {"synced": True, "manifests": PODS},
-        {"intact": True, "egress": {"here": True, "allowed": True}, "ingress": {"here": False}},
-    ]
+    answers = [npc_state(PODS), {"intact": True, "egress": {"here": True, "allowed": True}, "ingress": {"here": False}}]
     with controller(tmp_path / "npc.sock", answers) as asked:
         printed = run("--npc-socket", tmp_path / "npc.sock", "trace", "shop/web", "shop/db", "udp/53")
     assert asked == ["/policy/state", "/policy/kernel?src=10.32.0.9&dst=10.40.0.1&proto=UDP&port=53"]
@@ -208,7 +205,7 @@ def test_policy_is_asked_about_a_container_of_a_service_and_its_port(tmp_path, r
         **SERVICE,
         "Backends": [{**SERVICE["Backends"][0], "Address": "10.32.0.9", "State": "down"}, *SERVICE["Backends"]],
     }
-    answers = [{"synced": True, "manifests": PODS}, {"intact": True, "egress": {"here": False}}]
+    answers = [npc_state(PODS), {"intact": True, "egress": {"here": False}}]
     for word, port in (("front", "tcp/80"), ("10.32.0.77", None)):
         with controller(tmp_path / "npc.sock", answers) as asked:
             printed = run("--npc-socket", tmp_path / "npc.sock", "trace", "shop/web", word, *filter(None, [port]))
@@ -224,7 +221,7 @@ def test_policy_output_omits_other_networks(tmp_path, router):
     router.secondary_interfaces.made = [
         SecondaryInterfaceAttachment("c1", "net1", "shop/cameras", "", ("192.0.2.5/24",), "shop/web")
     ]
-    with controller(tmp_path / "npc.sock", [{"synced": True, "manifests": PODS}]):
+    with controller(tmp_path / "npc.sock", [npc_state(PODS)]):
         printed = run("--npc-socket", tmp_path / "npc.sock", "trace", "shop/db", "192.0.2.5", code=1)
     assert "192.0.2.5 is the address of the secondary interface net1 of shop/web in the network shop/cameras" in printed
 

@@ -29,13 +29,7 @@ def test_json_output_is_the_status_of_the_controller(run: Run, tmp_path: Path) -
     assert json.loads(done.stdout) == {"ready": True}
 
 
-@pytest.mark.parametrize(
-    ("command", "response", "message"),
-    [("status", [], "sent an unexpected response"), ("table", {}, "did not return its manifests")],
-)
-def test_a_controller_of_another_version_is_an_error(
-    run: Run, tmp_path: Path, command: str, response: object, message: str
-) -> None:
-    with controller(tmp_path / "npc", [response]):
-        done = run("policy", "--npc-socket", str(tmp_path / "npc"), command)
-    assert (done.exit_code, message in done.stderr) == (1, True)
+def test_an_unexpected_response_is_an_error(run: Run, tmp_path: Path) -> None:
+    with controller(tmp_path / "npc", [[]]):
+        done = run("policy", "--npc-socket", str(tmp_path / "npc"), "status")
+    assert (done.exit_code, "sent an unexpected response" in done.stderr) == (1, True)

@@ -61,8 +61,6 @@ def weave(states, own, *arguments):
             return {"token": f"token-of-{HOST}"}
         case ("network", "ls", "--json"):
             return own["weave_networks"]
-        case ("check", "--help"):
-            return "--wait DURATION"
         case ("check", *_):
             log(" ".join(("weave", *arguments)))
             print(json.dumps({"Findings": own["findings"], "Verdict": {"Text": "the verdict"}}))

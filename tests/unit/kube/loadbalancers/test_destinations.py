@@ -72,12 +72,12 @@ def test_ports_are_found_by_name():
     assert (http["backends"], [each["port"] for each in admin["backends"]]) == ([], [8080])
 
 
-def test_source_ranges_and_host_network_pods_are_hidden_from_older_routers():
+def test_source_ranges_and_host_network_pods_are_described():
     limited = document_for(a_slice(endpoint("10.32.0.5")), loadBalancerSourceRanges=[" 10.0.0.1/8", "invalid"])
-    assert (limited["ports"], len(limited["extended_ports"]), limited["sources"]) == ([], 1, ["10.0.0.0/8"])
+    assert (len(limited["ports"]), limited["sources"]) == (1, ["10.0.0.0/8"])
     of_the_host = document_for(a_slice(endpoint("192.168.1.11")), externalTrafficPolicy="Local")
-    assert (of_the_host["ports"], of_the_host["nodes"], of_the_host["local"]) == ([], ["n1"], True)
-    assert of_the_host["extended_ports"][0]["backends"][0]["host"] is True
+    assert (of_the_host["nodes"], of_the_host["local"]) == (["n1"], True)
+    assert of_the_host["ports"][0]["backends"][0]["host"] is True
 
 
 def test_the_source_ranges_annotation_applies_unless_the_field_is_set():

@@ -7,6 +7,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.unit.npc.containers import RESOLVER, Host, compose, endpoint, host, network_policy
+from tests.unit.npc.idle_controller import endpoints_response
 from weave.cli.policy import commands
 from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL
 from weave.npc.endpoints import HostNetwork, MeshHost, parse_host_network
@@ -89,7 +90,7 @@ def test_a_wrong_entry_is_reported(label: str, text: str, cause: str) -> None:
 
 
 def test_the_label_allows_nothing_with_a_router_that_reports_no_local_networks() -> None:
-    networks = parse_host_network({"foreign_interfaces": [], "resolvers": []}).local_networks
+    networks = parse_host_network(endpoints_response(local_networks=None)).local_networks
     machine = host([compose("shop/app", {EGRESS_LABEL: "@internet"})], local_networks=networks)
     assert not machine.allows("shop/app", PUBLIC)
     assert "the router has not reported" in list_problems(machine)[0]

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.unit.npc.idle_controller import endpoints_response
 from tests.unit.npc.router_endpoints import elsewhere, endpoint
 from weave.dns import upstream
 from weave.errors import RemoteError
@@ -76,11 +77,10 @@ def test_an_address_of_two_containers_belongs_to_neither() -> None:
 
 
 def test_the_controller_reads_what_the_router_lists() -> None:
-    response = {"foreign_interfaces": [foreign_interface_to_json(INTERFACE)], "resolvers": [str(RESOLVER)]}
-    assert parse_host_network(response) == HostNetwork((INTERFACE,), (RESOLVER,), is_reported=True)
-    assert not parse_host_network({}).is_reported
+    response = endpoints_response(foreign_interfaces=[foreign_interface_to_json(INTERFACE)], resolvers=[str(RESOLVER)])
+    assert parse_host_network(response) == HostNetwork((INTERFACE,), (RESOLVER,))
     with pytest.raises(RemoteError):
-        parse_host_network({"foreign_interfaces": [{}]})
+        parse_host_network(endpoints_response(foreign_interfaces=[{}]))
 
 
 @pytest.mark.parametrize(

@@ -244,12 +244,12 @@ def test_source_is_unhealthy_while_any_watch_fails() -> None:
     assert good.is_healthy  # type: ignore[union-attr]
 
 
-def test_an_old_rbac_role_without_services_does_not_block_the_sync() -> None:
+def test_a_forbidden_kind_blocks_the_sync() -> None:
     progress = WatchHealthTracker({resource.SERVICES.plural})
     forbidden = reflector.WatchHealth(is_healthy=False, message="403", is_forbidden=True)
-    state, synced = progress.to_source_changes(resource.SERVICES, [forbidden])
+    [state] = progress.to_source_changes(resource.SERVICES, [forbidden])
     assert isinstance(state, SourceHealth)
-    assert (state.is_healthy, state.can_list_services, synced) == (True, False, SourceSynced())
+    assert (state.is_healthy, state.can_list_services) == (False, False)
     assert progress.to_source_changes(resource.SERVICES, [reflector.WatchHealth(is_healthy=True, message="fine")]) == [
         SourceHealth(is_healthy=True, message="watching the API server")
     ]

@@ -17,11 +17,7 @@ from weave.cli.remote.compose.source import Source, find_source
 from weave.cli.remote.ssh import connect
 from weave.errors import EnvironmentFailure, LocalError
 
-_CHECK = """
-case $(weave check --help) in *--wait*) wait="--wait 120s" ;; *) wait= ;; esac
-weave check $wait --json
-"""
-"""weave 3.0 has no `--wait`."""
+_CHECK = "weave check --wait 120s --json"
 
 
 class _ComposeGroup(GroupWithSuggestions):

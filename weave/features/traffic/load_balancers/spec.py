@@ -70,7 +70,7 @@ class NodeStates:
 def parse_service(document: JsonFields) -> LoadBalancerService:
     """Parse a LoadBalancer service that the Kubernetes agent has sent; raise `LocalError` if it is invalid."""
     ports = {}
-    for port in (*document.get_objects("ports"), *document.get_objects("extended_ports")):
+    for port in (*document.get_objects("ports"), *document.get_objects("extended_ports")):  # as 3.1.0 wrote and stored
         protocol = port.get_string("protocol")
         if protocol not in PROTOCOL_NUMBERS:
             raise invalid_config_error(f"{port.key_path('protocol')} should be one of {', '.join(PROTOCOL_NUMBERS)}")
