@@ -1,8 +1,9 @@
 """Format suggested policies as manifests: YAML with a comment on each rule, or JSON. No I/O."""
 
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
+
+import yaml
 
 from weave.api.text.formatting import abbreviate_list, format_age
 from weave.model.protocols import DNS_PORT
@@ -18,9 +19,6 @@ DNS_RULE: Manifest = {
 }
 MAX_NAMES = 3
 """A comment lists at most this many peers."""
-_PLAIN = re.compile(r"[A-Za-z][\w./-]*|\d+(\.\d+){3}/\d+", re.ASCII)
-_NO_TEXTS = ("true", "false", "yes", "no", "on", "off", "null", "y", "n")
-"""The words that YAML parses as strings only if they are quoted."""
 
 
 # Manifests
@@ -108,6 +106,13 @@ def _abbreviate_names(names: Sequence[str]) -> str:
 # YAML
 
 
+class _Dumper(yaml.SafeDumper):  # type: ignore[misc]
+    """A dumper that also quotes the strings that only kubectl reads as a boolean or a number, such as `y` and `1e3`."""
+
+
+_Dumper.add_implicit_resolver("!ambiguous", re.compile(r"([yYnN]|[0-9][^/]*)$"), None)
+
+
 def suggestion_yaml(suggestion: PolicySuggestions, since: str) -> str:
     """Return the policies as YAML documents for the user to review and apply."""
     return "\n".join("\n".join(_yaml_document(policy, since)) for policy in suggestion.policies)
@@ -125,28 +130,9 @@ def _yaml_document(policy: SuggestedPolicy, since: str) -> Iterator[str]:
         rules = list(_rules_with_comments(policy, direction))
         yield f"  {direction.value}:{'' if rules else ' []'}"
         for comment, manifest in rules:
-            yield f"    # {comment}"
-            yield from (f"    {line}" for line in _yaml_lines([manifest]))
+            yield f"  # {comment}"
+            yield from (f"  {line}" for line in _yaml_lines([manifest]))
 
 
-def _yaml_lines(value: Manifest | Sequence[object]) -> Iterator[str]:
-    """Yield a mapping or a list as lines of YAML."""
-    if isinstance(value, Mapping):
-        for key, inner in value.items():
-            if isinstance(inner, Mapping | list) and inner:
-                yield f"{_yaml_scalar(key)}:"
-                yield from (f"  {line}" for line in _yaml_lines(inner))
-            else:
-                yield f"{_yaml_scalar(key)}: {_yaml_scalar(inner)}"
-        return
-    for element in value:
-        lines = _yaml_lines(element) if isinstance(element, Mapping | list) else iter([_yaml_scalar(element)])
-        yield f"- {next(lines)}"
-        yield from (f"  {line}" for line in lines)
-
-
-def _yaml_scalar(value: object) -> str:
-    """Format a number, a string or an empty collection. JSON syntax is valid YAML."""
-    if isinstance(value, str) and _PLAIN.fullmatch(value) and value.lower() not in _NO_TEXTS:
-        return value
-    return json.dumps(value)
+def _yaml_lines(value: Manifest | Sequence[Manifest]) -> list[str]:
+    return str(yaml.dump(value, Dumper=_Dumper, sort_keys=False)).splitlines()

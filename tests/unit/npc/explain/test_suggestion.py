@@ -182,46 +182,52 @@ spec:
     matchLabels:
       app: web
   policyTypes:
-    - Ingress
-    - Egress
+  - Ingress
+  - Egress
   ingress:
-    # from blog/blog: 1 connection, last 50 m ago
-    - from:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: blog
-          podSelector:
-            matchLabels:
-              app: "5"
-      ports:
-        - port: 8080
-          protocol: TCP
-    # 5 connections, last 7 s ago
-    - from:
-        - ipBlock:
-            cidr: 192.0.2.8/31
-      ports:
-        - port: 8080
-          protocol: TCP
+  # from blog/blog: 1 connection, last 50 m ago
+  - from:
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: blog
+      podSelector:
+        matchLabels:
+          app: '5'
+    ports:
+    - port: 8080
+      protocol: TCP
+  # 5 connections, last 7 s ago
+  - from:
+    - ipBlock:
+        cidr: 192.0.2.8/31
+    ports:
+    - port: 8080
+      protocol: TCP
   egress:
-    # to shop/db-0: 201 connections, last 0 s ago
-    - to:
-        - podSelector:
-            matchLabels:
-              app: db
-      ports:
-        - port: 5432
-          protocol: TCP
-    # name servers
-    - ports:
-        - port: 53
-          protocol: UDP
-        - port: 53
-          protocol: TCP"""
+  # to shop/db-0: 201 connections, last 0 s ago
+  - to:
+    - podSelector:
+        matchLabels:
+          app: db
+    ports:
+    - port: 5432
+      protocol: TCP
+  # name servers
+  - ports:
+    - port: 53
+      protocol: UDP
+    - port: 53
+      protocol: TCP"""
 
 
 def test_suggestion_yaml_is_commented() -> None:
     assert suggestion_yaml(suggest_policies(SHOP, FLOWS, OWNERS, "shop/web-1"), "1h") == WEB_POLICY
+
+
+@pytest.mark.parametrize("value", ["y", "N", "no", "1e3", "0o17"])
+def test_a_label_that_kubectl_would_not_read_as_a_string_is_quoted(value: str) -> None:
+    pods = {key: replace(pod, labels={"app": value}) for key, pod in SHOP.pods.items()}
+    assert f"app: '{value}'" in suggestion_yaml(suggest_policies(replace(SHOP, pods=pods), FLOWS, OWNERS), "1h")
 
 
 @pytest.mark.parametrize(
