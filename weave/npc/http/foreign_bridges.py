@@ -8,13 +8,13 @@ only transmit on a device, so each bridge gets a veth pair with both ends on the
 """
 
 import socket
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
 
 from weave.errors import EnvironmentFailure
 from weave.model.foreign_interfaces import PROXY_PORT_PREFIX, ForeignInterface
+from weave.netlink.replies import NetworkDevice
 from weave.nft.hooks import is_quotable_ifname
-from weave.npc.http.host import list_links
+from weave.npc.http.host import list_devices
 from weave.npc.ruleset.model import ForeignRedirect
 from weave.npc.ruleset.steering import FOREIGN_BRIDGE_PORT_MAC
 from weave.system.commands import first_line, run_program
@@ -26,7 +26,7 @@ MAX_MTU = 65535
 
 async def connect_foreign_bridges(interfaces: Sequence[ForeignInterface]) -> tuple[ForeignRedirect, ...]:
     """Create and delete veth pairs so that each bridge of `interfaces` has one; return the ports that still exist."""
-    links = await list_links() if interfaces else ()
+    links = await list_devices() if interfaces else ()
     redirects = plan_foreign_redirects(interfaces, links)
     bridges = {redirect.transmit_device: redirect.interface.bridge for redirect in redirects}
     present = {name for _, name in socket.if_nameindex() if name.startswith(TRANSMIT_PREFIX)}
@@ -41,10 +41,10 @@ async def connect_foreign_bridges(interfaces: Sequence[ForeignInterface]) -> tup
 
 
 def plan_foreign_redirects(
-    interfaces: Iterable[ForeignInterface], links: Sequence[Mapping[str, Any]]
+    interfaces: Iterable[ForeignInterface], links: Sequence[NetworkDevice]
 ) -> tuple[ForeignRedirect, ...]:
-    """Return the redirect of each interface whose port and bridge are in the output of `ip -j link`."""
-    names = {link["ifindex"]: link["ifname"] for link in links if is_quotable_ifname(link["ifname"])}
+    """Return the redirect of each interface whose port and bridge are among `links`."""
+    names = {link.index: link.name for link in links if is_quotable_ifname(link.name)}
     ifindexes = {name: ifindex for ifindex, name in names.items()}
     return tuple(
         ForeignRedirect(interface, names[interface.port_ifindex], f"{TRANSMIT_PREFIX}{ifindexes[interface.bridge]}")

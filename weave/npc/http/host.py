@@ -1,21 +1,23 @@
 """Check that this host can run the HTTP proxy, list the host's network interfaces, and check a process's privileges."""
 
-import json
 import re
 import shutil
 import socket
-from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+
+import trio
 
 from weave.errors import EnvironmentFailure
+from weave.netlink import messages
+from weave.netlink.connection import Netlink
+from weave.netlink.replies import NetworkDevice, read_link
 from weave.nft import header_rewrites
 from weave.nft.hooks import HTTP_PROXY
 from weave.nft.runner import passes_dry_run, version
 from weave.npc.http.config import HAPROXY_FAULTS, MIN_VERSION, TRANSPARENT_VERSION
 from weave.npc.ruleset.model import ProxyRedirects
 from weave.npc.ruleset.steering import proxy_redirect_commands
-from weave.system.commands import first_line, run_program
+from weave.system.commands import run_program
 
 EXECUTABLES = {
     "haproxy": "haproxy",
@@ -92,15 +94,25 @@ def has_cap_sys_admin(pid: int) -> bool:
     return bool(int(effective, 16) & CAP_SYS_ADMIN)
 
 
-async def list_links(*selectors: str) -> Sequence[Mapping[str, Any]]:
-    """Run `ip -j link show` with the arguments `selectors`, and return the parsed links."""
-    response = await run_program(["ip", "-j", "link", "show", *selectors], b"", None, "install iproute2")
-    if response.returncode:
-        raise EnvironmentFailure(f"cannot list the ports of the bridge: {first_line(response.stderr)}")
-    try:
-        return [link for link in json.loads(response.stdout or b"[]") if link]
-    except ValueError as exc:
-        raise EnvironmentFailure("cannot parse the output of `ip -j link`; install a newer iproute2") from exc
+async def read_device(name: str) -> NetworkDevice:
+    """Return the device with this name; raise `NetlinkFailure` if there is none."""
+
+    def query() -> NetworkDevice:
+        with Netlink() as netlink:
+            return read_link(netlink.query(messages.get_link(name), f"look up the device {name}"))
+
+    return await trio.to_thread.run_sync(query)
+
+
+async def list_devices(bridge: NetworkDevice | None = None) -> list[NetworkDevice]:
+    """Return the ports of a bridge, or by default all devices."""
+    request = messages.dump_links(None if bridge is None else bridge.index)
+
+    def dump() -> list[NetworkDevice]:
+        with Netlink() as netlink:
+            return [read_link(body) for body in netlink.dump(request, "list devices")]
+
+    return await trio.to_thread.run_sync(dump)
 
 
 async def delete_proxy_bridge_port() -> None:

@@ -17,7 +17,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import trio
 
@@ -26,6 +25,7 @@ from weave.logs import fields
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.networks import most_specific_subnet
+from weave.netlink.replies import NetworkDevice
 from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, MAX_CONNECTIONS, render_configuration
@@ -36,7 +36,8 @@ from weave.npc.http.host import (
     delete_proxy_bridge_port,
     describe_haproxy_known_bugs,
     has_cap_sys_admin,
-    list_links,
+    list_devices,
+    read_device,
     require_proxy_executables,
     require_redirect_support,
 )
@@ -104,14 +105,14 @@ def map_container_ips_to_host_ips(endpoints: Sequence[NetworkEndpoint]) -> dict[
 
 
 def map_servers_to_bridge_ports(
-    plan: HttpRuleset, endpoints: Sequence[NetworkEndpoint], links: Sequence[Mapping[str, Any]]
+    plan: HttpRuleset, endpoints: Sequence[NetworkEndpoint], links: Sequence[NetworkDevice]
 ) -> dict[str, str]:
     """Map each local `IP . TCP port` with ingress HTTP rules to the name of its container's bridge port.
 
     The bridge port is looked up in `links` by its interface alias, which the router sets to `CONTAINER INTERFACE`. An
     IP whose bridge port is not in `links` is omitted.
     """
-    by_alias = {link.get("ifalias"): link["ifname"] for link in links}
+    by_alias = {link.alias: link.name for link in links}
     names = {
         address: name
         for endpoint in endpoints
@@ -122,8 +123,8 @@ def map_servers_to_bridge_ports(
     return {f"{address} . {port}": names[address] for address, port in plan.ingress_rules if address in names}
 
 
-def _links_to_ifindexes(links: Sequence[Mapping[str, Any]]) -> dict[str, int]:
-    return {link["ifname"]: link["ifindex"] for link in links}
+def _links_to_ifindexes(links: Sequence[NetworkDevice]) -> dict[str, int]:
+    return {link.name: link.index for link in links}
 
 
 def _list_local_ips(endpoints: Sequence[NetworkEndpoint]) -> list[IPAddress]:
@@ -399,13 +400,13 @@ class HttpProxy:
                 "closed; in the Helm chart, set httpRules.enabled=true"
             )
         await require_proxy_executables()
-        bridge = (await list_links("dev", self.bridge))[0]
+        bridge = await read_device(self.bridge)
         await require_redirect_support(self.bridge)
         self._proxy_mac = f"02:{os.urandom(5).hex(':')}"
-        self._bridge_mac = bridge["address"]
+        self._bridge_mac = bridge.mac
         self._write_config_and_maps()
         (self.directory / MACS).write_text(f"{self._proxy_mac} {self._bridge_mac}")
-        arguments = self.bridge, self._proxy_mac, int(bridge["mtu"]), self._bridge_mac, self.directory
+        arguments = self.bridge, self._proxy_mac, bridge.mtu, self._bridge_mac, self.directory
         if self.deployment_mode == "apart":
             self._pid = await request_proxy_start(*arguments)
             return
@@ -528,9 +529,9 @@ class HttpProxy:
         self._background_tasks_scope.cancel()
         self.on_state_changed()
 
-    async def _list_non_proxy_bridge_ports(self) -> list[Mapping[str, Any]]:
+    async def _list_non_proxy_bridge_ports(self) -> list[NetworkDevice]:
         """Return the links of all bridge ports except the proxy's."""
-        ports = {link["ifname"]: link for link in await list_links("master", self.bridge)}
+        ports = {link.name: link for link in await list_devices(await read_device(self.bridge))}
         if ports.pop(HTTP_PROXY, None) is None:
             raise EnvironmentFailure(f"the HTTP proxy is no longer attached to the bridge {self.bridge}; restarting it")
         return list(ports.values())

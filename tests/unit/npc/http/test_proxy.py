@@ -9,6 +9,7 @@ import trio.testing
 
 from weave.errors import EnvironmentFailure
 from weave.net.naming import veth_alias
+from weave.netlink.replies import NetworkDevice
 from weave.netlink.sock_diag import TcpSocket, TcpState
 from weave.npc.endpoints import HOST, NetworkEndpoint
 from weave.npc.http.config import HTTP1_MARK, HTTP2_MARK, MASQUERADED_MARK, render_configuration
@@ -103,7 +104,8 @@ def test_a_server_has_a_bridge_port_only_if_that_port_exists() -> None:
     web = NetworkEndpoint(
         "02:00:00:00:00:02", "web", (ip_address("10.32.0.1"),), is_local=True, peer_nickname="h1", interface="eth0"
     )
-    port, tunnel = {"ifname": "vethwe1", "ifalias": veth_alias("web", "eth0")}, {"ifname": "vxlan-6784"}
+    port = NetworkDevice(3, "vethwe1", "veth", True, False, 1500, "", 2, 4, 0, veth_alias("web", "eth0"), None, {}, b"")
+    tunnel = NetworkDevice(5, "vxlan-6784", "vxlan", True, False, 1500, "", 2, 0, None, "", None, {}, b"")
     assert map_servers_to_bridge_ports(PLAN, [web], [port, tunnel]) == {"10.32.0.1 . 80": "vethwe1"}
     assert map_servers_to_bridge_ports(PLAN, [web], [tunnel]) == {}
     assert map_servers_to_bridge_ports(PLAN, [], [port]) == {}
