@@ -10,6 +10,7 @@ import click
 
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, with_output_options
+from weave.cli.containers.options import with_attach_options
 from weave.config.options import argparse_actions_by_option
 from weave.errors import LocalError
 from weave.lab import programs, state, userns
@@ -149,13 +150,6 @@ def exec_(place: str, words: tuple[str, ...]) -> None:
 @click.argument("name")
 @click.argument("addresses", nargs=-1, metavar="[ADDRESS]...")
 @click.option(
-    "--label",
-    "labels",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Label for network policies, services and egress rules. Repeatable.",
-)
-@click.option(
     "-h",
     "--name",
     "--fqdn",
@@ -164,19 +158,14 @@ def exec_(place: str, words: tuple[str, ...]) -> None:
     metavar="NAME",
     help="Additional DNS name, which several containers may share. Repeatable.",
 )
-@click.option("--without-dns", is_flag=True, help="Register no DNS name.")
-@click.option("--interface", metavar="NAME", help="Name of the interface in the container (ethwe).")
-@click.option("--mac", metavar="ADDRESS", help="MAC address of the interface.")
-@click.option("--mtu", metavar="BYTES", help="MTU of the interface.")
-@click.option("--default-route", is_flag=True, help="Add a default route through the host.")
-@click.option("--no-multicast-route", is_flag=True, help="Do not add a route for multicast.")
+@with_attach_options
 def run(
     host: str,
     name: str,
     addresses: Sequence[str],
     labels: Sequence[str],
     names: Sequence[str],
-    **options: str | bool | None,
+    **options: str | int | None,
 ) -> None:
     """Create the container NAME on HOST, attach it with weave DNS as its resolver, and print its addresses.
 

@@ -11,6 +11,7 @@ from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_addresses, router_client, with_output_options
 from weave.cli.containers.dns import qualify_name
+from weave.cli.containers.options import with_attach_options
 from weave.cli.containers.plugin_file import read_cni_config_file
 from weave.cli.containers.resolve import (
     is_netns_name_invalid_for_dns,
@@ -90,19 +91,7 @@ def _remove_hosts_block(lines: Sequence[str]) -> list[str]:
     metavar="NAME",
     help="DNS name to register (the container's name). Repeatable.",
 )
-@click.option("--without-dns", is_flag=True, help="Register no DNS name.")
-@click.option("--interface", metavar="NAME", help="Name of the interface in the container (ethwe).")
-@click.option("--mac", metavar="ADDRESS", help="MAC address of the interface.")
-@click.option("--mtu", type=click.IntRange(576, 65535), metavar="BYTES", help="MTU of the interface.")
-@click.option("--default-route", is_flag=True, help="Add a default route through the host.")
-@click.option("--no-multicast-route", is_flag=True, help="Do not add a route for multicast.")
-@click.option(
-    "--label",
-    "labels",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Label for network policies, services and egress rules. Repeatable.",
-)
+@with_attach_options
 @click.option(
     "--plugin",
     "plugin",
