@@ -9,12 +9,12 @@ from weave.api.egress import parse_egress_rule
 from weave.api.services import parse_external_ips
 from weave.controllers.containers.endpoints import decode_endpoint
 from weave.controllers.networks.registry import NETWORKS
-from weave.dns.resolv_conf import parse_name_servers
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.traffic.services.gossip import decode_definition
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
 from weave.model import addresses
 from weave.model.names import PeerName
+from weave.model.resolv_conf import parse_name_servers
 from weave.nft.hooks import quote_ifname
 from weave.wire import WireError, pack
 

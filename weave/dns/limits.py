@@ -104,8 +104,6 @@ UPSTREAM_DEADLINE_S = 4.5
 """The total timeout of a forwarded query; just below the 5 s retry interval of common stub resolvers."""
 PENALTY_S = 10.0
 """A server that failed is queried last for this long."""
-MAX_UPSTREAMS = 8
-"""The maximum number of nameservers read from a resolv.conf; the C library uses three."""
 RESOLV_CONF_INTERVAL_S = TICK_S
 """The interval between two checks of resolv.conf for changes. An idle router wakes up this often anyway."""
 MAX_RESOLV_CONF_BYTES = 65536

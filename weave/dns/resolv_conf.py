@@ -1,19 +1,8 @@
-"""The upstream servers that a resolv.conf lists, and the order in which to query them. Performs no I/O."""
+"""The order in which to query the upstream servers. Performs no I/O."""
 
 from collections.abc import Collection, Sequence
 
-from weave.dns.limits import MAX_UPSTREAMS, PENALTY_S
-from weave.model.addresses import is_address, strip_zone_id
-
-
-def parse_name_servers(text: str) -> tuple[str, ...]:
-    """Return the addresses in `nameserver` lines, in order and without duplicates; keep scopes such as `%eth0`."""
-    servers: dict[str, None] = {}
-    for line in text.splitlines():
-        words = line.split()
-        if len(words) >= 2 and words[0] == "nameserver" and is_address(strip_zone_id(words[1])):
-            servers[words[1]] = None
-    return tuple(servers)[:MAX_UPSTREAMS]
+from weave.dns.limits import PENALTY_S
 
 
 class UpstreamServers:

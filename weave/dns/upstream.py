@@ -39,11 +39,12 @@ from weave.dns.relay import (
     is_reply_to,
     parse_reply,
 )
-from weave.dns.resolv_conf import UpstreamServers, parse_name_servers
+from weave.dns.resolv_conf import UpstreamServers
 from weave.dns.rtypes import AAAA, FORMERR, NOTIMP, A
 from weave.dns.upstream_cache import UpstreamCache
 from weave.logs import fields
 from weave.model.addresses import IPAddress, ip_address, strip_zone_id
+from weave.model.resolv_conf import parse_name_servers
 from weave.system.resources import is_out_of_resources, max_concurrent_operations
 from weave.system.text_files import StatSignature, read_file, stat_signature
 

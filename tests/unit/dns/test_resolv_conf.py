@@ -2,7 +2,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.dns.resolv_conf import UpstreamServers, parse_name_servers
+from weave.dns.resolv_conf import UpstreamServers
+from weave.model.resolv_conf import parse_name_servers
 
 
 @pytest.mark.parametrize(

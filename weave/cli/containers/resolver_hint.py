@@ -1,18 +1,17 @@
 """Warn after `weave attach` if the container's resolv.conf does not use weave DNS."""
 
 import os
-import re
 from pathlib import Path
 
 import click
 
 from weave.api.client import Client
 from weave.cli.containers.runtime_files import ResolvedContainer
+from weave.model.resolv_conf import parse_name_servers
 from weave.system.text_files import read_file
 
 HOST_RESOLV_CONF = "/etc/resolv.conf"
 MAX_RESOLV_CONF_BYTES = 64 << 10
-NAME_SERVER_LINE = re.compile(r"^nameserver[ \t]+([0-9A-Fa-f:.]+)", re.MULTILINE)
 DRIVER_PREFIXES = ("docker:", "podman/")
 """The router intercepts the DNS queries of a container with an attachment in such a network."""
 
@@ -23,7 +22,7 @@ def read_name_servers(target: ResolvedContainer) -> tuple[str, ...] | None:
     try:
         if os.path.exists(HOST_RESOLV_CONF) and path.samefile(HOST_RESOLV_CONF):
             return None
-        return tuple(NAME_SERVER_LINE.findall(read_file(path, MAX_RESOLV_CONF_BYTES).decode(errors="replace")))
+        return parse_name_servers(read_file(path, MAX_RESOLV_CONF_BYTES).decode(errors="replace"))
     except FileNotFoundError:
         return ()
     except OSError:

@@ -21,10 +21,10 @@ from weave.diagnosis.firewall.required_flows import (
     output_hooks,
 )
 from weave.diagnosis.status import Endpoint, RouterStatus
-from weave.dns.resolv_conf import parse_name_servers
 from weave.model.addresses import IPAddress, int_to_address, ip_address, is_address
 from weave.model.labels import COMPOSE_PROJECT
 from weave.model.protocols import DNS_PORT
+from weave.model.resolv_conf import parse_name_servers
 from weave.nft.foreign.evaluator import TracedPacket
 from weave.nft.foreign.ruleset import FirewallRuleset
 

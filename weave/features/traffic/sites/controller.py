@@ -29,7 +29,6 @@ from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.controllers.runtime_table import RuntimeDirectory
-from weave.dns.limits import MAX_UPSTREAMS
 from weave.dns.own_domains import qualify_own_name
 from weave.errors import LocalError
 from weave.features.traffic.sites.caddy_monitor import CaddyMonitor
@@ -47,6 +46,7 @@ from weave.features.traffic.sites.view import Members, SiteView, parse_members
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address
 from weave.model.names import PeerName
+from weave.model.resolv_conf import MAX_NAME_SERVERS
 from weave.net.datapath import Datapath
 from weave.system.reconciler import Reconciler
 
@@ -189,8 +189,8 @@ class SiteController:
     async def add_domain(self, name: str, subnets: Arguments, upstreams: Arguments) -> None:
         """Add a domain, or replace its subnets and its upstream servers; raise `LocalError` if one is invalid."""
         servers = tuple(dict.fromkeys(str(parse_address(text)) for text in upstreams))
-        if len(servers) > MAX_UPSTREAMS:
-            raise LocalError(f"a domain can have at most {MAX_UPSTREAMS} upstream servers")
+        if len(servers) > MAX_NAME_SERVERS:
+            raise LocalError(f"a domain can have at most {MAX_NAME_SERVERS} upstream servers")
         if servers and not subnets:
             raise LocalError("--upstream applies only to the queries of the LAN; add --lan SUBNET")
         await self.put(SettingKind.DOMAIN, name, subnets)

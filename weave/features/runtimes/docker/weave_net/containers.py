@@ -13,13 +13,13 @@ from store import Store
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import THIS_HOST, ContainerRef, Finding
-from weave.dns.resolv_conf import parse_name_servers
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.runtimes.docker.engine import NoSuchObject, translate_parse_errors
 from weave.features.runtimes.docker.weave_net.record import TakeoverRecord, read_record, write_record
 from weave.hooks import AsyncHook
 from weave.model.addresses import IPInterface
+from weave.model.resolv_conf import parse_name_servers
 from weave.net.weave_net.devices import container_veth_names
 from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler
 from weave.system.text_files import read_file
