@@ -22,12 +22,19 @@ MAX_KEYS = 8
 """The maximum number of keys that are reported for one container or pod."""
 MAX_KEY_CHARACTERS = 80
 _SET_BY_WEAVE = (HAS_VOLUME, LABELS_UNKNOWN, FORWARDER_LABEL, "weave.network/options-checksum")
-_SYNONYMS = {"weave.ingress": ALLOW_LABEL}
+_SYNONYMS = {"weave.ingress": ALLOW_LABEL, "weave.egress-ip": EGRESS_IP_LABEL}
 _KEY = re.compile(r"\w[-\w./]*")
 """Finds the key in a mistake such as `weave.allow: web:80` in a list of Compose."""
 _WEAVE_PREFIX = re.compile(r"weave[./](?!works\b)")
 _MIN_SIMILARITY = 0.85
 """For a key without the prefix: `waeve.allow` is a typo, and `web.service` is not."""
+
+
+def find_misspelt_policy_labels(labels: Labels) -> dict[str, str]:
+    """Return the keys that are near misses of a policy label that the container lacks, each with that label."""
+    keys = [key for key in sorted(labels) if key not in CONTAINER_LABELS and _is_for_weave(key)]
+    nearest = {key: _find_nearest(key, CONTAINER_LABELS, _MIN_SIMILARITY) for key in keys}
+    return {key: label for key, label in nearest.items() if label in POLICY_LABELS and label not in labels}
 
 
 def mark_unusable_labels(labels: Labels) -> dict[str, str]:

@@ -88,6 +88,20 @@ def test_each_host_gets_only_its_own_services_and_secrets(world: World) -> None:
     assert (world.directory / "home/srv/weave/shop/.weave").stat().st_mode & 0o777 == 0o700
 
 
+def test_a_restriction_that_would_not_hold_is_refused_before_any_change(world: World) -> None:
+    services = "\nname: shop\nservices: {db: {image: db, privileged: true, labels: {weave.alow: web}}}"
+    place(world, "vps: [db]", services)
+    output = up(world, "--force", status=1)
+    assert ("correct it to weave.allow" in output, "write `driver: weave`" in output) == (True, True)
+    assert (world.take_events(), read_tree(world.directory / "vps/srv")) == ([], {})
+    services = services.replace("alow", "allow")
+    place(world, "vps: [db]", services + "\nnetworks: {default: {driver: weave}}")
+    up(world)
+    world.weave("compose", "down")
+    place(world, "vps: [db]", services)
+    up(world)
+
+
 def test_a_changed_file_or_secret_recreates_only_its_service(world: World) -> None:
     def deploy() -> list[str]:
         up(world)

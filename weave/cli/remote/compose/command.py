@@ -7,9 +7,10 @@ from pathlib import Path
 
 import click
 
+from weave.api.sites import ProxyType
 from weave.api.text.check import format_finding
 from weave.cli.common import GroupWithSuggestions
-from weave.cli.remote.compose import data_guard, plan
+from weave.cli.remote.compose import data_guard, plan, restrictions
 from weave.cli.remote.compose.copies import Bundle, Bundler
 from weave.cli.remote.compose.host import COMPOSE, ProjectHost
 from weave.cli.remote.compose.project import Project, require_deployable
@@ -94,6 +95,7 @@ def up(force: bool, skipped: Sequence[str], dry_run: bool) -> None:
         states = _states_of(hosts)
         for name, state in states.items():
             plan.require_connected_services(project, name, state)
+        _refuse_lost_restrictions(project, hosts)
         if not force:
             _refuse_data_risks(project, hosts, bundles)
         known = next(iter(hosts.values())).ssh.read_json("list weave's networks", "weave network ls --json")
@@ -160,6 +162,20 @@ def _inspect_hosts(project: Project, names: Sequence[str]) -> Iterator[dict[str,
 
 def _states_of(hosts: Mapping[str, ProjectHost]) -> dict[str, plan.HostState]:
     return {name: host.state for name, host in hosts.items()}
+
+
+def _refuse_lost_restrictions(project: Project, hosts: Mapping[str, ProjectHost]) -> None:
+    states = _states_of(hosts)
+    reasons = list(restrictions.list_unenforced_labels(project, states))
+    if services := restrictions.list_sites_with_logins(project):
+        proxies = next(iter(hosts.values())).ssh.read_json("list the proxies", "weave sites --json")["Proxies"]
+        if proxies and all(proxy["Type"] != ProxyType.TRAEFIK for proxy in proxies):
+            reasons += map(restrictions.describe_login_behind_caddy, services)
+    for name, host in hosts.items():
+        if keys := restrictions.select_first_swaps(project, name, states):
+            reasons += restrictions.list_swap_risks(project, name, keys, host.state, host.read_firewall_rules())
+    if reasons:
+        raise LocalError(f"{'. '.join(dict.fromkeys(reasons))}. Nothing was changed")
 
 
 def _refuse_data_risks(project: Project, hosts: Mapping[str, ProjectHost], bundles: Mapping[str, Bundle]) -> None:

@@ -61,6 +61,11 @@ record={{}}
 [ ! -e "$directory/.weave/data.json" ] || record=$(cat "$directory/.weave/data.json")
 printf '%s\\n' "$directory" ~ "$record"
 echo $(ls "$directory/.weave/files" 2>/dev/null)
+[ ! -d "$directory/.weave/files" ] || printf deployed
+"""
+_LIST_RULES = """
+if command -v iptables-save >/dev/null; then iptables-save; fi
+if command -v nft >/dev/null; then nft --stateless --terse list ruleset; fi
 """
 _LIST_NETWORKS = "docker compose version >&2; docker network inspect $(docker network ls -q)"
 _LIST_MISSING = 'for path; do if [ -e "$path" ]; then echo present; else echo missing; fi; done'
@@ -105,7 +110,12 @@ class ProjectHost:
             record=_EMPTY_RECORD | ssh.parse_json(f"read {lines[0]}/.weave/data.json", lines[2]),
             digests=frozenset(lines[3].split()),
             networks={network["Name"]: network for network in networks},
+            was_deployed=bool(lines[4]),
         )
+
+    def read_firewall_rules(self) -> str:
+        """Return the output of `iptables-save` and `nft list ruleset`."""
+        return self.ssh.read("read the firewall rules", _LIST_RULES)
 
     def list_containers(self) -> list[Container]:
         """Return the project's containers, except those of `docker compose run`."""

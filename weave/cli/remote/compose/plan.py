@@ -67,6 +67,8 @@ class HostState:
     """The copies that the host has."""
     networks: Mapping[str, Model]
     """The output of `docker network inspect`, by name."""
+    was_deployed: bool = False
+    """`weave compose up` has uploaded the project to this host before."""
 
     @property
     def services(self) -> frozenset[str]:

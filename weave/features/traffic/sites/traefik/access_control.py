@@ -6,6 +6,8 @@ counts as a restriction: a plugin, a new type of middleware, or a middleware tha
 
 import re
 from collections.abc import Mapping
+from difflib import get_close_matches
+from typing import NamedTuple
 
 _ADMITS_EVERY_REQUEST = re.compile(
     r"""(addprefix | buffering | chain | compress | contenttype | errors | grpcweb | headers | passtlsclientcert
@@ -27,12 +29,50 @@ _ACCESS_CONTROL = re.compile(
     re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
 """Matches `KEY=VALUE` for any other label that may restrict the clients."""
+_ROUTER_MIDDLEWARES = re.compile(r"(?P<prefix>.{1,20}routers\.)(?P<router>[^.]+)\.middlewares(\[\d+\])?")
+_ROUTER_RULE = re.compile(r"(?P<prefix>traefik\.(http|tcp)\.routers\.)(?P<router>[^.]+)\.rule")
+_PREFIXES = ("traefik.http.routers.", "traefik.tcp.routers.")
+_MIN_SIMILARITY = 0.92
+"""`treafik.http.routers.` is a typo, and `traefik.lan.http.routers.` belongs to another tool."""
+
+
+class LoginTypo(NamedTuple):
+    """A `middlewares` label that misses its router."""
+
+    key: str
+    reason: str
 
 
 def may_restrict_clients(labels: Mapping[str, str]) -> bool:
     """Return whether the labels have a login, an allow list or another check that `weave.site` would bypass."""
     permissive = _list_permissive_middlewares(labels)
     return any(_is_restriction(key, value, permissive) for key, value in labels.items() if value)
+
+
+def find_login_typo(labels: Mapping[str, str]) -> LoginTypo | None:
+    """Return a `middlewares` label with a login or an allow list that a typo keeps from a router with a rule."""
+    permissive = _list_permissive_middlewares(labels)
+    references = [
+        (key, match["prefix"], match["router"], _split_references(value) - permissive)
+        for key, value in sorted(labels.items())
+        if (match := _ROUTER_MIDDLEWARES.fullmatch(key.lower()))
+    ]
+    rules = (_ROUTER_RULE.fullmatch(key.lower()) for key, value in labels.items() if value)
+    applied: dict[tuple[str, str], set[str]] = {(rule["prefix"], rule["router"]): set() for rule in rules if rule}
+    for _, prefix, router, logins in references:
+        applied.get((prefix, router), set()).update(logins)
+    for key, prefix, router, logins in references:
+        intended = "".join(get_close_matches(prefix, _PREFIXES, n=1, cutoff=_MIN_SIMILARITY))
+        if logins and intended and intended != prefix and not logins <= applied.get((intended, router), set()):
+            return LoginTypo(key, f"should begin with {intended}")
+        unprotected = sorted(name for (kind, name), used in applied.items() if kind == prefix and not logins <= used)
+        if unprotected and (prefix, router) not in applied:
+            return LoginTypo(key, f"names a router without a rule; add the rule, or name the router {unprotected[0]}")
+    return None
+
+
+def _split_references(value: str) -> set[str]:
+    return {name.strip().removesuffix("@docker") for name in value.split(",") if name.strip()}
 
 
 def _list_permissive_middlewares(labels: Mapping[str, str]) -> set[str]:
@@ -44,7 +84,7 @@ def _list_permissive_middlewares(labels: Mapping[str, str]) -> set[str]:
 
 def _is_restriction(key: str, value: str, permissive: set[str]) -> bool:
     if _REFERENCE.fullmatch(key):
-        return any(name.strip().removesuffix("@docker") not in permissive for name in value.split(",") if name.strip())
+        return not _split_references(value) <= permissive
     if match := _DEFINITION.fullmatch(key):
         return match["name"] not in permissive
     return _ACCESS_CONTROL.match(f"{key}={value}") is not None
