@@ -41,12 +41,7 @@ BY_HAND = f"/home/{SUDO_USER}/my notes"
 SECRET = "only-for-the-database"
 TOOL = "tool: {image: busybox, command: sleep 1d, init: true, profiles: [tools]}"
 """A service that the operator starts by hand on home2, and that no host lists."""
-ROLL_BACK = """
-apt-get install -qq --yes --allow-downgrades /srv/previous.deb
-weave install
-systemctl try-restart weave weave-npc
-weave check --wait 60s
-"""
+ROLL_BACK = "sh /srv/previous/install.sh; weave check --wait 60s"
 NOTES_WITH_SECRET = """
 services:
   web:
@@ -157,7 +152,7 @@ class TestUnderTraffic:
         assert list_on_all_hosts(lab, "systemctl show --property=MainPID weave") == routers
 
     def test_the_documented_rollback_and_a_second_upgrade_lose_nothing(self, lab: RemoteLab, traffic: Traffic) -> None:
-        shutil.copy(next(build_previous_release().glob("*.deb")), lab.shared / "previous.deb")
+        shutil.copytree(build_previous_release(), lab.shared / "previous")
         with losing_nothing(lab, traffic):
             for host in lab.hosts.values():
                 host.succeed(ROLL_BACK)
