@@ -117,6 +117,17 @@ refuse_old_router() {
     esac
 }
 
+# refuse_open_router ARGUMENT...: a router that has run before starts only with a password, or with --no-password.
+refuse_open_router() {
+    case " $* " in *" --no-password "* | *" --password-file"* | *" --join"*) return ;; esac
+    if [ ! -e /etc/weave/weave.env ] || [ ! -e /etc/weave/started ] || [ -s /etc/weave/password ] ||
+        grep -Eq '^ *WEAVE_(PASSWORD=|OPTIONS=.*--(no-)?password)' /etc/weave/weave.env ||
+        [ "$($prefix/bin/weave report -f Router.Encryption </dev/null 2>/dev/null)" = true ]; then return; fi
+    fail "this router has no password, and would not start after the upgrade; nothing was changed. On each host, write the" \
+        "same password to /etc/weave/password (mode 600), and run \`weave config set --password-file /etc/weave/password\`;" \
+        "or keep the mesh open with \`weave config set --no-password\`"
+}
+
 restart_outdated_services() {
     if ! $was_configured; then return; fi
     if ! $is_replaced && reason=$($prefix/bin/python3 -P -m weave.install.running_router 2>/dev/null); then return; fi
@@ -189,6 +200,7 @@ main() {
     fetch SHA256SUMS
     previous=$(installed_version $prefix)
     refuse_old_router
+    refuse_open_router "$@"
     is_replaced=false was_configured=false
     if [ -e /etc/weave/weave.env ]; then was_configured=true; fi
     "install_$method"

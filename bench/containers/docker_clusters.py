@@ -265,6 +265,7 @@ class WeaveCluster(Cluster):
             f"--socket={self._path(number, 'run/weave.sock')}",
             f"--ipalloc-range={IP_RANGE}",
             f"--docker={host.docker.socket}",
+            *([] if self.is_encrypted else ["--no-password"]),
         )
         peers = [other.address for other in self.hosts.values() if other is not host]
         return kernel.inside(host.netns, self._python, "-P", *self._launcher, *options, *peers)

@@ -142,6 +142,7 @@ def _router_options(state: Path) -> list[str]:
         str(state),
         "--socket",
         str(state / "weave.sock"),
+        "--no-password",
         "--nickname",
         "bench",
         "--ipalloc-init=consensus=1",

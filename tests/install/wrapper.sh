@@ -68,6 +68,9 @@ run_container web
 
 step "a failed launch restores the previous router"
 router=$(inspect weave .Id)
+on mv /etc/weave/password /etc/weave/moved
+refused "the running router was not replaced" weave launch
+on mv /etc/weave/moved /etc/weave/password
 refused "the previous router is running" weave launch --mtu=1
 IMAGE=box refused "the previous router is running" weave launch
 [ "$(inspect weave .Id) $(identity) $(containers --all)" = "$router $name weave weave-sleeve web" ]

@@ -82,12 +82,8 @@ def argparse_actions_by_option() -> Mapping[str, argparse.Action]:
 def _add_mesh_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--password", metavar="SECRET", help="password of the mesh (prefer --password-file or WEAVE_PASSWORD)")
-    add(
-        "--password-file",
-        metavar="FILE",
-        help="file whose first line is the password (default after `weave install`: /etc/weave/password)",
-    )
-    add("--no-password", action="store_true", help="run an open, unencrypted mesh, also after `weave install`")
+    add("--password-file", metavar="FILE", help="file whose first line is the password (default: /etc/weave/password)")
+    add("--no-password", action="store_true", help="run an open, unencrypted mesh that any machine can join")
     add(
         "--accept-password-file",
         metavar="FILE",

@@ -371,7 +371,7 @@ def _read_primary_password(args: argparse.Namespace, environ: Mapping[str, str])
 def _check_password(secret: str, source: str) -> str:
     """Return the password; raise `LocalError` if it is empty, which would silently disable mesh authentication."""
     if not secret.strip():
-        raise LocalError(f"the password in {source} is empty; to run an open mesh, omit {source}")
+        raise LocalError(f"the password in {source} is empty; to run an open mesh, use --no-password instead")
     return secret
 
 

@@ -138,8 +138,8 @@ def _split_arguments(line: str, index: int, name: str) -> list[str]:
 def apply_join_settings(text: str, network: JoinSettings) -> str:
     """Return the options file's text, with the password and network-wide options of the network being joined."""
     kept = list(without_options(read_variable(text, OPTIONS), {*SHARED_OPTIONS, "--password", *_PASSWORD_CHOICE}))
-    password = [PASSWORD_OPTION] if network.password else []
-    arguments = [*password, *kept, *(f"{name}={value}" for name, value in network.shared_options.items())]
+    password = PASSWORD_OPTION if network.password else NO_PASSWORD_OPTION
+    arguments = [password, *kept, *(f"{name}={value}" for name, value in network.shared_options.items())]
     return text if arguments == read_variable(text, OPTIONS) else set_variable(text, OPTIONS, arguments)
 
 

@@ -22,6 +22,7 @@ from weave.install.layout import (
     GENERATED_MARKER,
     LOCAL,
     PASSWORD,
+    PASSWORD_BYTES,
     POLICY,
     PREVIOUS_PASSWORD,
     RUNTIME,
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
     from weave.mesh.invitations import JoinSettings
 
 SOURCE = Path(__file__).parent / "systemd"
-PASSWORD_BYTES = 24
 MAX_OPTIONS_BYTES = 1 << 20
 SYSTEM_DIRECTORIES = (LOCAL / "bin", LOCAL / "lib", LOCAL / "share", LOCAL / "share" / "man", UNIT_DIRECTORY)
 """Directories of the distribution, which `uninstall_files` keeps. It removes empty directories below them."""
@@ -95,15 +95,15 @@ def install(
 
 
 def _may_generate_password(root: Path, options: str) -> bool:
-    """Return False for a host that rejoins a network, or that is a member of a network without a password.
+    """Return False for a host that has run or rejoins, or that has joined a network without a password.
 
-    The router uses the password file even if no option names it, so a new password would disconnect such a member.
+    The router uses the password file even if no option names it, so a new password would disconnect such a host.
     """
     arguments = environment.read_variable(options, environment.OPTIONS)
-    if environment.REJOIN_OPTION in arguments:
+    if environment.REJOIN_OPTION in arguments or _path_under_root(root, STARTED).exists():
         return False
-    is_member = bool(environment.read_variable(options, environment.PEERS)) or _path_under_root(root, STARTED).exists()
-    return not is_member or any(argument.startswith(("--password", "--no-password")) for argument in arguments)
+    has_peers = bool(environment.read_variable(options, environment.PEERS))
+    return not has_peers or any(argument.startswith("--password") for argument in arguments)
 
 
 def _password_to_be_overwritten(root: Path, network: JoinSettings | None) -> str:
@@ -292,11 +292,7 @@ def _updated_options_text(
     if peers:
         text = environment.add_peers(text, peers)
     text = environment.replace_options(text, options)
-    if network is None:
-        return text
-    text = environment.apply_join_settings(text, network)
-    has_unused_password = not network.password and _path_under_root(root, PASSWORD).exists()
-    return environment.add_option(text, environment.NO_PASSWORD_OPTION) if has_unused_password else text
+    return text if network is None else environment.apply_join_settings(text, network)
 
 
 def _list_files_to_install(package: PackageLayout) -> list[FileToInstall]:

@@ -18,6 +18,7 @@ from weave.system.router_command import SERVICE_OPTIONS
 CONFIGURATION = Path("/etc/weave")
 ENVIRONMENT = Path(SERVICE_OPTIONS)
 PASSWORD = CONFIGURATION / "password"
+PASSWORD_BYTES = 24
 PREVIOUS_PASSWORD = CONFIGURATION / "password.previous"
 """The password that a cluster had before it joined another cluster."""
 STARTED = CONFIGURATION / "started"

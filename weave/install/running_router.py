@@ -15,7 +15,7 @@ from weave.api.client import Client, Refused
 from weave.config.settings import parse_settings, strip_password_argument
 from weave.errors import WeaveError
 from weave.install import environment, files
-from weave.install.installed_host import default_password_arguments
+from weave.install.founding import default_password_arguments
 from weave.system.procfs import read_process_file
 
 

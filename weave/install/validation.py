@@ -9,6 +9,7 @@ from weave.config.options import DEFAULT_RANGE
 from weave.config.range_overlaps import check_no_host_ip_in_range, check_no_route_overlap
 from weave.config.settings import PLACEHOLDER_PEER, Settings, parse_settings
 from weave.install import environment, files
+from weave.install.founding import PLACEHOLDER_PASSWORD
 from weave.model.addresses import parse_host_ip
 from weave.net.host import inspection
 from weave.net.model import DatapathConfig
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
 
 _FILE_OPTIONS = ("--password-file", "--accept-password-file", "--ui-token-file", "--bgp")
 """The options that name files. The files of a machine image are not at these paths."""
-_PLACEHOLDER_PASSWORD = {"WEAVE_PASSWORD": "placeholder"}
-"""Replaces the password file that the command has not written yet."""
 
 
 def parse_settings_after_install(
@@ -36,7 +35,7 @@ def _parse_service_arguments(root: Path, arguments: Sequence[str]) -> Settings:
     unwritten = (environment.PASSWORD_OPTION, environment.PREVIOUS_PASSWORD_OPTION)
     is_open = environment.NO_PASSWORD_OPTION in arguments and environment.PASSWORD_OPTION not in arguments
     return parse_settings(
-        [argument for argument in arguments if argument not in unwritten], {} if is_open else _PLACEHOLDER_PASSWORD
+        [argument for argument in arguments if argument not in unwritten], {} if is_open else PLACEHOLDER_PASSWORD
     )
 
 

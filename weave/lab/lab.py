@@ -25,6 +25,8 @@ from typing import IO, Any
 from weave.api.client import Client
 from weave.config.settings import strip_password_argument
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.install.environment import NO_PASSWORD_OPTION
+from weave.install.founding import needs_default_password
 from weave.lab import kernel
 from weave.lab.names import (
     MAX_HOSTS,
@@ -362,6 +364,8 @@ class Lab:
         if initial_peers and not any(option.startswith("--ipalloc-init") for option in host.options):
             arguments.append(f"--ipalloc-init=consensus={initial_peers}")
         environment = {**os.environ, **({} if secret is None else {"WEAVE_PASSWORD": secret})}
+        if needs_default_password(arguments, environment):  # only the lab can reach its underlay
+            arguments.insert(0, NO_PASSWORD_OPTION)
         with self.log_file(name).open("ab") as output:
             pid = self._spawn_router(namespace(self.name, name), arguments, environment, output)
         started = start_time(pid)

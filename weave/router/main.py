@@ -22,6 +22,7 @@ from weave.config.advice import config_command_hint
 from weave.config.settings import Settings, parse_settings, strip_password_argument
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
+from weave.install.founding import with_default_password
 from weave.install.requirements import check_platform, check_sqlite_version
 from weave.system import heap, output, process
 from weave.system.resources import raise_descriptor_limit
@@ -57,6 +58,7 @@ def _start(argv: Sequence[str]) -> None:
         os.environ["WEAVE_PASSWORD"] = secret
         _exec_router(arguments, os.environ)
     with output.exit_on_write_error("weave router"):  # --help
+        arguments = with_default_password(arguments, os.environ)
         settings = parse_settings(arguments, os.environ)
     environment = dict(os.environ)
     os.environ.pop("WEAVE_PASSWORD", None)

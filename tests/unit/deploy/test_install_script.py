@@ -266,3 +266,29 @@ def test_a_running_router_older_than_3_1_is_not_upgraded(host, installed, variab
     process = host("4.0.0", **variables)
     assert (process.returncode, "Upgrade all hosts to 3.1.0 first" in process.stderr) == (is_refused, is_refused)
     assert ("installing" in process.stdout) != is_refused
+
+
+@pytest.mark.parametrize(
+    ("options", "password", "is_refused"),
+    [
+        ("WEAVE_OPTIONS=--mtu=1400", "", True),
+        ("#WEAVE_OPTIONS=--no-password", "", True),
+        ("WEAVE_OPTIONS=--no-password", "", False),
+        ("WEAVE_OPTIONS=--password-file=/secret", "", False),
+        ("WEAVE_OPTIONS=", "secret", False),
+    ],
+)
+def test_an_open_router_is_upgraded_only_with_no_password(host, tmp_path, options, password, is_refused):
+    host("3.1.0")
+    for name, text in (("weave.env", options), ("password", password), ("started", "")):
+        (tmp_path / "etc/weave" / name).write_text(text)
+    preinst = (PROJECT / "deploy/debian/preinst").read_text().replace("/etc/weave", f"{tmp_path}/etc/weave")
+    stand_ins = "weave() { echo false; }\n"
+    command = ["sh", "-c", stand_ins + preinst.replace("dpkg-divert", "true"), "preinst", "upgrade"]
+    for process in (
+        host("4.0.0", RUNNING="3.1.0"),
+        subprocess.run(command, capture_output=True, text=True, check=False),
+    ):
+        has_remedies = "set --password-file" in process.stderr and "set --no-password" in process.stderr
+        assert (process.returncode, has_remedies) == (is_refused, is_refused)
+        assert not (is_refused and process.stdout)

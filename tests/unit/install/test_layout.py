@@ -150,7 +150,7 @@ def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(packa
 
 def test_a_host_that_joins_an_open_network_uses_no_password(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, ["h1"], JoinSettings("", (), {})))
-    assert files.router_arguments(root) == ["h1"]
+    assert files.router_arguments(root) == ["--no-password", "h1"]
     assert not files.is_password_file_missing(root)
 
 

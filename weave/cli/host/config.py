@@ -14,6 +14,7 @@ from weave.defaults import SHARED_OPTIONS
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import clusters, environment, files, validation
 from weave.install.layout import ENVIRONMENT
+from weave.install.service_check import check_service_start
 from weave.system.router_command import SERVICE, start_command
 
 HOST_ROOT = Path("/")
@@ -92,6 +93,7 @@ def restart() -> None:
         raise LocalError("this router is not a systemd service; run `weave stop`, then `weave launch` with its options")
     if files.systemd_service_state() != "active" and _is_router_running():
         raise LocalError(f"the running router was not started by the service; run `weave stop`, then `{SERVICE}`")
+    check_service_start()
     _restart_service()
 
 
@@ -190,6 +192,8 @@ def _validate_options(root: Path, text: str) -> None:
     if root == HOST_ROOT:
         with suppress(Unreachable):
             clusters.require_ranges(settings.ipalloc_range, Client().report())
+    if files.has_systemd(root) and files.systemd_service_state() == "active":
+        check_service_start(text)
 
 
 def _restart_or_roll_back(previous_text: str) -> None:

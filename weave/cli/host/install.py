@@ -19,6 +19,7 @@ from weave.install.environment import split_router_arguments
 from weave.install.joining import JoinSettings
 from weave.install.layout import PackageLayout, post_install_instructions, start_command
 from weave.install.membership import find_membership
+from weave.install.service_check import check_service_start
 
 MAX_LINES = 100
 MAX_LINE = 4096
@@ -144,6 +145,8 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
             f"`weave invite` there and `weave join {peers[0]}` here, or copy "
             f"/etc/weave/password from {peers[0]}"
         )
+    if root == Path("/"):
+        check_service_start()
     if peers and root == Path("/"):
         _connect_router_to_peers(peers)
     program = _weave_executable(package, root)

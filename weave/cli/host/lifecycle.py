@@ -6,7 +6,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -24,9 +24,9 @@ from weave.config.settings import Settings, parse_settings, strip_password_argum
 from weave.controllers.networks.dns_process_client import end_orphaned_dns_process
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import LocalError, WeaveError
-from weave.install.installed_host import default_password_arguments, is_service_state_dir
+from weave.install.founding import preview_settings, with_default_password
 from weave.install.layout import RUNTIME, STATE
-from weave.system.router_command import LAUNCH, SERVICE, SERVICE_OPTIONS, start_command
+from weave.system.router_command import LAUNCH, SERVICE, start_command
 
 READY_DEADLINE_S = 60.0
 """The timeout for the router to become ready. Startup normally takes two seconds, but longer during boot."""
@@ -100,20 +100,8 @@ def router(words: Sequence[str]) -> None:
     """Run the router of this host in the foreground."""
     kept, secret = strip_password_argument(words)
     environment = _router_environment(secret)
-    command = _router_command(_with_installed_password(kept, environment))
+    command = _router_command(kept)
     os.execve(command[0], command, environment)  # noqa: S606 - weave's router
-
-
-def _with_installed_password(arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """Return the router's arguments with the password of `weave install`, unless they decide about the password."""
-    default = default_password_arguments(arguments, environment)
-    if default:
-        click.echo(
-            f"weave: no option names a password, so the router uses {default[0]}; "
-            f"`weave config get` shows mistakes in {SERVICE_OPTIONS}",
-            err=True,
-        )
-    return [*default, *arguments]
 
 
 @click.command(
@@ -141,13 +129,11 @@ def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
         launch_options += [] if log_file is None else ["--log-file", str(log_file)]
         command = [sys.executable, "-P", "-m", "weave", "launch", *launch_options, *kept]
         os.execve(command[0], command, environment)  # noqa: S606 - this same command
-    settings = parse_settings(kept, environment)
-    if is_service_state_dir(settings.state_dir):
-        kept = _with_installed_password(kept, environment)
-        settings = parse_settings(kept, environment)
+    settings = preview_settings(kept, environment)
     api = Client(settings.socket)
     if _fetch_router_http_status(api) is not None:
         raise LocalError("weave is already running; you can stop it with `weave stop`.")
+    kept = with_default_password(kept, environment)
     log = log_file or settings.state_dir / "router.log"
     process, start = _spawn_router(_router_command(kept), environment, log)
     _wait_until_ready(process, api, log, start)
@@ -180,14 +166,14 @@ def _symlink_log_file(log: Path, api: Client) -> None:
 
 def _missing_password_advice(settings: Settings) -> str:
     if start_command(str(settings.socket)) == LAUNCH:
-        return "--password-file FILE sets one"
+        return "to set one, replace --no-password with --password-file FILE"
     return f"to use the options of the installed service, run `weave stop`, then `{SERVICE}`"
 
 
 def _format_post_launch_advice(settings: Settings) -> str:
     """Return the hints that the first `weave launch` prints on a terminal: how to add hosts and containers."""
-    given = " with the same password" if settings.passwords else ""
-    join = "" if settings.peers else f"On another host: `weave launch THIS-HOST`{given}.\n"
+    given = "with the same password" if settings.passwords else "with --no-password"
+    join = "" if settings.peers else f"On another host: `weave launch THIS-HOST` {given}.\n"
     return f"{join}Attach a container: `weave attach CONTAINER`. Show the status: `weave status`."
 
 

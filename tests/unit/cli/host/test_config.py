@@ -127,6 +127,7 @@ def test_options_are_rolled_back_if_the_router_does_not_start(
     monkeypatch.setattr(files, "has_systemd", lambda _root: True)
     monkeypatch.setattr(files, "systemd_service_state", lambda: "active")
     monkeypatch.setattr(files, "restart_service", restart)
+    monkeypatch.setattr(config, "check_service_start", lambda _text: None)
     assert "the previous options were restored" in configure("set mtu 1400").stderr
     assert started_with[1:] == [before]
 
@@ -212,7 +213,19 @@ def test_restart_restarts_only_a_router_that_the_service_started(
 ) -> None:
     monkeypatch.setattr(config, "start_command", lambda _socket: SERVICE)
     monkeypatch.setattr(files, "systemd_service_state", lambda: state)
+    monkeypatch.setattr(config, "check_service_start", lambda: None)
     assert (message in run("restart").output, systemctl_calls) == (True, calls)
+
+
+@pytest.mark.usefixtures("router")
+def test_restart_keeps_a_router_that_would_not_start_again(
+    options_file: Path, tmp_path: Path, systemctl_calls: list[str], run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options_file.write_text(f"WEAVE_OPTIONS=--state-dir={tmp_path}\nWEAVE_PEERS=h2\n")
+    monkeypatch.setattr("weave.install.service_check.ENVIRONMENT", options_file)
+    monkeypatch.setattr(config, "start_command", lambda _socket: SERVICE)
+    monkeypatch.setattr(files, "systemd_service_state", lambda: "active")
+    assert ("add --no-password" in run("restart").stderr, systemctl_calls) == (True, [])
 
 
 @pytest.mark.parametrize("off", ["unset password-file", "set no-password"])

@@ -100,14 +100,14 @@ def test_launch_reports_invalid_options_with_or_without_a_password(
 def test_launch_prints_pid_and_log_as_json(program: Path, tmp_path: Path, run: Run) -> None:
     program.write_text(SERVES)
     log = tmp_path / "elsewhere" / "log"
-    result = run("launch", "--json", "--log-file", str(log))
+    result = run("launch", "--no-password", "--json", "--log-file", str(log))
     try:
         printed = json.loads(result.stdout)
         assert (printed["name"], printed["log"]) == (ME, str(log))
         assert result.stderr == (
             "weave: this network has no password: any machine that can connect to a host can "
             "join; "
-            "--password-file FILE sets one\n"
+            "to set one, replace --no-password with --password-file FILE\n"
         )
         assert os.getpgid(printed["pid"]) == printed["pid"] != os.getpgid(0)
     finally:
@@ -144,6 +144,19 @@ def test_launch_refuses_wrong_options_before_it_starts_anything(
     program.write_text("open('started', 'w')")
     assert run("launch", *words).exit_code == status
     assert not (program.parent / "state").exists()
+
+
+def test_launch_starts_no_router_that_must_join_without_a_password(program: Path, run: Run) -> None:
+    result = run("launch", "192.0.2.1")
+    assert (result.exit_code, "needs the password of its network" in result.stderr) == (1, True)
+    assert not (program.parent / "state").exists()
+
+
+@pytest.mark.slow
+def test_the_version_option_generates_no_password(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "weave", "router", f"--state-dir={tmp_path}", "--version"]
+    assert subprocess.run(command, capture_output=True, check=False).returncode == 0
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_launch_reports_an_unwritable_log_path(program: Path, tmp_path: Path, run: Run) -> None:

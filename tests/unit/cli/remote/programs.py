@@ -43,7 +43,7 @@ def build_report(states, own):
         for name, state in members.items()
         for row in state["containers"]
     ]
-    router = {"Name": HOST, "Peers": peers}
+    router = {"Name": HOST, "Encryption": True, "Peers": peers}
     ipam = {"Range": "10.32.0.0/12", "Owners": []}
     rest = {"IPAM6": None, "DNS": None, "Links": [], "Endpoints": endpoints}
     return {"Version": own["version"], "Router": router, "IPAM": ipam, **rest}

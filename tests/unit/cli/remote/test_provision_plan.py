@@ -8,7 +8,7 @@ from tests.unit.api.fake import report
 from weave.cli.remote.provision.plan import Action, HostFacts, Release, parse_release, plan_steps
 from weave.errors import LocalError
 
-NEW = HostFacts("new", "x86_64", True, "", True, False, False, None)
+NEW = HostFacts("new", "x86_64", True, "", True, False, True, False, None)
 
 
 def release(version: str = "4.0.0") -> Release:
@@ -84,3 +84,11 @@ def test_a_release_has_exactly_one_version() -> None:
     for text, versions in (("", "none"), ("".join(lines), "3.1.0, 4.0.0")):
         with pytest.raises(LocalError, match=f"but has {versions}"):
             parse_release(text, "dist")
+
+
+def test_an_open_router_is_upgraded_only_with_no_password() -> None:
+    host = member("3.1.0")
+    host.report["Router"]["Encryption"] = False
+    assert plan_steps([host], release(), None)[0].action is Action.UPGRADE
+    with pytest.raises(LocalError, match=r"nothing was changed.*set --password-file.*set --no-password"):
+        plan_steps([replace(host, has_password_choice=False)], release(), None)

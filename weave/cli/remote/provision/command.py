@@ -41,6 +41,9 @@ done
 if [ -d /run/systemd/system ]; then echo systemd=; fi
 if systemctl is-active --quiet weave; then echo active=; fi
 if [ -e /etc/weave/weave.env ]; then echo configured=; fi
+if [ -s /etc/weave/password ] || grep -Eqs '^ *WEAVE_(PASSWORD=|OPTIONS=.*--(no-)?password)' /etc/weave/weave.env; then
+    echo password_choice=
+fi
 """
 _INSTALL = """
 directory=$(mktemp -d /var/tmp/weave-release.XXXXXX); trap 'rm -r "$directory"' EXIT
@@ -153,6 +156,7 @@ def _read_facts(host: Host) -> HostFacts:
         installed_version=facts.get("version", "").partition("=")[2].strip(' "'),
         has_systemd="systemd" in facts,
         is_configured="configured" in facts,
+        has_password_choice="password_choice" in facts,
         has_foreign_router="foreign" in facts or (report is not None and "active" not in facts),
         report=report,
     )

@@ -42,6 +42,8 @@ class HostFacts:
     has_systemd: bool
     is_configured: bool
     """Whether `weave install` has run."""
+    has_password_choice: bool
+    """The host has a password, or the option `--no-password`."""
     has_foreign_router: bool
     """Whether the host has a router that install.sh does not manage."""
     report: Report | None
@@ -92,6 +94,7 @@ def plan_steps(hosts: Sequence[HostFacts], release: Release, ipalloc_range: str 
             "none of these hosts has weave; also list a host of your network, or found a new network with "
             "--ipalloc-range 10.32.0.0/12"
         )
+    _require_password_choice(members)
     steps: list[Step] = []
     for host in (*members, *(host for host in hosts if not host.is_configured)):
         if not host.is_configured:
@@ -119,6 +122,21 @@ def _require_installable(host: HostFacts, release: Release) -> None:
         )
     if host.report is not None:
         _require_supported_routers(host.name, host.report)
+
+
+def _require_password_choice(members: Sequence[HostFacts]) -> None:
+    """Refuse to stop an open router whose successor would not start without `--no-password`."""
+    names = [
+        host.name
+        for host in members
+        if not host.has_password_choice and host.report is not None and not host.report["Router"]["Encryption"]
+    ]
+    if names:
+        raise LocalError(
+            f"the routers of {', '.join(names)} have no password, and would not start after the upgrade; nothing was "
+            "changed. On each host, write the same password to /etc/weave/password (mode 600), and run `weave config "
+            "set --password-file /etc/weave/password`; or keep the mesh open with `weave config set --no-password`"
+        )
 
 
 def _require_supported_routers(host: str, report: Report) -> None:
