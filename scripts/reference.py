@@ -229,7 +229,7 @@ def render_api() -> Iterator[str]:
 
 
 def _operation_row(operation: Operation) -> tuple[str, ...]:
-    summary = operation.summary + (" (*public*)" if operation.is_on_metrics_port else "")
+    summary = operation.summary + (" (*metrics port*)" if operation.is_on_metrics_port else "")
     arguments = ", ".join(f"`{spec.name}`" for spec in operation.all_argument_specs)
     response = _quote_options(operation.response_description)
     return operation.method, f"`{operation.path}`", _quote_options(summary), response, arguments

@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
+from urllib.parse import quote
 
 from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
 from weave.defaults import DEFAULT_SOCKET
@@ -64,6 +65,11 @@ class Client:
     def __init__(self, socket_path: str | os.PathLike[str] | None = None) -> None:
         """Set the path of the router's API socket; None selects the default path."""
         self.socket_path = os.fspath(socket_path or default_socket())
+
+    def web_ui_url(self, address: str) -> str:
+        """Return the URL of the web UI at `HOST:PORT`. The token is in the fragment, which a browser never sends."""
+        token = self.request_or_raise("GET", "ui", "token", accept="text/plain").text.strip()
+        return f"http://{address}/#token={quote(token, safe='')}"
 
     def report(self) -> Report:
         """Fetch the router's full state (`GET /report`)."""

@@ -293,7 +293,7 @@ def _add_daemon_options(group: argparse._ArgumentGroup) -> None:
     add(
         "--ui-token-file",
         metavar="FILE",
-        help="serve the web page on a non-loopback --metrics-addr to clients that present the token in this file",
+        help="file with the token of the web UI and the reports on --metrics-addr (default: a generated token)",
     )
     add("--log-level", metavar="LEVEL", help=f"{', '.join(LOG_LEVELS)} (WEAVE_LOG_LEVEL; info)")
     add("--wipe", action="store_true", help=argparse.SUPPRESS)

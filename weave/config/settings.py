@@ -142,8 +142,8 @@ class Settings:
     metrics_addr: tuple[str, int] | None
     prometheus_addr: tuple[str, int] | None
     """The address that serves only metrics."""
-    ui_token: str
-    """The token for remote access to the web page; empty disables remote access."""
+    ui_token: str = field(repr=False)
+    """The token of `--ui-token-file`; if empty, the router derives a token from its private key."""
     bgp_peers: tuple[BgpPeerConfig, ...]
     bgp_asn: int
     bgp_hold_time_s: int

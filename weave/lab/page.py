@@ -7,6 +7,7 @@ from functools import partial
 
 import trio
 
+from weave.api.client import Client
 from weave.errors import LocalError
 from weave.lab import kernel
 from weave.lab.lab import Lab
@@ -24,14 +25,14 @@ def proxy_web_ui(lab: Lab, host: str, notify: Callable[[str], None]) -> None:
     if not address:
         raise LocalError(f"{host} has its web UI disabled (--metrics-addr off)")
     try:
-        trio.run(_serve, namespace(lab.name, host), split_address(address), notify)
+        trio.run(_serve, namespace(lab.name, host), split_address(address), lab.client(host), notify)
     except* KeyboardInterrupt:
         notify("stopped")
 
 
-async def _serve(netns: str, upstream: tuple[str, int], notify: Callable[[str], None]) -> None:
+async def _serve(netns: str, upstream: tuple[str, int], api: Client, notify: Callable[[str], None]) -> None:
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    notify(f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}/")
+    notify(api.web_ui_url(f"127.0.0.1:{listeners[0].socket.getsockname()[1]}"))
     await trio.serve_listeners(partial(_forward, netns, upstream), listeners)
 
 

@@ -7,8 +7,8 @@ source.py                the queries to the router
 access.py                access control
 """
 
-from weave.page.access import AccessControl
+from weave.page.access import TokenGuard, derive_token
 from weave.page.routes import page_routes
 from weave.page.source import PageSource
 
-__all__ = ["AccessControl", "PageSource", "page_routes"]
+__all__ = ["PageSource", "TokenGuard", "derive_token", "page_routes"]

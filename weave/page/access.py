@@ -1,34 +1,56 @@
-"""Access control for the web UI's data: allow local clients, and clients with the bearer token."""
+"""Access control of the metrics port: without the bearer token, a client gets no data about hosts or containers.
 
+Every user of the host, and every container in the host's network namespace, can connect to a loopback port. So the
+token is required on every address. The control socket needs no token, because only root can open it.
+"""
+
+import hashlib
 import hmac
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
-from starlette.requests import Request
+from starlette.datastructures import Headers
+from starlette.responses import PlainTextResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
 
-from weave.api.server.rebinding import WRONG_NAME, is_safe_host_header
+from weave.api.server.replies import error_response
 
-NOT_HERE = (
-    "the page is served on loopback addresses only; see `weave ui`, or start the router with --ui-token-file "
-    "to serve it here too"
+TOKEN_BYTES = 24
+_OPEN_PATHS = (b"/", b"/metrics")
+"""The web UI's document contains no data."""
+_PROBE_PATH = b"/status"
+_NEEDS_TOKEN = (
+    "this needs the token in the URL that `weave ui` prints, as `Authorization: Bearer TOKEN`; "  # noqa: S105 - a message
+    "or run `weave report` as root"
 )
-WRONG_TOKEN = "this needs the token of --ui-token-file, as `Authorization: Bearer TOKEN`"  # noqa: S105 - no secret
+
+
+def derive_token(private_key: bytes) -> str:
+    """Derive the default token from the router's private key, so that an open page outlasts a restart."""
+    return hashlib.blake2b(b"weave web UI token", key=private_key, digest_size=TOKEN_BYTES).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
-class AccessControl:
-    """The access control settings of one listening socket: whether it is local-only, and the bearer token."""
+class TokenGuard:
+    """ASGI middleware that requires the bearer token, except for the open paths and the probes' status code."""
 
-    is_local_only: bool
-    """Only local processes can connect."""
-    token: str = ""
-    """The token of `--ui-token-file`, or empty."""
+    app: ASGIApp
+    token: str = field(repr=False)
+    is_ready: Callable[[], bool]
 
-    def find_denial_reason(self, request: Request) -> tuple[int, str] | None:
-        """Return the HTTP status and the reason for denying a request; None if access is allowed."""
-        scheme, _, given = request.headers.get("authorization", "").partition(" ")
-        if self.token and scheme.lower() == "bearer" and hmac.compare_digest(given.encode(), self.token.encode()):
-            return None
-        if not self.is_local_only:
-            return (401, WRONG_TOKEN) if self.token else (403, NOT_HERE)
-        # A web site can resolve its own name to this host, but it cannot change the name that the browser sends.
-        return None if is_safe_host_header(request.headers.get("host", "")) else (403, WRONG_NAME)
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Forward an authorized request; answer any other request without data."""
+        is_allowed = scope["type"] != "http" or scope["raw_path"] in _OPEN_PATHS or self._has_token(scope)
+        handler = self.app if is_allowed else self._anonymous_response(scope)
+        await handler(scope, receive, send)
+
+    def _has_token(self, scope: Scope) -> bool:
+        scheme, _, token = Headers(scope=scope).get("authorization", "").partition(" ")
+        return bool(token) and scheme.lower() == "bearer" and hmac.compare_digest(token.encode(), self.token.encode())
+
+    def _anonymous_response(self, scope: Scope) -> Response:
+        if scope["raw_path"] == _PROBE_PATH and scope["method"] in ("GET", "HEAD"):
+            return PlainTextResponse("ready\n") if self.is_ready() else PlainTextResponse("not ready\n", 503)
+        response = error_response(401, "refused", _NEEDS_TOKEN)
+        response.headers["WWW-Authenticate"] = "Bearer"
+        return response

@@ -1,9 +1,8 @@
 """Answer the requests of the web UI's details panel: check connectivity, and list a container's policies.
 
-A check sends probes, and every user of the host can reach the web UI on loopback. So requests are restricted:
+A check sends probes, so the token of `weave.page.access` is not the only restriction:
 
-* A request needs the same access as the event stream.
-* It needs a custom header. A cross-site request cannot set one, because the router grants no CORS preflight.
+* A request needs a custom header. A cross-site request cannot set one, because the router grants no CORS preflight.
 * The source must be a container, and the destination a container or a service.
 * Requests are rate-limited. Unlike `weave check`, they do not reconcile the datapath.
 """
@@ -22,7 +21,6 @@ from weave.api.text.hosts import EXPOSE
 from weave.api.workloads import endpoint_ips
 from weave.errors import LocalError, WeaveError
 from weave.logs import RateLimit
-from weave.page.access import AccessControl
 from weave.page.source import PageSource
 
 HEADER = "X-Weave-UI"
@@ -34,7 +32,7 @@ MAX_ARGUMENT_CHARACTERS = 64
 """The longest valid argument is an IPv6 address."""
 
 
-def details_panel_routes(router: PageSource, access: AccessControl) -> Sequence[Route]:
+def details_panel_routes(router: PageSource) -> Sequence[Route]:
     """Return the HTTP routes of the details panel."""
 
     async def check(query: Mapping[str, str]) -> object:
@@ -50,14 +48,8 @@ def details_panel_routes(router: PageSource, access: AccessControl) -> Sequence[
         return {"Policies": await router.policies_selecting_ip(address)}
 
     return [
-        Route(
-            "/ui/check",
-            _DetailsPanelRoute("check the path", check, access, CHECKS_PER_MINUTE).respond,
-            methods=["POST"],
-        ),
-        Route(
-            "/ui/policies", _DetailsPanelRoute("list the policies", policies, access, POLICY_QUERIES_PER_MINUTE).respond
-        ),
+        Route("/ui/check", _DetailsPanelRoute("check the path", check, CHECKS_PER_MINUTE).respond, methods=["POST"]),
+        Route("/ui/policies", _DetailsPanelRoute("list the policies", policies, POLICY_QUERIES_PER_MINUTE).respond),
     ]
 
 
@@ -73,11 +65,10 @@ def _require_container_ip(report: Report, address: str) -> str:
 
 @dataclass(slots=True)
 class _DetailsPanelRoute:
-    """One HTTP route of the web UI's details panel, with its access control, rate limit and deadline."""
+    """One HTTP route of the web UI's details panel, with its rate limit and deadline."""
 
     action_description: str
     handler: Callable[[Mapping[str, str]], Awaitable[object]]
-    access: AccessControl
     max_requests_per_minute: int
     rate_limit: RateLimit = field(init=False)
     request_lock: trio.Lock = field(default_factory=trio.Lock)
@@ -93,8 +84,6 @@ class _DetailsPanelRoute:
         return response
 
     def _check_request(self, request: Request) -> Response | None:
-        if (refused := self.access.find_denial_reason(request)) is not None:
-            return error_response(refused[0], "refused", refused[1])
         if HEADER not in request.headers or request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
             return error_response(
                 403,

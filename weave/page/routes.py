@@ -15,7 +15,6 @@ from starlette.types import Receive, Scope, Send
 
 from weave.api.server.connection import ENDED
 from weave.api.server.replies import error_response
-from weave.page.access import NOT_HERE, AccessControl
 from weave.page.document import build_html_and_csp
 from weave.page.feed import SectionData, WebUiSection, build_web_ui_sections
 from weave.page.queries import details_panel_routes
@@ -35,12 +34,10 @@ _STREAM_HEADERS = [
 ]
 
 
-def page_routes(router: PageSource, access: AccessControl) -> Sequence[Route]:
+def page_routes(router: PageSource) -> Sequence[Route]:
     """Return the HTTP routes of the web UI."""
 
     async def page(_: Request) -> Response:
-        if not access.is_local_only and not access.token:
-            return error_response(403, "off", NOT_HERE)
         html, policy = build_html_and_csp()
         return Response(
             html,
@@ -53,24 +50,20 @@ def page_routes(router: PageSource, access: AccessControl) -> Sequence[Route]:
             },
         )
 
-    return [Route("/", page), Route("/events", _EventStream(router, access)), *details_panel_routes(router, access)]
+    return [Route("/", page), Route("/events", _EventStream(router)), *details_panel_routes(router)]
 
 
 class _EventStream:
     """The ASGI application that streams updates of the web UI's sections to the browser."""
 
-    def __init__(self, router: PageSource, access: AccessControl) -> None:
+    def __init__(self, router: PageSource) -> None:
         self._sections = build_web_ui_sections(router)
-        self._access = access
         self._viewer_count = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        refused = self._access.find_denial_reason(Request(scope))
-        if refused is None and self._viewer_count >= MAX_VIEWERS:
-            refused = 503, f"viewer limit reached: {self._viewer_count} pages are open already; close one"
-        if refused is not None:
-            status, reason = refused
-            await error_response(status, "refused", reason)(scope, receive, send)
+        if self._viewer_count >= MAX_VIEWERS:
+            reason = f"viewer limit reached: {self._viewer_count} pages are open already; close one"
+            await error_response(503, "refused", reason)(scope, receive, send)
             return
         self._viewer_count += 1
         try:

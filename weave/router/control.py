@@ -36,6 +36,7 @@ from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_interfac
 from weave.model.bridge_services import BridgeServices
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.names import PeerName
+from weave.page import derive_token
 from weave.router.components import RouterComponents
 from weave.system.concurrency import poll_until
 
@@ -67,6 +68,11 @@ class RouterControl:
     def is_ready(self) -> bool:
         """Return whether peers can connect and containers can be attached."""
         return self.components.is_ready
+
+    @property
+    def ui_token(self) -> str:
+        """Return the bearer token of the web UI and of the reports on the metrics port."""
+        return self._core.settings.ui_token or derive_token(self._core.state.identity.static_private)
 
     def report(self) -> Report:
         """Return the router's status report."""

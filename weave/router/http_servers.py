@@ -15,7 +15,7 @@ from weave.config.settings import Settings
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import ip_address
-from weave.page import AccessControl, PageSource, page_routes
+from weave.page import PageSource, TokenGuard, page_routes
 from weave.router.control import RouterControl
 from weave.router.routes import all_operations
 
@@ -27,20 +27,12 @@ async def start_http_servers(
 ) -> None:
     """Start the control API, web UI and metrics servers; return once they are listening."""
     statistics = ApiStatistics()
-    pages = page_routes(page_source(control), AccessControl(is_local_only=True))
+    pages = page_routes(page_source(control))
     await nursery.start(partial(serve, control, settings.socket, pages, features=features, statistics=statistics))
     if settings.metrics_addr is not None:
-        host, port = settings.metrics_addr
-        access = AccessControl(is_local_only=ip_address(host).is_loopback, token=settings.ui_token)
+        port_pages = page_routes(page_source(control))  # each socket has its own limits
         await nursery.start(
-            partial(
-                serve_metrics_port,
-                control,
-                host,
-                port,
-                page_routes(page_source(control), access),
-                statistics=statistics,
-            )
+            partial(serve_metrics_port, control, *settings.metrics_addr, port_pages, statistics=statistics)
         )
     if settings.prometheus_addr is not None:
         await nursery.start(_serve_metrics, control, *settings.prometheus_addr, statistics)
@@ -90,11 +82,13 @@ async def serve_metrics_port(
 ) -> None:
     """Serve the read-only status and metrics routes on TCP until cancelled. Port 0 selects a free port.
 
-    If `only_path` is set, serve only that URL path.
+    If `only_path` is set, serve only that URL path. Otherwise, most paths need the web UI's token.
     """
     statistics = statistics or ApiStatistics()
     operations, is_loopback = all_operations(control, ()), ip_address(host).is_loopback
     app = build_app(operations, statistics, pages, only_public=True, only_path=only_path, is_loopback=is_loopback)
+    if not only_path:
+        app = TokenGuard(app, control.ui_token, lambda: control.is_ready)
     await serve_app_on_tcp(app, host, port, statistics, task_status=task_status)
 
 

@@ -25,7 +25,7 @@ from weave.controllers.networks.dns_process_client import end_dns_process
 from weave.controllers.peer_state import LocalPeerState, load_local_peer_state, record_stop
 from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import wipe_runtime_tables
-from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
+from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME, UI_REDIRECT_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
@@ -142,6 +142,7 @@ async def _roll_back_policy_change(settings: Settings) -> None:
 
 def _remove_runtime_files(settings: Settings) -> None:
     flow_snapshot_path(settings.socket).unlink(missing_ok=True)
+    settings.socket.with_name(UI_REDIRECT_NAME).unlink(missing_ok=True)
     wipe_runtime_tables(settings.socket)
     spool.remove_cni_del_spool(settings.socket.parent)
 

@@ -9,7 +9,6 @@ from tests.scripts import read_script
 
 pytestmark = LAB
 GET = read_script("http/get_local_status")
-POST = read_script("http/post_local_status")
 KNOCK = read_script("tcp/connect_status_port")
 
 
@@ -64,8 +63,14 @@ def test_counters_are_monotonic(shared: World) -> None:
     assert fell == []
 
 
-def test_the_metrics_port_serves_status_and_is_read_only(shared: World) -> None:
-    assert shared.python("h1", GET, "/status").startswith("200 text/plain")
-    assert '"NickName":"h1"' in shared.python("h1", GET, "/report").replace(" ", "")
-    assert shared.python("h1", POST, "/stop").strip() in ("404", "405")
+def test_the_metrics_port_serves_reports_only_with_the_token_and_is_read_only(shared: World) -> None:
+    def curl(path: str, *options: str) -> str:
+        return shared.inside("h1", "curl", "-sS", "--noproxy", "*", *options, f"http://127.0.0.1:6782{path}")
+
+    token = shared.weave("h1", "ui", "--no-browser").split()[0].partition("#token=")[2]
+    assert curl("/status", "-H", "Accept: application/json") == "ready\n"
+    assert "this needs the token" in curl("/report")
+    assert '"NickName":"h1"' in curl("/report", "--oauth2-bearer", token).replace(" ", "")
+    assert "unknown path" in curl("/stop", "-X", "POST", "--oauth2-bearer", token)
+    assert token not in shared.weave("h1", "report") + shared.log("h1") + shared.weave("h2", "ui", "--no-browser")
     assert shared.python("h2", KNOCK, "198.51.100.1").strip() == "ConnectionRefusedError"

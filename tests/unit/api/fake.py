@@ -500,6 +500,7 @@ class FakeControl:
     """Stands in for `RouterControl` and most of its components; records each call."""
 
     is_ready: bool = True
+    ui_token: str = "0123456789abcdef"
     the_report: Report = field(default_factory=report)
     endpoint_history: EndpointHistory = field(default_factory=lambda: EndpointHistory(100))
     held: dict[str, list[IPInterface]] = field(default_factory=dict)

@@ -101,6 +101,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("POST", "/clusters/leave", {"name": "east"}, 404, "start it with --cluster-name"),
     ("GET", "/imports", None, 404, "start it with --cluster-name"),
     ("POST", "/exports", {"begins": True}, 404, "start it with --cluster-name"),
+    ("GET", "/ui/token", None, 200, "0123456789abcdef"),
     ("GET", "/bundle", None, 200, '{"h1": {"router.log"'),
     ("GET", "/openapi.json", None, 200, '"openapi": "3.1.0"'),
     ("POST", "/connect", {"peer": ["h9"]}, 204, ""),

@@ -18,7 +18,8 @@ from weave.api.server import serve as server
 from weave.api.server.app import ApiStatistics
 from weave.api.server.body_limit import MAX_BODY
 from weave.errors import EnvironmentFailure
-from weave.router.http_servers import serve, serve_metrics_port
+from weave.page import page_routes
+from weave.router.http_servers import page_source, serve, serve_metrics_port
 
 STATUS = request("GET", "/status/targets")
 
@@ -261,20 +262,54 @@ def test_end_is_not_held_up_by_clients(path: Path, monkeypatch: pytest.MonkeyPat
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
+async def ask_port(port: int, line: str, *headers: str) -> bytes:
+    async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+        await stream.send_all("\r\n".join((f"{line} HTTP/1.1", "Connection: close", *headers, "", "")).encode())
+        return await read_all(stream)
+
+
+BEARER = f"Authorization: Bearer {FakeControl.ui_token}"
+
+
+@pytest.mark.parametrize("headers", [[], ["Authorization: Bearer"], [f"{BEARER}0"], ["Authorization: Bearer é"]])
+async def test_without_the_token_the_port_has_only_metrics_and_the_status_code(headers: list[str]) -> None:
+    control = FakeControl()
+    headers = ["Host: localhost", "Accept: application/json", *headers]
+    async with trio.open_nursery() as nursery:
+        port = await nursery.start(serve_metrics_port, control, "127.0.0.1", 0, page_routes(page_source(control)))
+        for path in (
+            "/report",
+            "/status/peers",
+            "/%73tatus",
+            "/events",
+            "/ui/policies",
+            "/ui/token",
+            "/metrics/../report",
+        ):
+            assert (await ask_port(port, f"GET {path}", *headers)).startswith(b"HTTP/1.1 401 "), path
+        assert (await ask_port(port, "POST /ui/check", *headers)).startswith(b"HTTP/1.1 401 ")
+        for path in ("/", "/metrics"):
+            assert (await ask_port(port, f"GET {path}", *headers)).startswith(b"HTTP/1.1 200 ")
+        for control.is_ready, status, body in ((True, b"200", b"ready\n"), (False, b"503", b"not ready\n")):
+            head, _, received = (await ask_port(port, "GET /status", *headers)).partition(b"\r\n\r\n")
+            assert (head.split()[1], received) == (status, body)
+        nursery.cancel_scope.cancel()
+
+
 def test_public_port_shows_status_and_nothing_else() -> None:
     async def main() -> None:
         control = FakeControl()
         async with trio.open_nursery() as nursery:
             port = await nursery.start(serve_metrics_port, control, "127.0.0.1", 0)
-            for octets, code in (
-                (STATUS, b" 200 "),
-                (request("POST", "/stop"), b" 404 "),
-                (request("POST", "/status"), b" 405 "),
-                (request("GET", "/metrics"), b" 200 "),
+            for line, code in (
+                ("GET /status", b" 200 "),
+                ("GET /report", b" 200 "),
+                ("GET /ui/token", b" 404 "),
+                ("POST /stop", b" 404 "),
+                ("POST /status", b" 405 "),
+                ("GET /metrics", b" 200 "),
             ):
-                async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
-                    await stream.send_all(octets)
-                    assert code in (await read_all(stream)).partition(b"\r\n")[0]
+                assert code in (await ask_port(port, line, "Host: localhost", BEARER)).partition(b"\r\n")[0]
             assert not control.stopped.is_set()
             nursery.cancel_scope.cancel()
 
@@ -293,10 +328,7 @@ def test_a_loopback_port_answers_no_web_site_of_others() -> None:
                 ("localhost.evil.example", b" 403 "),
             ):
                 for path in ("/report", "/status", "/metrics"):
-                    async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
-                        lines = f"GET {path} HTTP/1.1", f"Host: {host}", "Connection: close", "", ""
-                        await stream.send_all("\r\n".join(lines).encode())
-                        assert code in (await read_all(stream)).partition(b"\r\n")[0]
+                    assert code in (await ask_port(port, f"GET {path}", f"Host: {host}", BEARER)).partition(b"\r\n")[0]
             nursery.cancel_scope.cancel()
 
     trio.run(main)

@@ -14,11 +14,10 @@ from weave.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
 from weave.diagnosis.findings.network import policy_denial_findings, summarise_mesh_size
 from weave.diagnosis.status import parse_status
 from weave.features.traffic.services.findings import service_findings
-from weave.page import AccessControl, page_routes
+from weave.page import page_routes
 from weave.router.http_servers import page_source, serve_metrics_port
 
 Row = dict[str, Any]
-LOCAL = AccessControl(is_local_only=True)
 
 
 class Network(FakeControl):
@@ -364,7 +363,7 @@ NETWORKS = {
 
 
 @contextmanager
-def served(net: Network, access: AccessControl = LOCAL) -> Iterator[str]:
+def served(net: Network) -> Iterator[str]:
     """Serve the web UI of a network from a thread, and yield its URL."""
     scope, ready, started = trio.CancelScope(), threading.Event(), []
 
@@ -372,7 +371,7 @@ def served(net: Network, access: AccessControl = LOCAL) -> Iterator[str]:
         with scope:
             async with trio.open_nursery() as nursery:
                 port = await nursery.start(
-                    partial(serve_metrics_port, net, "127.0.0.1", 0, page_routes(page_source(net), access))
+                    partial(serve_metrics_port, net, "127.0.0.1", 0, page_routes(page_source(net)))
                 )
                 started.extend((port, trio.lowlevel.current_trio_token()))
                 ready.set()
@@ -381,7 +380,7 @@ def served(net: Network, access: AccessControl = LOCAL) -> Iterator[str]:
     thread.start()
     assert ready.wait(60), "the web server did not start"
     try:
-        yield f"http://127.0.0.1:{started[0]}/"
+        yield f"http://127.0.0.1:{started[0]}/#token={net.ui_token}"
     finally:
         started[1].run_sync_soon(scope.cancel)
         thread.join()

@@ -7,7 +7,6 @@ import pytest
 
 from tests.lab.browser import Page, browser
 from tests.unit.page.networks import NETWORKS, Network, crowded, denied, healthy, served
-from weave.page import AccessControl
 
 pytestmark = pytest.mark.needs("chromium")
 MARKUP = "<img/src=x/onerror=document.title=666>"
@@ -330,11 +329,20 @@ def test_markup_is_text_in_every_view(page):
 
 
 def test_the_page_asks_for_the_token_and_reports_a_lost_router(page):
-    with served(healthy(), AccessControl(is_local_only=False, token="0123456789abcdef")) as url:
-        page.open(url)
+    with served(healthy()) as url:
+        page.open(url.partition("#")[0])
         page.shows("Enter the access token")
         for token, result in (("wrong", "rejected this token"), ("0123456789abcdef", "The network is healthy")):
             page.run(f"token.value = '{token}'; login.requestSubmit()")
             page.shows(result)
     page.shows("The data below is stale")
     assert page.texts("#verdict") == ["Disconnected"]
+
+
+def test_the_token_leaves_the_url_also_if_it_is_pasted_into_an_open_page(page):
+    with served(healthy()) as url:
+        page.open(url.partition("#")[0])
+        page.shows("Enter the access token")
+        page.run(f"location.href = '{url}'")
+        page.shows("The network is healthy")
+        assert page.run("location.hash") == ""

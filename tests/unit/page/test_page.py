@@ -1,4 +1,4 @@
-"""The web UI's routes: access control, events, and the queries of the details panel."""
+"""The web UI's routes: events, and the queries of the details panel."""
 
 import base64
 import hashlib
@@ -15,27 +15,20 @@ from tests.unit.npc.flows import end, flow
 from tests.unit.page.networks import Network, healthy
 from weave.api.flows import add_dns_names, merge_flows
 from weave.errors import EnvironmentFailure
-from weave.page import AccessControl, page_routes
+from weave.page import page_routes
 from weave.page.document import bundle_es_modules
 from weave.page.feed import to_compact_flows_report
 from weave.page.overview import MAX_ROWS, OverviewRenderer
 from weave.page.queries import CHECKS_PER_MINUTE
 from weave.router.http_servers import page_source, serve
 
-TOKEN = "0123456789abcdef"
-LOCAL, CLOSED, OPEN = (
-    AccessControl(is_local_only=True),
-    AccessControl(is_local_only=False),
-    AccessControl(is_local_only=False, token=TOKEN),
-)
-
 
 @asynccontextmanager
-async def running_page(path, access=LOCAL, control=None):
+async def running_page(path, control=None):
     """Serve the API and the web page while the block runs."""
     control = control or FakeControl()
     async with trio.open_nursery() as nursery:
-        await nursery.start(serve, control, path, page_routes(page_source(control), access))
+        await nursery.start(serve, control, path, page_routes(page_source(control)))
         yield
         nursery.cancel_scope.cancel()
 
@@ -157,38 +150,13 @@ def test_an_open_page_does_not_keep_the_router_from_ending(tmp_path):
     async def main():
         control = FakeControl()
         async with trio.open_nursery() as nursery:
-            await nursery.start(serve, control, tmp_path / "s", page_routes(page_source(control), LOCAL))
+            await nursery.start(serve, control, tmp_path / "s", page_routes(page_source(control)))
             async with asked(tmp_path / "s", "/events") as (_, answer):
                 nursery.cancel_scope.cancel()
                 with trio.CancelScope(shield=True), trio.fail_after(DEADLINE_S):
                     await answer.until(lambda got: got.endswith(b"0\r\n\r\n"))
 
     trio.run(main)
-
-
-@pytest.mark.parametrize(
-    ("access", "headers", "status", "said"),
-    [
-        (LOCAL, ["Host: 127.0.0.1:6782"], 200, ""),
-        (LOCAL, ["Host: [::1]:6782"], 200, ""),
-        (LOCAL, ["Host: evil.example:6782"], 403, "through a host name of its own"),
-        (CLOSED, ["Host: 192.0.2.1"], 403, "start the router with --ui-token-file"),
-        (CLOSED, ["Host: 192.0.2.1", "Authorization: Bearer "], 403, "start the router with --ui-token-file"),
-        (OPEN, ["Host: 192.0.2.1"], 401, "this needs the token"),
-        (OPEN, ["Host: 192.0.2.1", "Authorization: Bearer wrong"], 401, "this needs the token"),
-        (OPEN, ["Host: host1.example", f"Authorization: Bearer {TOKEN}"], 200, ""),
-    ],
-)
-async def test_who_may_see_the_traffic(tmp_path, access, headers, status, said):
-    async with running_page(tmp_path / "s", access), asked(tmp_path / "s", "/events", *headers) as (head, answer):
-        assert head.startswith(f"HTTP/1.1 {status} ")
-        await answer.until(lambda got: said.encode() in got)
-
-
-@pytest.mark.parametrize(("access", "status"), [(LOCAL, 200), (OPEN, 200), (CLOSED, 403)])
-async def test_the_document_is_served_where_it_is_of_use(tmp_path, access, status):
-    async with running_page(tmp_path / "s", access), asked(tmp_path / "s", "/") as (head, _):
-        assert head.startswith(f"HTTP/1.1 {status} ")
 
 
 async def test_only_the_pages_own_script_and_style_run(tmp_path):
@@ -262,22 +230,18 @@ async def status_of(path, target, *headers, method="POST"):
 
 
 @pytest.mark.parametrize(
-    ("access", "headers", "status"),
+    ("headers", "status"),
     [
-        (LOCAL, OWN_PAGE, 200),
-        (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: same-origin"], 200),
-        (LOCAL, ["Host: localhost:6782"], 403),
-        (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: cross-site"], 403),
-        (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: same-site"], 403),
-        (LOCAL, ["Host: rebound.example:6782", "X-Weave-UI: 1"], 403),
-        (CLOSED, OWN_PAGE, 403),
-        (OPEN, OWN_PAGE, 401),
-        (OPEN, [*OWN_PAGE, f"Authorization: Bearer {TOKEN}"], 200),
+        (OWN_PAGE, 200),
+        ([*OWN_PAGE, "Sec-Fetch-Site: same-origin"], 200),
+        (["Host: localhost:6782"], 403),
+        ([*OWN_PAGE, "Sec-Fetch-Site: cross-site"], 403),
+        ([*OWN_PAGE, "Sec-Fetch-Site: same-site"], 403),
     ],
 )
-async def test_only_the_web_ui_may_send_queries(tmp_path, access, headers, status):
+async def test_only_the_web_ui_may_send_queries(tmp_path, headers, status):
     net = healthy()
-    async with running_page(tmp_path / "s", access, net):
+    async with running_page(tmp_path / "s", net):
         assert await status_of(tmp_path / "s", CHECK, *headers) == status
         assert await status_of(tmp_path / "s", "/ui/policies?address=10.32.0.1", *headers, method="GET") == status
     assert net.checks == [("10.32.0.1", "10.32.0.2", "tcp/80", False)] * (status == 200)

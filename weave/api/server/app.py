@@ -151,7 +151,7 @@ def build_app(
 
     With `only_public`, serve only the operations that are allowed on the metrics port. With `only_path`, serve only the
     operations at that path. With `is_loopback`, the operations check the `Host` header to prevent DNS rebinding. The
-    pages check `Host` themselves, because they also accept a token.
+    pages need a token instead, so that a reverse proxy can serve them.
     """
     operations = [
         operation

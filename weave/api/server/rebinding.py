@@ -18,7 +18,7 @@ _OWN = ("", "localhost", "weave")
 """The weave client sends `Host: weave`."""
 
 
-def is_safe_host_header(host: str) -> bool:
+def _is_safe_host_header(host: str) -> bool:
     """Return whether a `Host` header is safe from DNS rebinding: an IP address, or a name outside the public DNS."""
     name = host.rpartition(":")[0] if host.rpartition(":")[2].isdecimal() and not host.endswith("]") else host
     try:
@@ -36,7 +36,7 @@ class DnsRebindingGuard:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Forward the request if its `Host` header is trusted; otherwise reject the request."""
-        if scope["type"] == "http" and not is_safe_host_header(Headers(scope=scope).get("host", "")):
+        if scope["type"] == "http" and not _is_safe_host_header(Headers(scope=scope).get("host", "")):
             await error_response(403, "refused", WRONG_NAME)(scope, receive, send)
             return
         await self.app(scope, receive, send)

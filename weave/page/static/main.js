@@ -73,6 +73,15 @@ function scheduleDraw() {
   });
 }
 
+/** Move the token of `weave ui` from the URL to the session, so that links do not reveal it. */
+function takeToken() {
+  const token = param("token");
+  if (!token) return false;
+  sessionStorage.setItem("token", token);
+  navigate({ token: "" });
+  return true;
+}
+
 function connect() {
   byId("login").hidden = true;
   follow(
@@ -108,5 +117,9 @@ addEventListener("keydown", (event) => {
 });
 addEventListener("hashchange", draw);
 addEventListener("redraw", draw);
+addEventListener("hashchange", () => {
+  if (takeToken() && !byId("login").hidden) connect();
+});
+takeToken();
 draw();
 connect();

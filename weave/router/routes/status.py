@@ -120,4 +120,9 @@ async def _get_metrics(control: RouterControl, call: ApiCall) -> ApiReply:
     return ApiReply(text, content_type=CONTENT_TYPE)
 
 
+@_api.route("GET", "/ui/token", "Read the token of the web UI", "the token, which is a secret")
+async def _read_ui_token(control: RouterControl, _call: ApiCall) -> ApiReply:
+    return ApiReply(control.ui_token, {"token": control.ui_token})
+
+
 api_operations = _api.bind
