@@ -12,8 +12,7 @@ from weave.api.client import Client
 from weave.cli.common import print_json, router_client, with_output_options
 from weave.defaults import UI_REDIRECT_NAME
 from weave.errors import EnvironmentFailure, LocalError
-from weave.mesh.dialing.dial_address import split_address
-from weave.model.addresses import ip_address, join_host_port
+from weave.model.addresses import ip_address, join_host_port, parse_listen_address
 from weave.system.text_files import replace_file
 
 
@@ -26,10 +25,10 @@ def ui(no_browser: bool, as_json: bool) -> None:
     The URL contains the access token, so keep the URL secret.
     """
     api = router_client()
-    listen_address = api.report()["Router"]["MetricsAddress"]
-    if not listen_address:
+    listen_address = parse_listen_address(api.report()["Router"]["MetricsAddress"] or "off", "--metrics-addr")
+    if listen_address is None:
         raise LocalError("the router serves no web UI (--metrics-addr off)")
-    host, port = split_address(listen_address)
+    host, port = listen_address
     if ip_address(host).is_unspecified:  # browsers refuse this address
         host = "127.0.0.1" if ip_address(host).version == 4 else "::1"
     address = join_host_port(host, port)
