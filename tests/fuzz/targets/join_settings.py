@@ -22,7 +22,7 @@ def target(data: bytes) -> None:
     assert read_variable(text, PEERS) == list(dict.fromkeys(settings.peer_addresses))
     assert len(text.splitlines()) <= 2
     for word in read_variable(text, OPTIONS):
-        assert word.partition("=")[0] in {"--password-file", *SHARED_OPTIONS}
+        assert word.partition("=")[0] in {"--password-file" if settings.password else "--no-password", *SHARED_OPTIONS}
 
 
 SEEDS: list[bytes] = [
