@@ -198,7 +198,13 @@ def test_launch_starts_in_the_background_and_only_once(stopped: World) -> None:
     assert "already running" in net.refused("h3", *launch_words(net, "h3"))
     second = net.state("h3") / "second"
     assert "another router (pid" in net.refused(
-        "h3", "launch", "--port=7783", "--vxlan-port=7784", f"--state-dir={second}", f"--socket={second}/weave.sock"
+        "h3",
+        "launch",
+        "--no-password",
+        "--port=7783",
+        "--vxlan-port=7784",
+        f"--state-dir={second}",
+        f"--socket={second}/weave.sock",
     )
     assert "ready" in net.weave("h3", "logs")
     net.connected(*HOSTS)
