@@ -37,6 +37,11 @@ def find_misspelt_policy_labels(labels: Labels) -> dict[str, str]:
     return {key: label for key, label in nearest.items() if label in POLICY_LABELS and label not in labels}
 
 
+def close_misspelt_policy_labels(labels: Labels) -> dict[str, str]:
+    """Return the labels of a starting container. A near miss of a policy label counts as that label without entries."""
+    return {**labels, **dict.fromkeys(find_misspelt_policy_labels(labels).values(), "")}
+
+
 def mark_unusable_labels(labels: Labels) -> dict[str, str]:
     """Return a marker for each ignored label of a runtime that an attachment cannot have, because of its syntax."""
     keys = [
@@ -65,7 +70,7 @@ def ignored_label_finding(host: str, container: str, key: str) -> Finding:
     if key in CONTAINER_LABELS:
         return codes.LABEL_VALUE_INVALID.finding(host, container=container, key=key)
     intended = _find_nearest(key, CONTAINER_LABELS)
-    finding_type = codes.POLICY_LABEL_MISSPELLED if intended in POLICY_LABELS else codes.LABEL_UNKNOWN
+    finding_type = codes.POLICY_LABEL_MISSPELLED if find_misspelt_policy_labels({key: ""}) else codes.LABEL_UNKNOWN
     return finding_type.finding(
         host, container=container, key=key if is_label_key(key) else f"'{key}'", intended=intended
     )

@@ -40,6 +40,8 @@ class NetworkEndpoint:
     """The interface is a secondary interface of a pod, so the API server does not list its addresses."""
     interface: str = ""
     """The name of the interface in its container."""
+    bridge_port: str = ""
+    """The name of the host end of a local container's veth pair."""
 
     @cached_property
     def pod(self) -> NamespacedName | None:
@@ -268,6 +270,7 @@ def _parse_router_endpoint(entry: object) -> NetworkEndpoint:
             tuple(sorted({str(ip_interface(str(cidr)).network) for cidr in entry["addresses"]})),
             entry["interface"] != MAIN_INTERFACE and POD_NAME in labels,
             str(entry["interface"]),
+            str(entry.get("bridge_port", "")),
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(

@@ -146,9 +146,11 @@ class CompilerInputBuilder:
                 cluster.nodes, _add_bridge_addresses(hosts, endpoints), self._cached_nodes_and_local_name[0]
             )
         nodes, own = self._cached_nodes_and_local_name
-        return replace(
-            placed, cluster=replace(placed.cluster, nodes=nodes), local_pods=replace(placed.local_pods, node_name=own)
-        )
+        ports = {
+            ip: endpoint.bridge_port for endpoint in endpoints if endpoint.bridge_port for ip in endpoint.addresses
+        }
+        local_pods = replace(placed.local_pods, node_name=own, bridge_ports=ports)
+        return replace(placed, cluster=replace(placed.cluster, nodes=nodes), local_pods=local_pods)
 
     def _build_from_kubernetes_pods(
         self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint]

@@ -5,11 +5,13 @@ h1: router, controller       h2: router, controller
 """
 
 import contextlib
+import re
 import select
 import shutil
 import subprocess
 from collections.abc import Iterator
 from functools import partial
+from ipaddress import ip_address
 from typing import Any
 
 import pytest
@@ -17,6 +19,7 @@ import pytest
 from tests.lab.addresses import wait_for_ipv6_addresses
 from tests.lab.policy import HEAR, PULL, PUSH, SHOUT, Controllers, as_in_kubernetes, controllers, from_app, policy
 from tests.lab.world import LAB
+from tests.scripts import read_script
 from weave.api.client import Client
 from weave.lab.names import namespace
 from weave.lab.probes import ECHO, STREAM, run_in_background
@@ -24,6 +27,7 @@ from weave.lab.probes import ECHO, STREAM, run_in_background
 pytestmark = LAB
 PYTHON = ("/usr/bin/env", "python3", "-ISuc")
 PORT = "80"
+MDNS = "224.0.0.251"
 BOTH = ("net:10.32.0.0/12", "net:fd00:77::/64")
 HOSTS = {"web": "h1", "shop": "h1", "far": "h2"}
 
@@ -78,6 +82,26 @@ def test_policy_is_enforced_within_and_across_hosts(open_network: Controllers, a
     open_network.set(policy("web", "web", ingress=[from_app("shop")]), policy("far", "far", egress=[]))
     assert reached(open_network, addresses, "web") == {"shop": True, "far": False}
     assert reached(open_network, addresses, "far") == {"web": True, "shop": True}
+
+
+@pytest.mark.parametrize("client", ["shop", "far"])
+def test_an_isolated_server_gets_only_the_multicast_that_it_has_joined(
+    open_network: Controllers, addresses: dict[str, str], client: str
+) -> None:
+    world = open_network.world
+    [ipv6] = re.findall(r"inet6 (fd00:\S+)/", world.inside("web", "ip", "address", "show", "ethwe"))
+    solicited_node = str(ip_address("ff02::1:ff00:0") + int(ip_address(ipv6)) % (1 << 24))
+    destinations = {MDNS, "224.0.0.1", "255.255.255.255", "ff02::1", solicited_node}
+
+    def list_received() -> set[str]:
+        with program(open_network, "web", read_script("udp/print_datagrams")) as server:
+            world.python(client, read_script("udp/send_destination"), *destinations)
+            assert server.stdout is not None
+            return set(server.stdout.read().split())
+
+    assert list_received() == destinations
+    open_network.set(policy("web", "web", ingress=[]))
+    assert list_received() == {MDNS}
 
 
 def test_a_host_always_reaches_its_own_containers(open_network: Controllers, addresses: dict[str, str]) -> None:

@@ -35,6 +35,7 @@ NFTA_SET_ELEM_TIMEOUT = 4
 NOTICES_BYTES = 1 << 22
 """The receive buffer size, enough for the notifications of a full ruleset load. An overflow triggers a reload."""
 States = tuple[TableFingerprint | None, TableFingerprint | None]
+_IFNAME_BYTES = 16
 
 
 class PolicyNetlink:
@@ -186,6 +187,8 @@ def encode_element_key(kind: SetType, key: str) -> bytes:
 def _encode_key_part(type_name: str, text: str) -> bytes:
     if type_name == "inet_service":
         return int(text).to_bytes(2, "big") + b"\0\0"
+    if type_name == "ifname":
+        return text.encode().ljust(_IFNAME_BYTES, b"\0")
     if type_name == "iface_index":
         return encode_ifindex(int(text))
     return inet_pton(AF_INET if type_name == "ipv4_addr" else AF_INET6, text)

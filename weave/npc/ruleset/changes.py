@@ -11,6 +11,7 @@ from weave.nft.hooks import ADMISSION, POLICY, TableName
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
+    INGRESS_RESTRICTED_PORTS,
     PAIR,
     PolicyChain,
     PolicyRuleset,
@@ -75,6 +76,8 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         _diff_set(
             ADMISSION, name, nft_set.kind, known.elements if known else frozenset(), nft_set.elements, removed, added
         )
+    ports = old.ingress_restricted_ports, new.ingress_restricted_ports
+    _diff_set(ADMISSION, INGRESS_RESTRICTED_PORTS, SetType.INTERFACE_NAME, *ports, removed, added)
     for family in FAMILIES:
         before, after = _removed_and_added(
             old.policy_selected_addresses.get(family, frozenset()),

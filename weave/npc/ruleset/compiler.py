@@ -95,6 +95,8 @@ class LocalPods:
     """Whether a client that another host has SNATed is an unknown client. Kubernetes' policies see that host's IP."""
     remote_bridge_addresses: tuple[IPAddress, ...] = ()
     """The IPs to which other hosts SNAT such clients."""
+    bridge_ports: Mapping[IPAddress, str] = field(default_factory=dict)
+    """The name of the bridge port of each address."""
 
     @property
     def foreign_addresses(self) -> frozenset[IPAddress]:
@@ -220,6 +222,7 @@ class RulesetCompiler:
                 {key for key, pod in self._cached_local_pods.items() if pod.dispatch_map_entries},
             ),
             snat_source_ips=self._list_snat_source_ips() if local.detects_snat_clients else {},
+            ingress_restricted_ports=_select_ingress_restricted_ports(local_pods, local.bridge_ports),
         )
         probes = self._chains_and_sets.dns_probes
         return replace(rules, dns_denied_sets=build_dns_denied_sets(rules, cluster.host_dns, probes))
@@ -547,6 +550,15 @@ def _build_local_pod(
             map_name = unknown_client_map_name(family) if is_foreign else snat_client_map_name(family)
             entries.append((text, map_name, identity, ingress))
     return _LocalPod(pod, addresses, tuple(weave_texts), tuple(entries))
+
+
+def _select_ingress_restricted_ports(pods: Iterable[_LocalPod], ports: Mapping[IPAddress, str]) -> frozenset[str]:
+    restricted = (
+        pod
+        for pod in pods
+        if any(scope.direction is Direction.INGRESS for _, _, (scope, _), _ in pod.dispatch_map_entries)
+    )
+    return frozenset(port for pod in restricted for address in pod.addresses if (port := ports.get(address)))
 
 
 def _bridge_allowlist_by_family(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:

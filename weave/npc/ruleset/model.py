@@ -38,6 +38,7 @@ class SetType(Enum):
     IPV6_PORT = "ipv6_addr . inet_service"
     PORT = "inet_service"
     INTERFACE = "iface_index"
+    INTERFACE_NAME = "ifname"
     INTERFACE_IPV4 = "iface_index . ipv4_addr"
     INTERFACE_IPV6 = "iface_index . ipv6_addr"
 
@@ -288,6 +289,8 @@ class PolicyRuleset:
     """New ports of Docker's and Podman's bridges are blocked until they are identified (`weave.nft.foreign_ports`)."""
     snat_source_ips: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """For each family, the host IPs that may stand for an unknown client (`snat_clients`)."""
+    ingress_restricted_ports: frozenset[str] = frozenset()
+    """The names of the bridge ports of the pods that an ingress policy selects."""
     logs_denials: bool = True
     """False if the kernel does not support NFLOG."""
 
@@ -301,6 +304,7 @@ class PolicyRuleset:
 
 
 FAMILIES = (4, 6)
+INGRESS_RESTRICTED_PORTS = "ingress_restricted_ports"
 ADDRESS = {4: SetType.IPV4, 6: SetType.IPV6}
 PAIR = {4: SetType.IPV4_PAIR, 6: SetType.IPV6_PAIR}
 ADDRESS_PORT = {4: SetType.IPV4_PORT, 6: SetType.IPV6_PORT}

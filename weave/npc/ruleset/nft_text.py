@@ -29,6 +29,7 @@ from weave.npc.ruleset.foreign_ports import RESTRICTED_PORTS, build_foreign_port
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
+    INGRESS_RESTRICTED_PORTS,
     PAIR,
     Accept,
     AddressInSetMatch,
@@ -52,6 +53,7 @@ from weave.npc.ruleset.model import (
     PortSetMatch,
     Return,
     RuleAction,
+    SetType,
     bridge_allowlist_set_name,
     dispatch_map_name,
     dns_server_set_name,
@@ -82,6 +84,8 @@ _NEIGHBOURS = "{ 130, 131, 132, 133, 135, 136, 143 }"
 The router's port guard validates the content of neighbour advertisements at the sender's port.
 """
 _MULTICAST = {4: "224.0.0.0/4", 6: "ff00::/8"}
+_IMPLICIT_GROUPS = {4: "{ 224.0.0.1, 255.255.255.255 }", 6: "{ ff02::1, ff02::2, ff05::2, ff02::1:ff00:0/104 }"}
+"""The destinations that reach a server which has joined no group: all hosts, all routers and solicited nodes."""
 SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:, ")
 
 
@@ -311,11 +315,14 @@ def _multicast_rule_lines(chain: str, bridge: str, *, multicast: bool) -> Iterat
 def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multicast: bool) -> Iterator[str]:
     """Yield the rules that limit container ports to ARP and to the IP traffic of `bridge_allowlist_ips`.
 
-    All other protocols are dropped, because policies cannot filter them.
+    All other protocols are dropped, because policies cannot filter them. A pod with an ingress policy gets only the
+    multicast of groups that it has joined itself.
     """
     at = ADMISSION
     port = f'{_quote(port_prefix)[:-1]}*"'
     yield f"add counter {at} strays"
+    restricted = PolicySet(SetType.INTERFACE_NAME, ruleset.ingress_restricted_ports)
+    yield from _render_sets({INGRESS_RESTRICTED_PORTS: restricted}, ADMISSION)
     for family in FAMILIES:
         yield f"add set {at} {bridge_allowlist_set_name(family)} {{ type {ADDRESS[family].value}; }}"
         yield from _render_elements(
@@ -329,6 +336,10 @@ def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multi
             protocol = _PROTOCOL[family]
             yield f"{rule} ether type {protocol} {protocol} {end} @{bridge_allowlist_set_name(family)} accept"
         yield f"{rule} ether type ip6 icmpv6 type {_NEIGHBOURS} accept"
+        if multicast and end == "daddr":
+            drop = f"oifname @{INGRESS_RESTRICTED_PORTS} drop"
+            yield f"{rule} ether type ip ip daddr {_IMPLICIT_GROUPS[4]} ip protocol != igmp {drop}"
+            yield f"{rule} ether type ip6 ip6 daddr {_IMPLICIT_GROUPS[6]} {drop}"
         if multicast:
             source = "ip6 saddr fe80::/10 " if end == "saddr" else ""
             yield f"{rule} ether type ip6 {source}ip6 daddr {_MULTICAST[6]} accept"

@@ -1,7 +1,7 @@
 """API operations that attach and detach containers, directly or through CNI, and that implement `weave expose`."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import trio
@@ -15,6 +15,7 @@ from weave.api.control import (
     SecondaryInterfaceAttachment,
 )
 from weave.api.errors import NotFound
+from weave.api.ignored_labels import close_misspelt_policy_labels
 from weave.api.report import EndpointReport
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
@@ -26,6 +27,7 @@ from weave.model.foreign_interfaces import foreign_interface_to_json
 from weave.model.labels import split_labels
 from weave.model.policy_labels import encode_policy_labels
 from weave.model.withheld_labels import check_container_labels
+from weave.net.naming import host_veth_name
 from weave.router.control import RouterControl
 
 MIN_MTU = 576
@@ -129,10 +131,14 @@ async def _attach(control: RouterControl, call: ApiCall) -> ApiReply:
             mtu=call.int_argument("mtu"),
             default_route=call.bool_argument("default_route"),
             multicast_route=call.bool_argument("multicast_route", default=True),
-            labels=check_container_labels(encode_policy_labels(split_labels(call.list_argument("labels")))),
+            labels=_parse_labels(call.list_argument("labels")),
         )
     )
     return ApiReply(json_value=_attachment_to_json(attachment))
+
+
+def _parse_labels(texts: Iterable[str]) -> dict[str, str]:
+    return check_container_labels(encode_policy_labels(close_misspelt_policy_labels(split_labels(texts))))
 
 
 def _parse_netns(path: str | None, pid: int | None) -> Path:
@@ -346,6 +352,7 @@ def _endpoint_json_fields(
 
 
 def _endpoint_to_json(endpoint: EndpointReport) -> dict[str, object]:
+    port = {"bridge_port": host_veth_name(endpoint["ContainerID"], endpoint["Interface"])} if endpoint["Local"] else {}
     return {
         "mac": endpoint["MAC"],
         "addresses": endpoint["Addresses"],
@@ -355,6 +362,7 @@ def _endpoint_to_json(endpoint: EndpointReport) -> dict[str, object]:
         "nickname": endpoint["NickName"],
         "local": endpoint["Local"],
         "labels": endpoint["Labels"],
+        **port,
     }
 
 
