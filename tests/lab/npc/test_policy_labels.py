@@ -93,6 +93,38 @@ def test_a_label_names_a_service_that_is_only_in_a_bridge_network(hosts: DockerH
         docker.run("network", "rm", "private")
 
 
+def test_a_misspelt_label_closes_its_container(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+
+    def fetch(server: str) -> str:
+        return hosts.docker["h2"].call("exec", "web", *FETCH.split(), address(hosts, "h1", server)).stdout
+
+    try:
+        start(hosts, "h1", "typo", "--label=weave.alow=web")
+        start(hosts, "h1", "tagged", "--label=weave.role=web")
+        hosts.net.until(lambda: fetch("tagged"), bool, "another label closes a container")
+        assert (fetch("typo"), docker.run("exec", "typo", *FETCH.split(), "127.0.0.1")) == ("", "typo")
+    finally:
+        docker.call("rm", "-f", "typo", "tagged")
+
+
+def test_attach_enforces_the_labels_of_the_container(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    labels = (f"--label={COMPOSE_PROJECT}=shop", f"--label={COMPOSE_SERVICE}=late", "--label=weave.allow=web:80")
+    docker.run("run", "-d", "--name=late", "--network=none", *labels, IMAGE, "serve", "late")
+    try:
+        attach = ("env", f"DOCKER_HOST=unix://{docker.socket}", "weave", "attach", "net:10.42.7.0/24", "late")
+        server = hosts.net.inside("h1", *attach).split()[0].partition("/")[0]
+
+        def fetch(client: str) -> str:
+            return hosts.docker["h2"].call("exec", client, *FETCH.split(), server).stdout
+
+        hosts.net.until(lambda: fetch("web"), bool, "web is blocked")
+        assert fetch("job") == ""
+    finally:
+        docker.call("rm", "-f", "late")
+
+
 def test_another_host_reports_an_invalid_label(hosts: DockerHosts) -> None:
     start(hosts, "h1", "cache", "--label=weave.allow=web 80")
     try:

@@ -119,7 +119,7 @@ POLICY_LABEL_NOT_ATTACHED = FindingType(
     "policy-label-not-attached",
     "policy",
     "the label {label} of {container} has no effect, because the container was attached without that label",
-    remedy="`weave attach` does not read a runtime's labels; repeat the command with --label {label}=...",
+    remedy="repeat `weave attach` with the container's name, or with --label {label}=...",
 )
 POLICY_BYPASSED_BY_INTERFACE = FindingType(
     "policy-bypassed-by-interface",
@@ -259,7 +259,8 @@ POLICY_WIPED = FindingType(
 POLICY_LABEL_MISSPELLED = FindingType(
     "policy-label-misspelled",
     "policy",
-    "the label {key} of container {container} is not a policy label, so it restricts nothing",
+    "the label {key} of container {container} is misspelled; a container that starts with it, and without {intended}, "
+    "has an empty {intended}, which allows nothing",
     remedy="if you meant {intended}, correct the label and recreate the container",
 )
 POLICY_FILE_MISSING = FindingType(

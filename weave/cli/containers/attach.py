@@ -1,12 +1,13 @@
 """Commands that connect containers and the host to the network: attach, detach, expose, hide."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import click
 
 from weave.api.address_request import format_address_request, parse_address_requests
 from weave.api.client import Client, Refused
+from weave.api.ignored_labels import close_misspelt_policy_labels
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_addresses, router_client, with_output_options
@@ -22,6 +23,8 @@ from weave.cli.containers.resolver_hint import warn_if_not_using_weave_dns
 from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
 from weave.model.addresses import parse_address
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.policy_labels import POLICY_LABELS
 from weave.system.text_files import read_file
 
 DEFAULT_EXTRA = "net1"
@@ -151,7 +154,7 @@ def attach(
         "mtu": mtu,
         "default_route": default_route,
         "multicast_route": not no_multicast_route,
-        "labels": list(labels),
+        "labels": add_policy_labels(labels, target.labels),
     }
     with explain_allocation_delay(router):
         done = router.request_json("PUT", "attachment", target.owner_id, body=body)
@@ -165,6 +168,17 @@ def attach(
             f"weave: {target.owner_id} is not a valid DNS name, so no name was registered; give one with -h NAME",
             err=True,
         )
+
+
+def add_policy_labels(arguments: Sequence[str], runtime_labels: Mapping[str, str]) -> list[str]:
+    """Return the values of `--label`, and the container's own policy labels that they do not override.
+
+    A policy label names services of the container's Compose project, so that project comes with it.
+    """
+    own = close_misspelt_policy_labels(runtime_labels)
+    keys = () if own.keys().isdisjoint(POLICY_LABELS) else (*POLICY_LABELS, COMPOSE_PROJECT, COMPOSE_SERVICE)
+    overridden = {argument.partition("=")[0] for argument in arguments}
+    return [*arguments, *(f"{key}={own[key]}" for key in keys if key in own and key not in overridden)]
 
 
 def _attach_secondary_interface(

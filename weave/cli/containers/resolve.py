@@ -12,6 +12,7 @@ import os
 import re
 import shutil
 import subprocess
+from typing import cast
 
 from weave.api.client import NotRunning, Unreachable, decode_json, exchange
 from weave.api.http1 import HttpResponse, encode_request, request_path
@@ -202,4 +203,5 @@ def _container_from_inspect_json(container: dict[str, dict[str, object]]) -> Res
     else:
         fqdn = None
     netns = f"/proc/{process}/ns/net" if process else None
-    return ResolvedContainer(owner_id, netns, fqdn, str(container.get("HostsPath") or "") or None)
+    labels = cast("dict[str, str]", config.get("Labels") or {})
+    return ResolvedContainer(owner_id, netns, fqdn, str(container.get("HostsPath") or "") or None, labels)

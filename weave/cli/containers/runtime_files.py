@@ -8,8 +8,8 @@ An ID may be abbreviated to twelve characters, as these runtimes display it.
 """
 
 import json
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from weave.errors import LocalError
@@ -32,6 +32,8 @@ class ResolvedContainer:
     """The container's host name, possibly without a domain."""
     hosts_file: str | None = None
     """The host path of the container's /etc/hosts; None for a bare network namespace."""
+    labels: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The labels that Docker or Podman reports."""
 
 
 def find_container_in_state_files(argument: str) -> ResolvedContainer | None:

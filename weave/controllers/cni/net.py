@@ -13,6 +13,7 @@ from pathlib import Path
 
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec
+from weave.api.ignored_labels import close_misspelt_policy_labels
 from weave.cni import plan
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.netconf import RateLimitConf
@@ -192,7 +193,8 @@ class WeaveNetPlugin:
     async def _collect_labels(self, call: CniCall) -> Labels:
         """Return the container's labels. Those of the CNI request take precedence over those of the runtime."""
         from_runtime = await self._runtime_inventory.read_labels(call.container, Path(call.netns))
-        return override_labels(from_runtime, encode_policy_labels(plan.container_labels(call)))
+        from_request = close_misspelt_policy_labels(plan.container_labels(call))
+        return override_labels(from_runtime, encode_policy_labels(from_request))
 
     def _build_attach_spec(
         self, call: CniCall, requests: Sequence[AddressRequest], routes: Sequence[ResultRoute], labels: Labels

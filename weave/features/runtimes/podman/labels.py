@@ -12,6 +12,7 @@ from pathlib import Path
 import trio
 
 from weave.api.control import ContainerAttachment
+from weave.api.ignored_labels import close_misspelt_policy_labels, find_misspelt_policy_labels
 from weave.api.services import LABEL as SERVICE_LABEL
 from weave.api.text.ids import short_id
 from weave.controllers.component import Component
@@ -127,7 +128,7 @@ class PodmanLabelController:
             )
             return {**UNKNOWN, **DENY_ALL}
         self._containers[container_id] = container
-        return labels_for_policy_selectors(container.labels)
+        return labels_for_policy_selectors(close_misspelt_policy_labels(container.labels))
 
     def describe_containers(self, health: Mapping[str, Health]) -> list[ContainerDetails]:
         """Return the attached containers whose labels are known. `health` has the results of their health checks."""
@@ -224,7 +225,9 @@ def choose_labels(
     if isinstance(result, str):
         has_podman_labels = previous is None and is_from_netavark and attachment.all_labels
         return attachment.all_labels if has_podman_labels else {**attachment.all_labels, **UNKNOWN}
-    labels = labels_for_policy_selectors(result.labels)
+    intended = find_misspelt_policy_labels(result.labels).values()
+    closed_at_start = {label: "" for label in intended if attachment.labels.get(label) == ""}
+    labels = labels_for_policy_selectors({**result.labels, **closed_at_start})
     if is_from_netavark:
         return labels
     outdated = {*UNKNOWN.items(), *(() if previous is None else labels_for_policy_selectors(previous.labels).items())}

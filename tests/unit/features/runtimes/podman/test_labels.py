@@ -135,3 +135,13 @@ async def test_each_start_of_a_container_defines_its_service_once(tmp_path: Path
             assert (define.await_count, labels_of(host)) == (starts, {"weave.service": "shop"})
             await host.containers.detach(DetachSpec(ID))
     assert define.await_args_list[0].args[0] == parse_service_label("shop 80")
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+async def test_a_misspelt_label_closes_a_container_from_its_next_start(has_restarted: bool, tmp_path: Path) -> None:
+    store_config(add_process(tmp_path, 7, "conmon") / DEFAULT_DATABASE, ID, labels={"weave.alow": "web"})
+    async with fake_host() as host:
+        at_start = await PodmanLabelController(host.containers, AsyncMock(), tmp_path).read_labels(ID)
+        await attach(host, tmp_path, at_start if has_restarted else {"weave.alow": "web"})
+        await PodmanLabelController(host.containers, AsyncMock(), tmp_path).reconciler.reconcile_now()
+        assert labels_of(host).get("weave.allow") == ("" if has_restarted else None)

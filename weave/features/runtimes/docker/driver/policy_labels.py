@@ -15,6 +15,7 @@ from typing import Any, cast
 
 from store import Store
 from store.changes import Change, Delete, Put
+from weave.api.ignored_labels import close_misspelt_policy_labels
 from weave.api.services import ONE_OFF_LABEL
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.engine import DockerApiClient, translate_parse_errors
@@ -33,10 +34,11 @@ _PRE_START_SINCE = (5, 3)
 
 
 async def inherit_policy_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
-    """Return a container's labels; for an init container, with the policy labels of its service.
+    """Return the labels with which a container starts; for an init container, with the policy labels of its service.
 
     If Docker does not report these in time, the init container is closed and marked with `SERVICE_UNKNOWN`.
     """
+    labels = close_misspelt_policy_labels(labels)
     if not _may_be_init_container(labels):
         return labels
     try:
@@ -62,7 +64,7 @@ async def _read_inherited_labels(engine: DockerApiClient, container: str, labels
     replicas = [entry for entry in entries.values() if _is_replica(entry["Labels"])]
     if not replicas or any(replica["State"] == "running" for replica in replicas):  # Compose runs no `pre_start` then
         return {}
-    service_labels = max(replicas, key=lambda replica: replica["Created"])["Labels"]
+    service_labels = close_misspelt_policy_labels(max(replicas, key=lambda replica: replica["Created"])["Labels"])
     inherited = {name: service_labels[name] for name in POLICY_LABELS if name in service_labels}
     if inherited.keys().isdisjoint(labels):
         return inherited
@@ -98,7 +100,9 @@ class PolicyLabelRecord:
 
     async def replace(self, label_sets: Iterable[Labels]) -> None:
         """Record exactly the policy labels of these containers."""
-        names = {name for labels in label_sets for name in POLICY_LABELS if name in labels}
+        names = {
+            name for labels in map(close_misspelt_policy_labels, label_sets) for name in POLICY_LABELS if name in labels
+        }
         stored = await self._read_names()
         await self._commit(added=names - stored, removed=stored - names)
         self._is_outdated = False
