@@ -297,6 +297,7 @@ FAILURES: Final = {
     "site-down",
     "site-gateway-error",
     "site-https-closed",
+    "site-login-needs-traefik",
     "site-not-routed",
     "site-port-closed",
     "site-probe-failed",

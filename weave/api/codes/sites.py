@@ -97,12 +97,18 @@ SITE_LABELS_NOT_ENABLED = FindingType(
     "the Traefik labels of container {container} have no effect, because it lacks traefik.enable",
     remedy="set the label traefik.enable to true or false, and recreate the container",
 )
+SITE_LOGIN_NEEDS_TRAEFIK = FindingType(
+    "site-login-needs-traefik",
+    "sites",
+    "Caddy does not serve {name} of container {container}, because it cannot apply the site's Traefik login",
+    remedy="replace the label weave.site by a block with the login in your Caddyfile, or remove the Traefik labels",
+)
 SITE_MIDDLEWARES_IGNORED = FindingType(
     "site-middlewares-ignored",
     "sites",
     "{proxy} serves {name} of container {container} without {middlewares}",
     remedy="remove the label weave.site, or the Traefik labels",
-    meaning="a site is served without a login in its labels, because the proxy is Caddy or no router uses the login",
+    meaning="Caddy ignores a site's Traefik routers, which have no login; or no router uses a login in the labels",
 )
 SITE_ROUTER_ON_OTHER_CONTAINER = FindingType(
     "site-router-on-other-container",

@@ -11,7 +11,7 @@ from weave.api.ignored_labels import find_misspelt_policy_labels
 from weave.api.sites import SITE_LABEL, is_traefik_enabled
 from weave.cli.remote.compose.plan import HostState
 from weave.cli.remote.compose.project import Model, Project
-from weave.features.traffic.sites.traefik.access_control import find_login_typo, may_restrict_clients
+from weave.features.traffic.sites.traefik.access_control import find_login_typo, has_login_for_site_label
 from weave.model.addresses import IPNetwork, ip_network, is_address
 from weave.model.policy_labels import POLICY_LABELS
 
@@ -40,12 +40,8 @@ def list_unenforced_labels(project: Project, states: Mapping[str, HostState]) ->
 
 def list_sites_with_logins(project: Project) -> list[str]:
     """Return the services whose `weave.site` is restricted by Traefik labels, which Caddy does not apply."""
-    services = {name: _labels_of(project, name) for name in sorted(project.services.keys() - project.unlisted)}
-    return [
-        name
-        for name, labels in services.items()
-        if SITE_LABEL in labels and is_traefik_enabled(labels) and may_restrict_clients(labels)
-    ]
+    names = sorted(project.services.keys() - project.unlisted)
+    return [name for name in names if has_login_for_site_label(_labels_of(project, name))]
 
 
 def describe_login_behind_caddy(service: str) -> str:

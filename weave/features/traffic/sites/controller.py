@@ -159,7 +159,14 @@ class SiteController:
         if self._view is None:
             self._members = parse_members(self._replica.containers, self._members)
             presence, networks = self._presence.current, self._networks.network_map
-            self._view = SiteView(self._members, self.settings(), presence, networks, self._mesh.core.nicknames)
+            self._view = SiteView(
+                self._members,
+                self.settings(),
+                presence,
+                networks,
+                self._mesh.core.nicknames,
+                self._list_bridge_gateways,
+            )
         return self._view
 
     # --- operations ----------------------------------------------------------------------------------------------
@@ -259,7 +266,9 @@ class SiteController:
         self._names.trigger()
 
     def runtime_containers_changed(self) -> None:
-        """Update the clients of the DNS server for the LAN, because a container may be in a new bridge network."""
+        """Update the allow lists and the clients of the DNS server for the LAN, because a bridge network may be new."""
+        if self._view is not None:
+            self._view.forget_documents()
         self._names.trigger()
 
     def _handle_attachments_changed(self) -> None:
@@ -343,6 +352,10 @@ class SiteController:
     def _list_container_subnets(self) -> list[IPNetwork]:
         """Return the source IPs of containers. Docker does not masquerade a query to the container's own host."""
         return [*self._container_ranges, *self._datapath.foreign_container_subnets()]
+
+    def _list_bridge_gateways(self) -> list[IPAddress]:
+        subnets = self._datapath.foreign_container_subnets()
+        return [ip for ip in self._datapath.host_addresses() if any(ip in subnet for subnet in subnets)]
 
     def _host_ips(self) -> dict[PeerName, IPAddress]:
         peers = self._mesh.core.peers()

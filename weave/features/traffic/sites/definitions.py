@@ -32,6 +32,8 @@ class Definition:
     """The containers that have the object. For a service, those that get its requests, each with its server."""
     is_suppressed: bool = False
     """Traefik does not get this router of `weave.site`, because other routers have its whole host name."""
+    needs_traefik: bool = False
+    """Caddy does not get this router of `weave.site`, because a Traefik router may restrict its clients."""
 
     @property
     def author(self) -> Member:
@@ -40,7 +42,9 @@ class Definition:
 
     def applies_to(self, proxy_type: ProxyType) -> bool:
         """Return whether the proxies of a type get the object."""
-        return not self.is_suppressed if proxy_type is ProxyType.TRAEFIK else self.proxy_object.is_from_site_label
+        if proxy_type is ProxyType.TRAEFIK:
+            return not self.is_suppressed
+        return self.proxy_object.is_from_site_label and not self.needs_traefik
 
 
 class DefinitionBuilder:

@@ -6,6 +6,7 @@ Caddy counts a cancelled upload as a failure, so any visitor could take the cont
 """
 
 import json
+from collections.abc import Collection
 from hashlib import blake2s
 
 from weave.api.sites import PROVIDER_PORT, ProxyType
@@ -13,9 +14,10 @@ from weave.features.traffic.sites.definitions import Definition
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Memberships
 from weave.features.traffic.sites.table import SiteTable
+from weave.features.traffic.sites.traefik.allow_lists import exclude_gateways
 from weave.features.traffic.sites.traefik.labels import Options
-from weave.features.traffic.sites.traefik.objects import SERVICES
-from weave.model.addresses import join_host_port
+from weave.features.traffic.sites.traefik.objects import MIDDLEWARES, SERVICES
+from weave.model.addresses import IPAddress, join_host_port
 
 CADDYFILE_HEADER = """\
 # weave generates this file from the label weave.site. Put global options and other sites in /etc/caddy/*.caddy.
@@ -40,13 +42,17 @@ http://127.0.0.1:{port} {{
 """
 
 
-def render_traefik(table: SiteTable, memberships: Memberships, workload: str = "") -> bytes:
-    """Return the JSON for a Traefik that is in these networks."""
+def render_traefik(
+    table: SiteTable, memberships: Memberships, workload: str = "", gateways: Collection[IPAddress] = ()
+) -> bytes:
+    """Return the JSON for a Traefik that is in these networks. `gateways` are the IPs of its host's Docker bridges."""
     config: Options = {}
     for name, definition in ProxyScope(table, memberships, workload).select_definitions().items():
         options = definition.proxy_object.options
         if name.kind == SERVICES:
             options = _render_service(table, definition, memberships)
+        elif name.kind == MIDDLEWARES:
+            options = exclude_gateways(options, gateways)
         if options and definition.applies_to(ProxyType.TRAEFIK):
             config.setdefault(name.protocol, {}).setdefault(name.kind, {})[name.name] = options
     # Traefik parses the JSON as YAML, which has no escapes for surrogate pairs.

@@ -8,6 +8,7 @@ from weave.api.sites import ENABLE_LABEL, SITE_LABEL, BackendState, has_ignored_
 from weave.api.workloads import identify_workload
 from weave.features.traffic.sites.gossip import MAX_ADDRESSES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME, SiteContainer
 from weave.features.traffic.sites.state import SiteSettings
+from weave.features.traffic.sites.traefik.access_control import find_login_typo
 from weave.features.traffic.sites.traefik.objects import lacks_enable_label
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.labels import compose_service_of, is_label_value
@@ -77,8 +78,10 @@ def _select_site_labels(labels: Mapping[str, str]) -> tuple[tuple[str, str], ...
     if lacks_enable_label(labels):  # no login leaves the host
         return (ENABLE_LABEL, ""), (SITE_LABEL, labels[SITE_LABEL])
     is_enabled = is_traefik_enabled(labels)
+    typo = find_login_typo(labels) if is_enabled else None
+    other_keys = (SITE_LABEL, typo.key) if typo else (SITE_LABEL,)
     return tuple(
         (key, value)
         for key, value in sorted(labels.items())
-        if key == SITE_LABEL or (is_enabled and key.lower().startswith("traefik."))
+        if key in other_keys or (is_enabled and key.lower().startswith("traefik."))
     )

@@ -13,6 +13,7 @@ from itertools import product
 from weave.features.traffic.sites.gossip import MAX_NAME
 from weave.features.traffic.sites.reservations import Reservation
 from weave.features.traffic.sites.state import Member
+from weave.features.traffic.sites.traefik.access_control import may_restrict_clients, may_router_restrict_clients
 from weave.features.traffic.sites.traefik.objects import (
     MIDDLEWARES,
     ROUTERS,
@@ -32,7 +33,21 @@ class PrecedingRouter:
 
     member: Member
     rule: Rule
-    has_middlewares: bool = False
+    proxy_object: ProxyObject | None = None
+    """None if the container's labels are invalid."""
+
+    @property
+    def has_middlewares(self) -> bool:
+        """Return whether the router is valid, and has middlewares."""
+        return self.proxy_object is not None and bool(self.proxy_object.options.get(MIDDLEWARES))
+
+    @property
+    def may_restrict_clients(self) -> bool:
+        """Return whether the router may have a login or an allow list."""
+        labels = dict(self.member.container.labels)
+        if self.proxy_object is None:
+            return may_restrict_clients(labels)
+        return may_router_restrict_clients(labels, self.proxy_object.name.label)
 
 
 @dataclass(slots=True)
@@ -63,13 +78,12 @@ def find_preceding_routers(
                 continue
             port = _find_port(router, port_by_service)
             is_named = host_name in router.rule.host_names
-            has_middlewares = bool(router.options.get(MIDDLEWARES))
             if router.name.protocol == "tcp" and is_named and port in ports:
-                yield PrecedingRouter(member, _ALL_PATHS, has_middlewares)
+                yield PrecedingRouter(member, _ALL_PATHS, router)
             # The catch-all router of another workload, such as an error page, protects nothing of this site.
             is_related = router.name.protocol == "http" and (is_named or member in replicas or port is not None)
             if is_related and match_unrouted_paths([router.rule], host_name) is not True:
-                yield PrecedingRouter(member, _ALL_PATHS if router.has_tls_options else router.rule, has_middlewares)
+                yield PrecedingRouter(member, _ALL_PATHS if router.has_tls_options else router.rule, router)
 
 
 def plan_reservations(

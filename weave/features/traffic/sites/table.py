@@ -18,7 +18,7 @@ from itertools import chain
 from typing import Any
 
 from weave.api import codes
-from weave.api.findings import Finding, FindingType
+from weave.api.findings import Finding, FindingType, Qualifier
 from weave.api.sites import BackendState, ProxyType
 from weave.features.traffic.sites.conflicts import DisabledRouter, has_conflicting_tls_options, may_take_over
 from weave.features.traffic.sites.declarations import Declarations, is_complete, resolve
@@ -77,6 +77,7 @@ class Problem:
         finding = finding.affecting(container.container_id)
         rejections = (
             codes.SITE_LABEL_INVALID,
+            codes.SITE_LOGIN_NEEDS_TRAEFIK,
             codes.SITE_NOT_ALLOWED,
             codes.SITE_NAME_TAKEN,
             codes.SITE_ENTRY_POINT_TAKEN,
@@ -500,6 +501,7 @@ class _TableBuilder:
         unrouted = match_unrouted_paths((router.rule for router in routers), host_name)
         paths = intersect_paths([unrouted, *(reservation.unrouted_paths or False for reservation in plan.stopped)])
         site.is_suppressed = not paths
+        site.needs_traefik = bool(plan.stopped) or any(router.may_restrict_clients for router in routers)
         if isinstance(paths, str):
             site.proxy_object = _narrow_rule(site.proxy_object, f"{site.proxy_object.options['rule']} && {paths}")
         return routers
@@ -512,9 +514,16 @@ class _TableBuilder:
             self._report_site(codes.SITE_PATHS_RESERVED, site, other=reservation.workload, project=reservation.project)
         elif site.is_suppressed and proxy_types == {ProxyType.TRAEFIK}:
             self._report_site(codes.SITE_LABEL_SUPPRESSED, site, other=routers[0].member.container.name)
-        may_have_login = plan.running or plan.stopped or any(router.has_middlewares for router in routers)
-        if may_have_login and proxy_types - {ProxyType.TRAEFIK}:
-            middlewares = "its Traefik routers and middlewares, such as a login"
+        if proxy_types <= {ProxyType.TRAEFIK}:
+            return
+        if site.needs_traefik:
+            host_names = site.proxy_object.rule.host_names
+            problem = Problem.of(codes.SITE_LOGIN_NEEDS_TRAEFIK, site.author, host_names, name=min(host_names))
+            if ProxyType.TRAEFIK in proxy_types:
+                problem = replace(problem, finding=problem.finding.qualified(Qualifier.DEGRADED), state=None)
+            self.table.problems.append(problem)
+        elif plan.running or any(router.has_middlewares for router in routers):
+            middlewares = "its Traefik routers and middlewares"
             self._report_site(codes.SITE_MIDDLEWARES_IGNORED, site, proxy="Caddy", middlewares=middlewares)
 
     def _report_unreserved_router(

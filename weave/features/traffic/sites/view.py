@@ -1,6 +1,6 @@
 """Derive the site table, the list of sites and the proxies' documents from the replica, once for each change."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
 
 from weave.api.sites import ProxyType
@@ -12,6 +12,7 @@ from weave.features.traffic.sites.provider import Document
 from weave.features.traffic.sites.report import SiteList, list_sites
 from weave.features.traffic.sites.state import Member, Memberships, ServingHosts, SiteSettings
 from weave.features.traffic.sites.table import build_table
+from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 
@@ -39,6 +40,7 @@ class SiteView:
         presence: Presence,
         networks: NetworkMap,
         nicknames: Callable[[], Mapping[PeerName, str]],
+        list_gateways: Callable[[], Collection[IPAddress]],
     ) -> None:
         self.settings = settings
         unknown = {peer for peer, _ in members if peer not in presence.states} if presence.is_starting else set()
@@ -46,6 +48,7 @@ class SiteView:
         self.table = build_table(members.values(), settings, hosts, networks)
         self._local_peer = presence.local_peer
         self._nicknames = nicknames
+        self._list_gateways = list_gateways
         self._documents: dict[str, Document] = {}
 
     @cached_property
@@ -67,9 +70,13 @@ class SiteView:
             proxy = self.local_proxies(ProxyType.TRAEFIK).get(container_id)
             if proxy is None:
                 return None
-            body = render_traefik(self.table, proxy.memberships, self.table.proxies[proxy])
+            body = render_traefik(self.table, proxy.memberships, self.table.proxies[proxy], self._list_gateways())
             self._documents[container_id] = Document(body)
         return self._documents[container_id]
+
+    def forget_documents(self) -> None:
+        """Render the documents again at the next poll, because the host may have another bridge."""
+        self._documents.clear()
 
     def caddyfiles(self) -> dict[str, str]:
         """Return the Caddyfile of each Caddy workload, for the networks of its containers on this host."""

@@ -76,7 +76,7 @@ class Host:
             mesh=mesh,
             presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
             networks=SimpleNamespace(network_map=NetworkMap(), on_changed=Hook(), find_nickname=str),
-            datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list),
+            datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list, host_addresses=dict),
             name_registrar=SimpleNamespace(record_store=self.records, is_enabled=True),
             attachments=self._list_attachments,
             unreachable_hosts=lambda: self.unreachable_hosts,

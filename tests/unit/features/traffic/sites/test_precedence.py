@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.traffic.sites.builders import MEMBERSHIPS, codes_of, config_of, member, table_of
-from weave.api.severity import WARNING
+from weave.api.severity import BROKEN, WARNING
 from weave.api.sites import ProxyType
 from weave.features.traffic.sites.documents import render_caddyfile
 from weave.features.traffic.sites.reservations import Reservation
@@ -75,8 +75,23 @@ def test_a_login_beside_the_label_is_reported() -> None:
     shop = member(1, "shop", SITE | {RULE: HOST, "http.routers.x.middlewares": "login@file"})
     assert_replayed("site-label-suppressed", WARNING, [problem.finding for problem in table_of(shop).problems])
     table = table_of(shop, proxies={"edge/caddy": ProxyType.CADDY})
-    assert_replayed("site-middlewares-ignored", WARNING, [problem.finding for problem in table.problems])
-    assert "10.32.0.1:80" in render_caddyfile(table, MEMBERSHIPS, ProxyType.CADDY)
+    assert_replayed("site-login-needs-traefik", BROKEN, [problem.finding for problem in table.problems])
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_served"),
+    [
+        ({"http.routers.x.middlewares": "login@file"}, False),
+        ({"http.routers.x.middlewares": "all", "http.middlewares.all.chain.middlewares": "login@file"}, False),
+        ({"http.routers.x.tls.options": "mtls@file"}, False),
+        ({"http.routers.x.middlewares": "zip", "http.middlewares.zip.compress": "true"}, True),
+        ({"http.middlewares.unused.basicauth.users": "a:hash"}, True),
+        ({"http.routers.y.rule": "Host(`b.test`)", "http.routers.y.middlewares": "login@file"}, True),
+    ],
+)
+def test_caddy_omits_a_site_with_a_traefik_login(labels: dict[str, str], is_served: bool) -> None:
+    table = table_of(member(1, "shop", SITE | {RULE: HOST} | labels), proxies={"edge/caddy": ProxyType.CADDY})
+    assert ("a.test" in render_caddyfile(table, MEMBERSHIPS, ProxyType.CADDY)) == is_served
 
 
 def test_a_reservation_restricts_only_its_own_project() -> None:

@@ -9,6 +9,9 @@ from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import NamedTuple
 
+from weave.api.sites import SITE_LABEL, is_traefik_enabled, normalise_host_name
+from weave.features.traffic.sites.traefik.rules import guess_host_names
+
 _ADMITS_EVERY_REQUEST = re.compile(
     r"""(addprefix | buffering | chain | compress | contenttype | errors | grpcweb | headers | passtlsclientcert
       | redirectregex | redirectscheme | replacepath | replacepathregex | retry | stripprefix | stripprefixregex)
@@ -47,6 +50,34 @@ def may_restrict_clients(labels: Mapping[str, str]) -> bool:
     """Return whether the labels have a login, an allow list or another check that `weave.site` would bypass."""
     permissive = _list_permissive_middlewares(labels)
     return any(_is_restriction(key, value, permissive) for key, value in labels.items() if value)
+
+
+def may_router_restrict_clients(labels: Mapping[str, str], router: str) -> bool:
+    """Return whether one router has a login, an allow list or another check. `router` is the prefix of its labels."""
+    prefix = f"{router.lower()}."
+    lowered = {key.lower(): value for key, value in labels.items() if value}
+    own = {key: value for key, value in lowered.items() if key.startswith((prefix, "traefik.http.services."))}
+    pending = [value for key, value in own.items() if _REFERENCE.fullmatch(key)]
+    while pending:
+        for name in _split_references(pending.pop().lower()):
+            chain = f"traefik.http.middlewares.{name}.chain.middlewares"
+            references = {key: value for key, value in lowered.items() if key.startswith(chain) and key not in own}
+            own |= references
+            pending += references.values()
+    permissive = _list_permissive_middlewares(labels)
+    return any(_is_restriction(key, value, permissive) for key, value in own.items())
+
+
+def has_login_for_site_label(labels: Mapping[str, str]) -> bool:
+    """Return whether a container's own Traefik router restricts the clients of the host name in its `weave.site`."""
+    if SITE_LABEL not in labels or not is_traefik_enabled(labels):
+        return False
+    host_name = normalise_host_name(labels[SITE_LABEL].strip().partition(" ")[0])
+    return any(
+        may_router_restrict_clients(labels, key.rpartition(".")[0])
+        for key, rule in labels.items()
+        if _ROUTER_RULE.fullmatch(key.lower()) and host_name in guess_host_names(rule)
+    )
 
 
 def find_login_typo(labels: Mapping[str, str]) -> LoginTypo | None:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from weave.api.sites import ENABLE_LABEL, SITE_LABEL, is_traefik_enabled, normalise_host_name
 from weave.features.traffic.sites.gossip import SiteContainer
-from weave.features.traffic.sites.traefik.access_control import may_restrict_clients
+from weave.features.traffic.sites.traefik.access_control import find_login_typo, may_restrict_clients
 from weave.features.traffic.sites.traefik.labels import LabelError, Options, parse_labels
 from weave.features.traffic.sites.traefik.rules import Rule, RuleError, guess_host_names, parse_rule
 from weave.model.go_booleans import FALSE, TRUE
@@ -145,6 +145,8 @@ def derive_objects(container: SiteContainer) -> list[ProxyObject]:
         if enable in TRUE:
             _reject_bypassed_middlewares(labels)
         objects += _derive_site_objects(labels[SITE_LABEL], container)
+    if enable in TRUE and (typo := find_login_typo(labels)):
+        raise LabelError(*typo)
     return objects
 
 
