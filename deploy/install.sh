@@ -128,6 +128,13 @@ refuse_open_router() {
         "or keep the mesh open with \`weave config set --no-password\`"
 }
 
+list_upgrade_effects() {
+    case $previous in 3.1.*) ;; *) return ;; esac
+    if [ "$previous" = "$current" ]; then return; fi
+    PATH=$prefix/bin:$PATH $prefix/bin/python3 -P -m weave.cli.host.upgrade_effects </dev/null ||
+        echo "install.sh: cannot list the containers and sites that the upgrade restricts; read docs/upgrade.md" >&2
+}
+
 restart_outdated_services() {
     if ! $was_configured; then return; fi
     if ! $is_replaced && reason=$($prefix/bin/python3 -P -m weave.install.running_router 2>/dev/null); then return; fi
@@ -206,6 +213,7 @@ main() {
     "install_$method"
     current=$(installed_version $prefix)
     if [ "${previous:-$current}" != "$current" ] && $was_configured; then WEAVE_INSTALL_SCRIPT=upgrade; fi
+    list_upgrade_effects
 
     # After `curl | sh`, standard input is this script, and a prompt for the token needs the terminal.
     if [ ! -f "$0" ] && (: </dev/tty) 2>/dev/null; then exec </dev/tty; fi

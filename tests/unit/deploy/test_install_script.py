@@ -180,6 +180,7 @@ def test_an_archive_whose_python_does_not_run_replaces_nothing(install_archive, 
 
 
 REPORT = 'if [ "$1" = report ]; then echo "$RUNNING"; test -n "$RUNNING"; exit; fi'
+EFFECTS = 'case $* in *upgrade_effects) echo "after the upgrade: db will be closed"; exit ;; esac'
 WORKING_APT = """echo "chatter of apt"
 case $* in *install*) mkdir -p "$SITE"; echo "__version__ = \\"$VERSION\\"" > "$SITE/__init__.py" ;; esac"""
 
@@ -193,7 +194,7 @@ def host(release, tmp_path):
     for name, body in {
         "apt-get": WORKING_APT,
         "systemctl": '[ "$1" != is-active ] || exit "${INACTIVE:-0}"; echo "systemctl $1"; test "$1" != "$FAILING"',
-        "usr/lib/weave/bin/python3": 'echo "$DIFFERENCE"; test -z "$DIFFERENCE"',
+        "usr/lib/weave/bin/python3": f'{EFFECTS}; echo "$DIFFERENCE"; test -z "$DIFFERENCE"',
         "usr/lib/weave/bin/weave": f'{REPORT}; echo "mode $WEAVE_INSTALL_SCRIPT"; touch {tmp_path}/etc/weave/weave.env',
     }.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
@@ -225,7 +226,8 @@ def test_the_output_of_a_failing_apt_is_shown(release):
 def test_an_upgrade_restarts_the_services_and_prints_both_versions(host):
     host("3.1.0")
     lines = host("4.0.0").stdout.splitlines()
-    assert lines[1:5] == [
+    assert lines[1:6] == [
+        "after the upgrade: db will be closed",
         "mode upgrade",
         "systemctl try-restart",
         "systemctl enable",

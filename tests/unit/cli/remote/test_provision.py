@@ -24,6 +24,14 @@ def write_release(world: World, version: str = "4.0.0") -> None:
     write(world.project / "dist/SHA256SUMS", "".join(lines))
 
 
+def test_an_upgrade_from_3_1_first_lists_the_containers_that_it_closes(world: World) -> None:
+    write_release(world)
+    world.add_host("vps", version="3.1.0")
+    world.update("vps", containers=[{"Id": "1", "Name": "/db", "Config": {"Labels": {"weave.alow": "web"}}}])
+    before, _, _ = world.weave("provision", "vps").partition("upload and run install.sh")
+    assert "vps: after the upgrade: db will be closed from its next start" in before
+
+
 def test_new_hosts_join_the_first_and_a_second_run_changes_nothing(world: World) -> None:
     write_release(world)
     roots = [world.add_host("vps"), world.add_host("home", "anna")]

@@ -11,6 +11,7 @@ import click
 
 from weave.api.report import Report
 from weave.cli.host.install import validate_peer_arguments
+from weave.cli.host.upgrade_effects import list_upgrade_effects
 from weave.cli.progress import show_progress
 from weave.cli.remote.provision.plan import Action, HostFacts, Release, Step, parse_release, plan_steps
 from weave.cli.remote.reports import peer_name_of, reached_peers
@@ -96,6 +97,9 @@ def provision(
             Action.FOUND: ["--ipalloc-range", ipalloc_range or ""],
             Action.JOIN: ["--join", address or first.read_hostname()],
         }
+        for step in steps:
+            if step.host.installed_version.startswith("3.1.") and not release.version.startswith("3."):
+                _announce_upgrade_effects(hosts[step.host.name])
         if not dry_run and any(step.action is Action.UPGRADE for step in steps):
             _require_connected_members(hosts, steps)
         for step in steps:
@@ -105,6 +109,15 @@ def provision(
                 _install(host, step.action, release, archives[step.files], options.get(step.action, []), inviter=first)
         if not dry_run:
             _check_network(first)
+
+
+def _announce_upgrade_effects(host: Host) -> None:
+    def run(script: str) -> str | None:
+        result = host.run("list the containers and sites", script)
+        return None if result.status else result.stdout
+
+    for effect in list_upgrade_effects(run):
+        host.say(f"after the upgrade: {effect}")
 
 
 def _describe(step: Step, release: Release, options: Sequence[str]) -> str:
