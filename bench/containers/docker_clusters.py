@@ -193,7 +193,7 @@ class WeaveCluster(Cluster):
             self._wait_until_ready(number)
 
     def create_network(self) -> None:
-        create = ("network", "create", "--driver=weave", "--ipam-driver=weave", NETWORK)
+        create = ("network", "create", "--driver=weave", "--ipam-driver=weave", "--opt=subnet=common", NETWORK)
         in_parallel(lambda number: self.hosts[number].docker.run(*create), (CLIENT_HOST, SERVER_HOST))
 
     def kill_daemon(self, number: int) -> None:

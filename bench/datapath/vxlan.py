@@ -140,7 +140,7 @@ def default_installation(name: str, option: str, congestion: str) -> Iterator[In
     with docker_hosts(name, router_options=(option,)) as hosts:
         lab = hosts.net.lab
         for docker in hosts.docker.values():
-            docker.run("network", "create", "--driver=weave", "--ipam-driver=weave", NETWORK)
+            docker.run("network", "create", "--driver=weave", "--ipam-driver=weave", "--opt=subnet=common", NETWORK)
         client, _ = _run_container(hosts, "h1", "client")
         near, near_ip = _run_container(hosts, "h1", "near")
         far, far_ip = _run_container(hosts, "h2", "far")

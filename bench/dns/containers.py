@@ -110,7 +110,7 @@ def _import_image(host: DockerHost) -> None:
 def _start_containers(host: DockerHost, driver: str) -> str:
     """Create a driver's network with the client and the container `ALIAS`; return that container's IP."""
     network = f"{driver}_default"
-    ipam = ["--ipam-driver=weave"] if driver == WEAVE else []
+    ipam = ["--ipam-driver=weave", "--opt=subnet=common"] if driver == WEAVE else []
     host.docker.run("network", "create", f"--driver={driver}", *ipam, network)
     run = ("run", "--detach", f"--network={network}", f"--dns={underlay_address(UPSTREAM_HOST)}", "--dns-search=.")
     server = host.docker.run(*run, f"--network-alias={ALIAS}", IMAGE, "httpd", "-f")

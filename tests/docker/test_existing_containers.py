@@ -141,7 +141,7 @@ def test_existing_containers_do_not_notice_weave(site: Site) -> None:
     firewall = site.firewall()
 
     net.lab.start("h1", options=[*TRUSTED, f"--docker={docker.socket}", "--ipalloc-init=consensus=1"])
-    docker.create_network("mesh")
+    docker.create_network("mesh", "--opt=subnet=common")
     docker.run("run", "-d", "--restart=always", "--name=app", "--network=mesh", IMAGE, "sleep", "9999")
     net.weave("h1", "expose")
     site.is_unchanged("after weave was installed")

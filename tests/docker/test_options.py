@@ -63,7 +63,7 @@ def test_weaves_gwbridge_has_room_and_the_daemons_mtu_and_isolates_containers(ho
 
 def test_expose_opens_only_the_subnets_that_it_names(hosts: DockerHosts) -> None:
     net, docker = hosts.net, hosts.docker["h1"]
-    docker.create_network("common")
+    docker.create_network("common", "--opt=subnet=common")
     docker.create_network("closed", "--subnet=10.40.7.0/24")
     common, closed = serve(docker, "common", "common"), serve(docker, "closed", "closed")
 
@@ -85,7 +85,7 @@ def test_expose_opens_only_the_subnets_that_it_names(hosts: DockerHosts) -> None
 
 def test_the_bridge_is_the_gateway_of_a_dual_stack_network(hosts: DockerHosts) -> None:
     docker = hosts.docker["h2"]
-    docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", "--ipv6", "dual")
+    docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", "--opt=subnet=common", "--ipv6", "dual")
     hosts.net.weave("h2", "expose", "net:10.32.0.0/12", "net:fd00:32::/64")
     routes = docker.run("run", "--rm", "--network=dual", IMAGE, "sh", "-c", "ip route; ip -6 route")
     hosts.net.weave("h2", "hide")

@@ -27,7 +27,7 @@ done
 on 1 weave logs | grep ready >/dev/null
 
 step "a container, a Quadlet unit and a Docker container resolve each other"
-on 1 podman network create -d weave mesh
+on 1 podman network create -d weave --opt subnet=common mesh
 on 1 podman run -d --restart=always --network=mesh --name=web --network-alias=www -p 8080:80 $image serve web
 on 2 sh -c 'cat > /etc/containers/systemd/mesh.network' <<END
 [Network]

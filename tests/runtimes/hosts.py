@@ -162,7 +162,7 @@ def start_applications(site: Site) -> None:
         runtime = site.runtimes[host]
         runtime.start_project("shop", SHOP, "--no-deps", *services)
         site.containers.update({name: Container(runtime, runtime.service("shop", name)) for name in services})
-        runtime.create_network("mesh")
+        runtime.create_network("mesh", "--opt=subnet=common")
         site.containers[f"m{host[1:]}"] = start_server(runtime, f"m{host[1:]}", "--network=mesh", "--restart=always")
 
     with ThreadPoolExecutor() as pool:

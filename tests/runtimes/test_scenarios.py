@@ -267,7 +267,7 @@ class TestDifferences:
         with empty_site("docker", "podman", router_options=(DUAL_STACK,)) as site:
             has_ipv6 = []
             for runtime in site.runtimes.values():
-                runtime.create_network("mesh")
+                runtime.create_network("mesh", "--opt=subnet=common")
                 has_ipv6.append(
                     "inet6 fd00:32:" in runtime.run("run", "--rm", "--network=mesh", IMAGE, "ip", "address")
                 )

@@ -34,7 +34,7 @@ def lab() -> Iterator[DockerHosts]:
             net.inside(host, "sysctl", "net.ipv6.conf.all.forwarding=1")
             net.inside(host, "ip", "address", "add", f"{address}/64", "dev", "eth0", "nodad")
             net.inside(host, "ip", "-6", "route", "add", "default", "via", LAN_CLIENT)
-        docker.create_network("proxy", "--ipam-driver=weave", "--ipv6")
+        docker.create_network("proxy", "--ipam-driver=weave", "--opt=subnet=common", "--ipv6")
         net.weave("h1", "sites", "proxy", "add", "edge/traefik")
         proxies.start_traefik(docker, "traefik", "edge/traefik", ("-p80:80",), *proxies.WEAVE_PROVIDER)
         proxies.start(docker, "notes", "notes/web", LABELS)

@@ -14,7 +14,7 @@ def test_podman_runs_the_proxy_and_a_site_with_a_health_check() -> None:
     with empty_site("podman", "docker") as site:
         podman, docker = site.runtimes.values()
         podman.create_network("proxy", "--ipam-driver=host-local", "--subnet=10.32.0.0/12")
-        docker.create_network("proxy")
+        docker.create_network("proxy", "--opt=subnet=common")
         site.net.weave("h2", "sites", "proxy", "add", "edge/traefik")
         proxies.start_traefik(podman, "traefik", "edge/traefik", ("-p80:80",), *proxies.WEAVE_PROVIDER)
         start(docker, "blog", "blog/web", {"weave.site": "blog.test 80"})

@@ -54,7 +54,7 @@ def start_proxies(hosts: DockerHosts, pool: ThreadPoolExecutor) -> None:
     net, docker = hosts.net, hosts.docker
     net.inside(SWITCH, "ip", "address", "add", f"{LAPTOP}/24", "dev", "br0")
     for host in HOSTS:
-        docker[host].create_network("proxy")
+        docker[host].create_network("proxy", "--opt=subnet=common")
     net.weave("h3", "sites", "proxy", "add", "edge/traefik")
     directory = net.weave("h2", "sites", "proxy", "add", "edge/caddy", "--type=caddy-http").split()[1]
     starting = [

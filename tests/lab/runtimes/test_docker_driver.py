@@ -24,7 +24,7 @@ def hosts() -> Iterator[DockerHosts]:
     """Give a daemon on each host, with a network `mesh` of the driver."""
     with docker_hosts("dockernet", daemon_options=("--live-restore",)) as made:
         for daemon in made.docker.values():
-            daemon.create_network("mesh")
+            daemon.create_network("mesh", "--opt=subnet=common")
         yield made
 
 

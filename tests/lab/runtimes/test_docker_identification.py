@@ -30,7 +30,7 @@ def connects(docker: Dockerd, client: str, server: str) -> bool:
 def test_a_container_is_closed_until_a_restarted_router_identifies_it() -> None:
     with docker_hosts("ident", hosts=("h1",)) as hosts:
         net, docker = hosts.net, hosts.docker["h1"]
-        docker.create_network("shop")
+        docker.create_network("shop", "--opt=subnet=common")
         web = start(docker, "web")
         start(docker, "other")
         net.until(lambda: connects(docker, "other", web), bool, "other does not reach web")

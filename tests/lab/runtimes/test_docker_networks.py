@@ -187,7 +187,7 @@ def test_containers_that_start_together_keep_their_previous_ip_in_each_network(h
 def test_a_container_joins_the_default_network_and_an_isolated_network(hosts: DockerHosts) -> None:
     docker = hosts.docker["h1"]
     docker.run("run", "-d", "--name=behind", "--network=app", *SLEEP)
-    docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", "mesh")
+    docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", "--opt=subnet=common", "mesh")
     docker.run("run", "-d", "--name=before", "--network=mesh", *SLEEP)
     assert docker.call("exec", "before", "ping", "-c1", "-W1", address_of(docker, "behind")).returncode
     docker.run("network", "connect", "app", "before")  # the common subnet contains that of `app`

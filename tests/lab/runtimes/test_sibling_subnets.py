@@ -72,11 +72,11 @@ def test_an_exposed_host_reaches_the_other_subnet_and_masquerades_no_container(h
 
 def test_a_second_shared_network_is_reported_until_it_is_isolated(hosts: DockerHosts) -> None:
     docker = hosts.docker["h2"]
-    docker.create_network("backup")
+    docker.create_network("backup", "--subnet=10.32.0.0/12")
     fix = "docker network create -d weave --opt subnet=own backup"
     hosts.net.until(lambda: str(hosts.net.report("h2")["Router"]["Warnings"]), lambda text: fix in text, "no warning")
     docker.run("network", "rm", "backup")
-    docker.create_network("backup", "--opt=subnet=own")
+    docker.create_network("backup")
     assert_check_is_quiet(hosts)
 
 

@@ -99,7 +99,7 @@ def clients(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clie
             assert server.stdout is not None
             assert server.stdout.readline() == "ready\n"
         for host, name in (("vps", "proxy"), ("home1", "local")):
-            wan.docker[host].create_network("shared")
+            wan.docker[host].create_network("shared", "--opt=subnet=common")
             wan.docker[host].run("run", "-d", "--network=shared", f"--name={name}", IMAGE, "sleep", "86400")
         office = wan.docker["office1"]
         office.start_project("backup", PROJECT_FILE)

@@ -295,6 +295,11 @@ class NetworkRegistry:
         )
         return tuple(sorted(counts, key=lambda subnet: (subnet.version, -counts[subnet], subnet)))
 
+    def is_shared_on_other_host(self, name: str) -> bool:
+        """Return whether another host has a network of this name in the common subnet."""
+        remote = (network for peer, network in self._list_peer_network_pairs() if peer != self._local_peer)
+        return any(network.name == name and not network.subnets for network in remote)
+
     def allows_external_access(self, name: str) -> bool:
         """Return whether a network is known not to be internal, and no host reports the opposite."""
         settings = {network.is_internal for network in self._networks_of_all_hosts() if network.name == name}

@@ -11,6 +11,8 @@ SUBNET_OPTION = "subnet"
 """The driver option that selects the common subnet or a dedicated subnet."""
 COMMON = "common"
 DEDICATED = "own"
+SHARED_NETWORK = "weave"
+"""The network of this name uses the common subnet by default, as in Weave Net."""
 SCOPE_OPTION = "scope"
 """The driver option that merges a network with the networks of the same name on other hosts, or keeps it local."""
 GLOBAL = "global"
@@ -44,11 +46,13 @@ class NetworkSpec:
     is_internal: bool
     is_from_compose: bool
 
-    def needs_dedicated_subnet(self, *, has_one_elsewhere: bool) -> bool:
+    def needs_dedicated_subnet(self, *, has_one_elsewhere: bool, is_shared_elsewhere: bool) -> bool:
         """Return whether a network without requested subnets is isolated in a subnet of its own."""
         if self.options.wants_dedicated_subnet is not None:
             return self.options.wants_dedicated_subnet
-        return self.is_internal or self.is_from_compose or self.options.is_host_scoped or has_one_elsewhere
+        if self.is_internal or self.is_from_compose or self.options.is_host_scoped or has_one_elsewhere:
+            return True
+        return self.name != SHARED_NETWORK and not is_shared_elsewhere
 
 
 def parse_options(options: Mapping[str, object]) -> NetworkOptions:

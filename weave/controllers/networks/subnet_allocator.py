@@ -164,7 +164,10 @@ class SubnetAllocator:
         if spec.requested_subnets:
             return spec.requested_subnets
         name = self._registry.cluster_wide_network_name(spec.name, spec.options)
-        if not spec.needs_dedicated_subnet(has_one_elsewhere=bool(self._registry.subnets(name))):
+        if not spec.needs_dedicated_subnet(
+            has_one_elsewhere=bool(self._registry.subnets(name)),
+            is_shared_elsewhere=self._registry.is_shared_on_other_host(name),
+        ):
             return tuple(subnet for subnet in self.default_subnets if subnet.version in spec.ip_versions)
         return tuple(
             self._choose_dedicated_subnet(name, range_)

@@ -30,7 +30,8 @@ CHOSEN = {"Subnet": "10.32.0.64/28", "IPRange": "10.32.0.72/29"}
 @pytest.mark.parametrize(
     ("network", "expected"),
     [
-        ({}, [{"Subnet": str(RANGE)}]),
+        ({}, [{"Subnet": OWN}]),
+        ({"Name": "weave"}, [{"Subnet": str(RANGE)}]),
         ({"Internal": True}, [{"Subnet": OWN}]),
         ({"Labels": COMPOSE}, [{"Subnet": OWN}]),
         ({"Labels": COMPOSE, "Options": {"subnet": "common"}}, [{"Subnet": str(RANGE)}]),
@@ -38,7 +39,8 @@ CHOSEN = {"Subnet": "10.32.0.64/28", "IPRange": "10.32.0.72/29"}
         ({"Labels": COMPOSE, "IPAM": {"Driver": "default", "Config": [CHOSEN]}}, [CHOSEN]),
         ({"IPAM": {"Driver": "default", "Config": [{"Subnet": "172.19.0.0/24"}]}}, None),
         ({"IPAM": {"Driver": "weave", "Config": [CHOSEN]}, "Internal": True}, None),
-        ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}}, None),
+        ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}}, [{"Subnet": OWN}]),
+        ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}, "Options": {"subnet": "common"}}, None),
         ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}, "Internal": True}, [{"Subnet": OWN}]),
     ],
 )

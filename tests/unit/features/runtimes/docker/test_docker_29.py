@@ -17,6 +17,7 @@ from tests.unit.controllers.host import RANGE, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.features.runtimes.docker.driver_host import FakeEngine
 from weave.api.severity import BROKEN, WARNING
+from weave.controllers.networks.subnets import choose_subnet
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.features.runtimes.docker.failures import DockerFailures
@@ -24,6 +25,7 @@ from weave.features.runtimes.docker.network_store import DATABASE
 
 RECORDED = json.loads(Path(__file__).with_name("docker_29.json").read_text(encoding="utf-8"))
 RECORDS = "".join(RECORDED["database records"].values()).encode("latin-1")
+AUTOMATIC = str(choose_subnet(RECORDED["networks"]["automatic"]["Name"], RANGE, [], []))
 
 
 class RecordedEngine(FakeEngine):
@@ -55,7 +57,7 @@ async def provision(name: str, data_root: Path, database: bytes) -> tuple[list[o
     )
 
 
-@pytest.mark.parametrize(("name", "subnet"), [("automatic", str(RANGE)), ("in-range", "10.32.0.64/28")])
+@pytest.mark.parametrize(("name", "subnet"), [("automatic", AUTOMATIC), ("in-range", "10.32.0.64/28")])
 async def test_dockers_own_choices_are_dropped(
     name: str, subnet: str, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
@@ -72,7 +74,7 @@ async def test_a_chosen_subnet_is_never_replaced(name: str, tmp_path: Path, auto
 async def test_an_unreadable_database_is_logged(
     database: bytes, tmp_path: Path, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
 ) -> None:
-    assert await provision("automatic", tmp_path, database) == ([{"Subnet": str(RANGE)}], "")
+    assert await provision("automatic", tmp_path, database) == ([{"Subnet": AUTOMATIC}], "")
     assert "cannot find out whether the user has set" in caplog.text
 
 

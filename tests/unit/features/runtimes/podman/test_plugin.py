@@ -33,6 +33,7 @@ from weave.model.names import PeerName
 from weave.model.runtime_containers import Health
 
 COMPOSE = {"io.podman.compose.project": "shop"}
+COMMON = {"subnet": "common"}
 OWN = str(choose_subnet("shop", RANGE, [], []))
 LEGACY = {"name": "shop", "options": {"names": "network"}, "ipam_options": {"driver": "none"}, "subnets": []}
 """A Compose network as earlier releases made Podman store it."""
@@ -92,7 +93,8 @@ def address_of(status: Any) -> str:
 @pytest.mark.parametrize(
     ("settings", "subnets"),
     [
-        ({}, []),
+        ({}, [OWN]),
+        ({"name": "weave"}, []),
         ({"labels": COMPOSE}, [OWN]),
         ({"internal": True}, [OWN]),
         ({"options": {"subnet": "own"}}, [OWN]),
@@ -106,6 +108,13 @@ async def test_a_network_gets_the_same_subnet_as_with_docker(
     async with podman_host(tmp_path) as host:
         assert [entry["subnet"] for entry in (await host.create(**settings))["subnets"]] == subnets
         assert [report["Subnets"] for report in host.networks.network_reports()] == [subnets]
+
+
+async def test_a_network_is_shared_if_another_host_shares_its_name(tmp_path: Path) -> None:
+    async with podman_host(tmp_path) as host:
+        remote = NETWORKS.encode(NetworkEntry("shop", ()))
+        host.networks.registry.apply_network_gossip([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
+        assert (await host.create())["subnets"] == []
 
 
 async def test_a_network_joins_the_docker_network_of_its_name_unless_it_is_host_scoped(tmp_path: Path) -> None:
@@ -142,7 +151,7 @@ async def test_an_invalid_network_is_refused(settings: dict[str, object], compla
 async def test_a_subnet_in_use_is_refused(subnet: str, complaint: str, tmp_path: Path) -> None:
     async with podman_host(tmp_path) as host:
         await host.create(subnets=[{"subnet": "10.32.0.64/28"}])
-        await host.set_up(await host.create(name="mesh"), static_ips=["10.32.0.130"])
+        await host.set_up(await host.create(name="mesh", options=COMMON), static_ips=["10.32.0.130"])
         with pytest.raises(LocalError, match=complaint):
             await host.create(name="blog", subnets=[{"subnet": subnet}])
         assert [report["Name"] for report in host.networks.network_reports()] == ["mesh", "shop"]
@@ -170,7 +179,7 @@ async def test_a_timeout_names_the_unreachable_owner_of_the_subnet(tmp_path: Pat
 async def test_conflicts_that_arise_in_a_partition_are_reported(tmp_path: Path) -> None:
     async with podman_host(tmp_path) as host:
         subnets = (ip_network("10.32.0.64/28"),)
-        await host.set_up(await host.create(name="mesh"), static_ips=["10.32.0.70"])
+        await host.set_up(await host.create(name="mesh", options=COMMON), static_ips=["10.32.0.70"])
         assert not host.networks.subnet_allocator.subnet_overlap_findings()
         await host.controller.register_network("shop", NetworkEntry("shop", subnets))
         assert "10.32.0.70/24 is cut off" in host.networks.subnet_allocator.subnet_overlap_findings()[0].text
@@ -225,7 +234,7 @@ async def test_a_failed_setup_leaves_no_gateway_and_no_address(tmp_path: Path) -
 
 async def test_a_name_gets_its_previous_address_unless_that_is_in_use(tmp_path: Path) -> None:
     async with podman_host(tmp_path) as host:
-        network = await host.create()
+        network = await host.create(options=COMMON)
         assert address_of(await host.set_up(network, static_ips=["10.32.0.77"])) == "10.32.0.77/24"
         await host.call("DEL", {})
         assert address_of(await host.set_up(network, "c2")) == "10.32.0.77/24"
@@ -237,7 +246,7 @@ async def test_weave_dns_is_the_name_server_only_if_the_hosts_is_unusable(
     upstream: str, servers: list[str], tmp_path: Path
 ) -> None:
     async with podman_host(tmp_path, upstream) as host:
-        assert (await host.set_up(await host.create()))["dns_server_ips"] == servers
+        assert (await host.set_up(await host.create(options=COMMON)))["dns_server_ips"] == servers
 
 
 async def test_disable_dns_registers_no_name(tmp_path: Path) -> None:
