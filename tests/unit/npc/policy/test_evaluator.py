@@ -69,7 +69,7 @@ def test_nothing_is_closed_without_a_policy():
 
 @pytest.mark.parametrize(
     ("source", "destination", "reason"),
-    [(A, A, "itself"), (ConnectionEndpoint(ip_address("192.0.2.2")), B, "node"), (OUTSIDE, HOST, "host's network")],
+    [(A, A, "itself"), (ConnectionEndpoint(ip_address("192.0.2.2")), B, "node"), (OUTSIDE, HOST, "hostNetwork")],
 )
 def test_what_policy_never_concerns(source, destination, reason):
     found = verdict(CLOSED, source=source, destination=destination)
