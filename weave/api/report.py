@@ -129,6 +129,8 @@ class RouterReport(TypedDict):
     Port: int
     Encryption: bool
     """Whether a password is set; control connections are encrypted in any case."""
+    MembersOnly: NotRequired[bool]
+    """Whether the router has no password, and admits only the nodes of its Kubernetes cluster."""
     PeerDiscovery: bool
     Targets: list[str]
     TrustedSubnets: list[str]

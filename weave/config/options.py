@@ -91,6 +91,7 @@ def _add_mesh_options(group: argparse._ArgumentGroup) -> None:
         default=[],
         help="also accept peers that use this password (to change it without an outage); repeatable",
     )
+    add("--members-file", metavar="FILE", help="without a password, admit only the peers in this file of weave-kube")
     add(
         "--trusted-subnets",
         action=_CommaListAction,

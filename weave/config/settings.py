@@ -68,11 +68,13 @@ class Settings:
     peers: tuple[str, ...]
     nickname: str
     passwords: tuple[str, ...] = field(repr=False)
-    """Outbound connections use the first password; inbound peers may use any. If empty, the mesh is open."""
+    """Outbound connections use the first password; inbound peers may use any. If empty, see `members_file`."""
     password_file: Path | None
     """The file of the first password; None if that password is not from a file."""
     previous_passwords: tuple[str, ...] = field(repr=False)
     """The accepted passwords from files named `*.previous`. They expire once all known hosts have switched."""
+    members_file: Path | None
+    """The list of the peers that may connect; None if a password admits the peers, or if the mesh is open."""
     trusted_subnets: tuple[IPNetwork, ...]
     direct_subnets: tuple[IPNetwork, ...]
     """Hosts in these subnets exchange container traffic without VXLAN."""
@@ -195,14 +197,16 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     network = () if args.network_range is None else parse_network_range(args.network_range)
     cluster = parse_cluster(args.cluster_name, ranges, network)
     init_mode = _parse_ipalloc_init(args.ipalloc_init, len(set(args.peers)))
+    passwords = _read_passwords(args, environ)
     return Settings(
         peers=tuple(dict.fromkeys(args.peers)),
         nickname=_parse_nickname(args.nickname or socket.gethostname()),
-        passwords=_read_passwords(args, environ),
+        passwords=passwords,
         password_file=None if args.password_file is None else Path(args.password_file).absolute(),
         previous_passwords=tuple(
             _read_password_file(path) for path in args.accept_password_file if path.endswith(".previous")
         ),
+        members_file=None if passwords or args.members_file is None else Path(args.members_file).absolute(),
         trusted_subnets=_deduplicate_and_check_count(_parse_subnets(args.trusted_subnets), "--trusted-subnets"),
         direct_subnets=_parse_direct_subnets(args.direct_subnets, ranges),
         host=_parse_unicast_address(args.host, "--host") if args.host else None,

@@ -45,6 +45,7 @@ from weave.controllers.links.multicast import MulticastController
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.sleeve_sessions import sleeve_config
 from weave.controllers.links.underlay import LocalLinkCapabilities
+from weave.controllers.member_admission import MemberAdmission
 from weave.controllers.mesh_config import build_mesh_core
 from weave.controllers.mirrored_store import MirroredStore
 from weave.controllers.names import external_names
@@ -189,6 +190,17 @@ class RouterCore:
             self.secure_links,
             self._build_direct_routing(),
             on_links_updated=self.notify_peers_changed,
+        )
+        self.member_admission = (
+            None
+            if settings.members_file is None
+            else MemberAdmission(
+                settings.members_file,
+                self.mesh,
+                self.linked,
+                on_members_changed=self.notify_peers_changed,
+                remove_links_to_unknown_peers=self.link_manager.remove_links_to_unknown_peers,
+            )
         )
 
     def _schedule_link_reconcile(self) -> None:

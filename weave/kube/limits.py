@@ -121,3 +121,7 @@ NAMES_DEBOUNCE_S = 0.3
 """The debounce of DNS name updates, because pods and services change in bursts."""
 ROUTER_MESSAGE_BYTES = 48 * 1024
 """The size limit for the documents in one message; the router accepts 64 KiB."""
+MEMBERS_DEBOUNCE_S = 0.5
+"""Nodes that start together cause one update of the members file."""
+DELETED_NODE_GRACE_S = 20.0
+"""A deleted node stays a member for this time, so that a Node that is created again keeps its pods' addresses."""

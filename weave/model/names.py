@@ -29,9 +29,14 @@ def peer_name_to_bytes(name: PeerName) -> bytes:
     return mac_bytes(name)
 
 
+def is_peer_name(text: str) -> bool:
+    """Return whether a text is a peer name in its canonical form."""
+    return _TEXT.fullmatch(text) is not None
+
+
 def parse_peer_name(text: str) -> PeerName:
     """Parse a peer name from a user; raise `LocalError` if it is invalid."""
     lowered = text.strip().lower()
-    if not _TEXT.fullmatch(lowered):
+    if not is_peer_name(lowered):
         raise LocalError(f"{text!r} is not a peer name; it should look like 7a:9f:eb:b6:0c:6e")
     return PeerName(lowered)

@@ -257,6 +257,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
     )
     links = (
         core.link_manager.component,
+        None if core.member_admission is None else core.member_admission.component,
         Component(name="proof of plain VXLAN", tasks=(core.vxlan_prober.run,)),
         core.direct_routing_component,
         core.multicast.component,
@@ -280,7 +281,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
         core.hosts.recovery_component,
         core.hosts.component,
         Component(name="local containers", stage=Stage.CONTAINERS, parts=containers),
-        Component(name="tunnels", stage=Stage.LINKS, parts=links),
+        Component(name="tunnels", stage=Stage.LINKS, parts=[*filter(None, links)]),
     )
 
 

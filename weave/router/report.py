@@ -81,6 +81,7 @@ def router_report(
         "UID": uid,
         "Port": settings.port,
         "Encryption": bool(settings.passwords),
+        "MembersOnly": settings.members_file is not None,
         "PeerDiscovery": not settings.no_discovery,
         "Targets": sorted(target.address for target in core.dial_targets() if target.is_user_configured),
         "TrustedSubnets": [str(subnet) for subnet in settings.trusted_subnets],

@@ -1,7 +1,7 @@
 """The codes of the router's components. The tests of some components call `assert_replayed` themselves."""
 
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import fields, replace
 from pathlib import Path
@@ -38,6 +38,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.egress import parse_egress_rule
 from weave.api.errors import RouterNotReady
 from weave.api.findings import Finding
+from weave.api.members import encode_members
 from weave.api.severity import BROKEN, OK, WARNING, Severity
 from weave.cni.netavark import PortMapping
 from weave.config.settings import parse_settings
@@ -48,6 +49,7 @@ from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStor
 from weave.controllers.hosts import controller as hosts
 from weave.controllers.links.direct import DirectRoutingController
 from weave.controllers.lww import VersionedValue
+from weave.controllers.member_admission import MemberAdmission
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
@@ -207,6 +209,23 @@ async def test_problems_that_the_kubernetes_agent_reports(code: str, verdict: Se
     pods = PodNetworkSelectionStore(MemoryStore())
     await test_pods.report(pods, **dict([update]))
     assert_replayed(code, verdict, pods.component.warnings())
+
+
+def member_findings(path: Path, **features: bool) -> Iterable[Finding]:
+    linked: Any = SimpleNamespace(set_members=Hook(), peers=lambda: [SimpleNamespace(nickname="h2", features=features)])
+    admission = MemberAdmission(
+        path, FakeMesh(), linked, on_members_changed=Hook(), remove_links_to_unknown_peers=AsyncHook()
+    )
+    return admission.component.warnings()
+
+
+async def test_a_missing_members_file(tmp_path: Path) -> None:
+    assert_replayed("members-file-unreadable", BROKEN, member_findings(tmp_path / "members.json"))
+
+
+async def test_a_member_that_admits_any_machine(tmp_path: Path) -> None:
+    (tmp_path / "members.json").write_bytes(encode_members([]))
+    assert_replayed("router-admits-any-machine", BROKEN, member_findings(tmp_path / "members.json", encrypted=False))
 
 
 async def test_a_service_label_without_a_port() -> None:

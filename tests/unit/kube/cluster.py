@@ -88,8 +88,9 @@ class FakeCluster:
             return Reply(404, {})
         if request.method == "PATCH" and status:
             self.patches.append((name, request.json))
+            self.nodes[name]["metadata"] |= request.json.get("metadata", {})
             known = {each["type"]: each for each in self.nodes[name]["status"]["conditions"]}
-            known |= {each["type"]: each for each in request.json["status"]["conditions"]}
+            known |= {each["type"]: each for each in request.json.get("status", {}).get("conditions", ())}
             self.nodes[name]["status"]["conditions"] = list(known.values())
             self._event("MODIFIED", name)
         return Reply(value=self.nodes[name])

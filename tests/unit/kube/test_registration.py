@@ -12,6 +12,8 @@ from weave.kube import limits
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
 from weave.kube.node import registration
+from weave.kube.node.member_sync import load_members
+from weave.kube.node.nodes import IDENTITY_ANNOTATION
 from weave.kube.node.options import parse_options
 from weave.kube.node.registration import lost_encryption_error, register_node
 from weave.kube.node.state_file import load_membership
@@ -52,6 +54,10 @@ async def test_nodes_that_start_together_and_one_that_comes_later_get_one_divisi
     assert len(seeds["n1"]) == 2
     assert {member["node"] for member in cluster.record["members"].values()} == {"n1", "n2", "n3"}
     assert load_membership(tmp_path / "n3").ipam_seed_peers == seeds["n1"]
+    published = {name: node["metadata"]["annotations"][IDENTITY_ANNOTATION] for name, node in cluster.nodes.items()}
+    members = load_members(tmp_path / "n3")
+    assert all(f"{members[name].peer} {members[name].public_key}" == published[name] for name in ("n1", "n2"))
+    assert published["n3"].startswith(members["n3"].peer)
 
 
 @pytest.mark.slow

@@ -65,3 +65,15 @@ NODE_NEEDS_PASSWORD = FindingType(
     "this node has no connection to {nodes}, and dials a node's public ExternalIP only if the cluster has a password",
     remedy="if such a node is at another site, create the Secret weave-password, and restart the weave pods",
 )
+MEMBERS_FILE_UNREADABLE = FindingType(
+    "members-file-unreadable",
+    "mesh",
+    "the router admits no peer, because it cannot read {path}: {reason}",
+    remedy="check the log of the container `agent`, which writes that file while the API server is reachable",
+)
+ROUTER_ADMITS_ANY_MACHINE = FindingType(
+    "router-admits-any-machine",
+    "mesh",
+    "the router of {host} lets any machine join the mesh",
+    remedy="upgrade weave on {host}; if a rollout has stopped, `kubectl rollout status` shows why",
+)

@@ -77,7 +77,8 @@ def _router_status_fields(report: Report) -> list[tuple[str, str]]:
         for peer in router["Peers"]
         for connection in peer["Connections"]
     )
-    encryption = "enabled" if router["Encryption"] else "disabled (no password: everyone who can connect may join)"
+    admitted = "only the cluster's nodes" if router.get("MembersOnly") else "everyone who can connect"
+    encryption = "enabled" if router["Encryption"] else f"disabled (no password: {admitted} may join)"
     return [
         ("Service", "router"),
         ("Protocol", f"{router['Protocol']} {router['ProtocolMinVersion']}..{router['ProtocolMaxVersion']}"),

@@ -178,7 +178,9 @@ def _summarise_network(report: Report) -> str:
     if report["DNS"] is not None:
         domains = [report["DNS"]["Domain"], report["DNS"]["ClusterDomain"]]
         words.append(f"names end in {' or '.join(domain.rstrip('.') for domain in domains if domain)}")
-    if not report["Router"]["Encryption"]:
+    if report["Router"].get("MembersOnly"):
+        words.append("only the cluster's nodes may join")
+    elif not report["Router"]["Encryption"]:
         words.append("no password is set, so any machine that can connect may join")
     return "; ".join(words) + "."
 

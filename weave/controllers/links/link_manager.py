@@ -296,14 +296,18 @@ class LinkManager:
     async def _adopt_fdb_entries(self) -> None:
         """Load the previous router process's forwarding entries from the kernel's FDB and from the sleeve process."""
         previous = await self._sleeve.find()
-        self._modes.replace_sleeve_peers([config for config in previous.peers if not config.standby])
+        self._modes.replace_sleeve_peers(
+            [config for config in previous.peers if not config.standby and self._mesh.is_member(PeerName(config.name))]
+        )
         self._vxlan_prober.mark_broken(self._modes.sleeve_peer_configs)
         behind: dict[PeerName, list[Endpoint]] = {name: [] for name in self._modes.sleeve_peer_configs}
         for endpoint in self._datapath.adopted_endpoints_via_sleeve():
             name = PeerName(previous.peer_by_mac.get(mac_bytes(endpoint.mac), ""))
             if name in behind:
                 behind[name].append(endpoint)
-        sources = () if self._settings.passwords else self._datapath.adopted_vxlan_sources()
+        sources = frozenset() if self._settings.passwords else self._datapath.adopted_vxlan_sources()
+        if self._mesh.members is not None:
+            sources &= self._mesh.members.addresses
         self._adopted_fdb_entries = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind, sources)
 
     async def _reconcile(self) -> None:
@@ -431,6 +435,10 @@ class LinkManager:
             self._adopted_fdb_entries.drop_entries_to(
                 vtep for vtep in self._adopted_fdb_entries.vteps() if is_in_subnets(vtep, (INNER_NETWORK,))
             )
+        members = self._mesh.members
+        if members is not None and self._adopted_fdb_entries:
+            member_vteps = members.addresses.union(map(inner_address, members.peers))
+            self._adopted_fdb_entries.drop_entries_to(set(self._adopted_fdb_entries.vteps()) - member_vteps)
         for link in self.links:
             self._adopted_fdb_entries.drop_entries_to({link.underlay_address, inner_address(link.peer)} - {link.vtep})
         self._adopted_fdb_entries.drop_entries_to(link.peer for link in self.links if link.mode != MODE_SLEEVE)

@@ -6,6 +6,7 @@ components see only the local cluster's mesh.
 
 from collections.abc import Sequence
 
+from weave.api.members import MemberList
 from weave.controllers.links.wan import WanLinks, find_wan_links
 from weave.mesh.service import MeshService
 from weave.mesh.views import ConnectionView, PeerView
@@ -22,7 +23,17 @@ class MultiClusterMeshView:
         """The rendezvous relays of the joined clusters (`weave.features.clusters.rendezvous`)."""
         self.on_demand_link_peers: frozenset[PeerName] = frozenset()
         """The peers to which the sleeve link may become idle."""
+        self.members: MemberList | None = None
+        """The only peers that this view shows besides the local peer; None without `--members-file`."""
         self._mesh = mesh
+
+    def set_members(self, members: MemberList) -> None:
+        """Hide all peers that are not members."""
+        self.members = members
+
+    def is_member(self, peer: PeerName) -> bool:
+        """Return whether this host may exchange container traffic with a peer."""
+        return self.members is None or self.members.has_peer(peer, self._mesh.core.identity_of(peer))
 
     def set_joined_cluster_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the known peers of the joined clusters."""
@@ -48,7 +59,7 @@ class MultiClusterMeshView:
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
-        own = self._mesh.core.peers()
+        own = self._own_cluster_peers()
         inter = self._inter_cluster_mesh()
         if inter is None:
             return own
@@ -60,7 +71,7 @@ class MultiClusterMeshView:
     def peers_of_both_meshes(self) -> list[PeerView]:
         """Return the peers of both meshes. A peer that is in both meshes is listed twice, with different links."""
         inter = self._inter_cluster_mesh()
-        return [*self._mesh.core.peers(), *(() if inter is None else inter.core.peers())]
+        return [*self._own_cluster_peers(), *(() if inter is None else inter.core.peers())]
 
     def reachable_peers(self) -> frozenset[PeerName]:
         """Return the reachable peers, including this one."""
@@ -109,6 +120,9 @@ class MultiClusterMeshView:
         self._mesh.advertise_underlay_addresses(addresses)
         if self._mesh.inter_cluster_mesh is not None:
             self._mesh.inter_cluster_mesh.advertise_underlay_addresses(addresses)
+
+    def _own_cluster_peers(self) -> list[PeerView]:
+        return [peer for peer in self._mesh.core.peers() if peer.is_self or self.is_member(peer.name)]
 
     def _inter_cluster_mesh(self) -> MeshService | None:
         return self._mesh.inter_cluster_mesh if self.joined_cluster_peers else None

@@ -1,6 +1,6 @@
 """`weave-kube agent`: the controllers that connect one node's router to the cluster.
 
-    nodes ──> connection targets of the router            deleted nodes ──> reclaim their addresses
+    nodes ──> members and connection targets of the router        deleted nodes ──> reclaim their addresses
     router readiness ──> `weave expose`, install the CNI plugin, write the ready file, set the node condition
 
 Each controller is a `Reconciler`, which retries a failed pass and logs each distinct error once. While the API server
@@ -28,6 +28,7 @@ from weave.kube.node.cni_monitor import CniMonitor
 from weave.kube.node.files import remove_file, write_file, write_if_changed
 from weave.kube.node.further_addresses import FurtherAddressPlanner
 from weave.kube.node.join import SavedMembership
+from weave.kube.node.member_sync import MemberSync
 from weave.kube.node.nodes import NodeView, PeerNode, choose_peers, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
 from weave.kube.node.portmap import query_portmap_cni_versions
@@ -120,6 +121,7 @@ class Agent:
                 self._cordon_reconciler,
                 self._reclaim_reconciler,
                 self._cni_monitor.reconciler,
+                MemberSync(options, client, self._nodes).reconciler,
             ):
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns_controllers, options, client, self._router, rng, pods, self._nodes)

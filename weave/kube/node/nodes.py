@@ -1,5 +1,6 @@
 """Parse Node objects, and choose the nodes that the router connects to. No I/O."""
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -11,6 +12,8 @@ UP_REASON = "WeaveIsUp"
 STARTING_REASON = "WeaveIsStarting"
 UNAVAILABLE = "NetworkUnavailable"
 EXCLUDE_LABEL = "node.kubernetes.io/exclude-from-external-load-balancers"
+IDENTITY_ANNOTATION = "weave.network/identity"
+_IDENTITY = re.compile(r"[0-9a-f:]{17} [0-9A-Za-z+/=]{172}")
 _KINDS = ("InternalIP", "ExternalIP")
 
 
@@ -29,6 +32,8 @@ class NodeView:
     all_addresses: tuple[str, ...] = ()
     """The node's internal and external IPs."""
     is_cordoned: bool = False
+    identity: str = ""
+    """The peer name and the public key of the node's router; empty if the annotation is missing or invalid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +57,7 @@ def read_node(value: object) -> NodeView | None:
     }
     network = conditions.get(UNAVAILABLE, {})
     addresses = _addresses_by_kind(as_list(status.get("addresses")))
+    identity = as_text(as_mapping(metadata(value).get("annotations")).get(IDENTITY_ANNOTATION))
     return NodeView(
         name,
         as_text(metadata(value).get("uid")),
@@ -61,6 +67,7 @@ def read_node(value: object) -> NodeView | None:
         has_lb_exclusion_label=EXCLUDE_LABEL in as_mapping(metadata(value).get("labels")),
         all_addresses=(*addresses["InternalIP"], *addresses["ExternalIP"]),
         is_cordoned=as_mapping(as_mapping(value).get("spec")).get("unschedulable") is True,
+        identity=identity if _IDENTITY.fullmatch(identity) else "",
     )
 
 

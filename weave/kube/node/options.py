@@ -15,6 +15,7 @@ from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS
 from weave.errors import LocalError
 from weave.kube.loadbalancers.pool_config import PoolConfig, pool_config_from_environment
 from weave.kube.node import reference_plugins
+from weave.kube.node.state_file import MEMBERS_FILE
 from weave.kube.resource import as_text
 from weave.model.addresses import IPNetwork, parse_address, parse_network
 
@@ -35,6 +36,7 @@ _RESERVED = (
     "--socket",
     "--nickname",
     "--password",
+    "--members-file",
     "--wipe",
     "--dns-address",
     "--dns-cluster-domain",
@@ -216,6 +218,8 @@ class NodeOptions:
             str(self.state_dir),
             "--socket",
             str(self.socket),
+            "--members-file",
+            str(self.state_dir / MEMBERS_FILE),
             "--expect-agent",
             "--docker",
             "off",  # the pod has no access to Docker, and the driver uses memory

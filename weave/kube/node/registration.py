@@ -31,10 +31,17 @@ from weave.kube.node.join import (
     WriteClusterRecord,
     decide_join_step,
 )
+from weave.kube.node.member_sync import list_members, load_members, publish_identity, save_members
 from weave.kube.node.nodes import NodeView, describe_node_ip_in_range, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
 from weave.kube.node.registry import ClusterRecordStore, VersionedMembershipRecord
-from weave.kube.node.state_file import delete_membership, has_router_state, load_membership, save_membership
+from weave.kube.node.state_file import (
+    delete_membership,
+    has_router_state,
+    load_membership,
+    save_identity,
+    save_membership,
+)
 from weave.kube.reflector import ListRequest
 from weave.kube.resource import NODES, as_list, as_mapping, as_text, metadata
 from weave.logs import fields
@@ -90,7 +97,7 @@ class NodeRegistration:
                     stored = await self._record_store.read()
                     nodes = await self._list_nodes()
                     verdict = self._decide_join_step(stored, nodes)
-                    seed = await self._execute_join_step(verdict, stored)
+                    seed = await self._execute_join_step(verdict, stored, nodes)
             except (ApiFailure, trio.TooSlowError) as exc:
                 self._log_wait_reason(f"cannot ask the API server: {str(exc) or 'request timed out'}")
                 seed = self._ipam_seed_for_offline_start()
@@ -119,7 +126,9 @@ class NodeRegistration:
             )
         )
 
-    async def _execute_join_step(self, verdict: Verdict, stored: VersionedMembershipRecord) -> tuple[str, ...]:
+    async def _execute_join_step(
+        self, verdict: Verdict, stored: VersionedMembershipRecord, nodes: Mapping[str, NodeView]
+    ) -> tuple[str, ...]:
         match verdict:
             case WriteClusterRecord(record, registers):
                 if await self._record_store.write(record, stored.version):
@@ -131,9 +140,11 @@ class NodeRegistration:
                         "the pod range overlaps the service CIDR, so pods may not reach cluster IPs",
                         extra=fields(reason=self._options.pod_range_conflict_error),
                     )
+                state_dir = self._options.state_dir
+                save_members(state_dir, list_members(nodes, stored.record, load_members(state_dir)))
+                await publish_identity(self._client, state_dir, nodes.get(self._options.node))
                 save_membership(
-                    self._options.state_dir,
-                    SavedMembership(self._peer_name, seed, self._options.ipam_range, stored.record.record_id),
+                    state_dir, SavedMembership(self._peer_name, seed, self._options.ipam_range, stored.record.record_id)
                 )
                 log.info(
                     "node registered; starting the router", extra=fields(peer=self._peer_name, seed=",".join(seed))
@@ -176,7 +187,9 @@ class NodeRegistration:
     async def _ensure_peer_name(self) -> str:
         """Return the local peer name, creating the membership file and the router's state file if necessary."""
         save_membership(self._options.state_dir, self._stored_membership)
-        return (await run_python_module(["weave.router.identify", str(self._options.state_dir)])).strip()
+        identity = (await run_python_module(["weave.router.identify", str(self._options.state_dir)])).strip()
+        save_identity(self._options.state_dir, identity)
+        return identity.partition(" ")[0]
 
     async def _set_network_unavailable(self) -> None:
         """Set the node's NetworkUnavailable condition, so that no pod is scheduled before the router has joined."""

@@ -4,10 +4,12 @@ import json
 from pathlib import Path
 
 from weave.errors import EnvironmentFailure
-from weave.kube.node.files import read_file, remove_file, write_file
+from weave.kube.node.files import read_file, remove_file, write_file, write_if_changed
 from weave.kube.node.join import SavedMembership
 
 FILE = "kubernetes.json"
+IDENTITY_FILE = "public-identity"
+MEMBERS_FILE = "members.json"
 DATABASE = "weave.db"
 FORMAT = 1
 
@@ -55,8 +57,19 @@ def save_membership(state_dir: Path, saved: SavedMembership) -> None:
 
 
 def delete_membership(state_dir: Path) -> None:
-    """Delete the file in which this node saves its cluster membership."""
-    remove_file(state_dir / FILE)
+    """Delete the files in which this node saves its cluster membership."""
+    for name in (IDENTITY_FILE, MEMBERS_FILE, FILE):
+        remove_file(state_dir / name)
+
+
+def save_identity(state_dir: Path, identity: str) -> None:
+    """Save the router's peer name and public key for the agent, which cannot open the running router's state file."""
+    write_if_changed(state_dir / IDENTITY_FILE, identity.encode(), 0o600)
+
+
+def load_identity(state_dir: Path) -> str:
+    """Return the router's peer name and public key; empty before the first registration."""
+    return (read_file(state_dir / IDENTITY_FILE) or b"").decode(errors="replace")
 
 
 def has_router_state(state_dir: Path) -> bool:

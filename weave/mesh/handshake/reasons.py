@@ -78,6 +78,18 @@ class RefusalReason(Enum):
         "if it is a relay, `weave check` on the relay shows how to restore it",
     )
     JOIN_CANCELLED = 24, "the joining host has cancelled its request", True, "its token stays valid"
+    NOT_A_MEMBER = (
+        25,
+        "the other end is not a node of this Kubernetes cluster",
+        True,
+        "a new node is admitted within seconds; any other host needs a cluster with a password",
+    )
+    NOT_A_MEMBER_HERE = (
+        26,
+        "this host is not a node of the other end's Kubernetes cluster",
+        True,
+        "a new node is admitted within seconds; any other host needs a cluster with a password",
+    )
 
     def __init__(self, code: int, cause: str, retry: bool, remedy: str = "") -> None:
         self.code = code
@@ -123,6 +135,8 @@ _MIRRORED = {
     RefusalReason.PASSWORD_MISSING_THERE: RefusalReason.PASSWORD_MISSING_HERE,
     RefusalReason.REVOKED: RefusalReason.REVOKED_HERE,
     RefusalReason.REVOKED_HERE: RefusalReason.REVOKED,
+    RefusalReason.NOT_A_MEMBER: RefusalReason.NOT_A_MEMBER_HERE,
+    RefusalReason.NOT_A_MEMBER_HERE: RefusalReason.NOT_A_MEMBER,
 }
 
 

@@ -1,0 +1,96 @@
+"""The list of `--members-file`: the peers that a router without a password admits. No I/O.
+
+On Kubernetes, `weave.kube.node.member_sync` writes the file from the cluster's Node objects.
+
+A member is identified by its public keys. A router of weave 3.1 publishes no keys. Such a member is identified by its
+peer name, which is only a 46-bit hash of its key, so it must also connect from an address of its node.
+"""
+
+import json
+from base64 import b64encode
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from weave.errors import RemoteError
+from weave.model.addresses import IPAddress, ip_address, is_address
+from weave.model.names import PeerName, is_peer_name
+from weave.schema import Key, Record, list_of, text
+
+MAX_FILE_BYTES = 16 << 20
+MAX_MEMBERS = 10_000
+MAX_NODE_ADDRESSES = 64
+MAX_TEXT_CHARS = 253
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """The router of one node."""
+
+    node: str
+    peer: PeerName
+    public_key: str
+    """The result of `format_public_key`; empty if the router has published no key."""
+    addresses: tuple[str, ...]
+
+
+def format_public_key(identity: bytes) -> str:
+    """Return an encoded public identity as text."""
+    return b64encode(identity).decode()
+
+
+class MemberList:
+    """Decides whether a peer is a member."""
+
+    def __init__(self, members: Iterable[Member] = ()) -> None:
+        self.members = tuple(members)
+        self.addresses = frozenset(ip_address(address) for member in self.members for address in member.addresses)
+        self._members_by_peer: dict[PeerName, list[Member]] = {}
+        for member in self.members:
+            self._members_by_peer.setdefault(member.peer, []).append(member)
+        self.peers = frozenset(self._members_by_peer)
+
+    def admits_connection(self, peer: PeerName, identity: bytes, address: IPAddress) -> bool:
+        """Return whether a peer that has proved its `identity` in a handshake from `address` is a member."""
+        return any(
+            member.public_key == format_public_key(identity)
+            if member.public_key
+            else address in map(ip_address, member.addresses)
+            for member in self._members_by_peer.get(peer, ())
+        )
+
+    def has_peer(self, peer: PeerName, identity: bytes | None) -> bool:
+        """Return whether a peer that is known from gossip is a member. Its `identity` may still be unknown."""
+        return any(
+            not identity or member.public_key in ("", format_public_key(identity))
+            for member in self._members_by_peer.get(peer, ())
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class _MembersFile:
+    members: tuple[Member, ...]
+
+
+_TEXT = text(MAX_TEXT_CHARS)
+_MEMBER = Record(
+    Member,
+    node=Key("node", _TEXT),
+    peer=Key("peer", _TEXT.require(is_peer_name, "a peer name").convert(PeerName, str)),
+    public_key=Key("key", _TEXT),
+    addresses=Key("addresses", list_of(_TEXT.require(is_address, "an IP address"), MAX_NODE_ADDRESSES)),
+)
+_FILE = Record(_MembersFile, members=Key("members", list_of(_MEMBER, MAX_MEMBERS)))
+
+
+def encode_members(members: Iterable[Member]) -> bytes:
+    """Return the content of a members file."""
+    return json.dumps(_FILE.to_map(_MembersFile(tuple(members)))).encode()
+
+
+def decode_members(content: bytes) -> MemberList:
+    """Parse a members file; raise `RemoteError` if it is invalid."""
+    try:
+        document = json.loads(content)
+    except (ValueError, RecursionError) as exc:
+        raise RemoteError("it is not JSON") from exc
+    return MemberList(_FILE.from_map(document).members)
